@@ -265,9 +265,12 @@ impl Tail {
             })
             .map_err(Missed::into_error)?;
             records.retain(|record| record.position > self.after);
-            if let Some(last) = records.last() {
-                self.after = last.position;
-            }
+            let Some(last) = records.last() else {
+                let at = extents.first().map_or(0, |extent| extent.offset);
+                let what = "the commit order and the events are not of the same records";
+                return Err(JournalError::corrupt(source.path(), at, what));
+            };
+            self.after = last.position;
         }
         Ok(records)
     }

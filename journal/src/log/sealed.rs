@@ -244,10 +244,13 @@ impl Sealed {
             return Ok(Vec::new());
         };
         let top = self.frame_waiting(row.top, Kind::OrderTop, decode_order_top)?;
-        match top.iter().find(|(last, _)| *last > after) {
-            Some((_, offset)) => self.frame_waiting(*offset, Kind::Order, decode_order),
-            None => Ok(Vec::new()),
-        }
+        let Some((last, offset)) = top.iter().find(|(last, _)| *last > after) else {
+            return Ok(Vec::new());
+        };
+        // Whoever goes on from the last one would come back here for ever.
+        let is_whole = |part: &Vec<Place>| part.last().is_some_and(|place| place.last() == *last);
+        let decode = |payload: &[u8]| decode_order(payload).filter(is_whole);
+        self.frame_waiting(*offset, Kind::Order, decode)
     }
 
     /// The entity whose `Entity` frame is at an offset.

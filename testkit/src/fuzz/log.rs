@@ -147,6 +147,15 @@ mod tests {
         assert!(run_sim(1, async |sim| install(&sim, &chunk, shard, cut).await));
     }
 
+    /// Cause: a file's commit order named events that the file has under other positions. Consequence: whoever
+    /// followed the shard's events read them again and again, for ever. Fix: the file is damaged.
+    #[test]
+    fn a_commit_order_of_other_events_is_damage() {
+        let sealed = include_bytes!("../../fuzz/corpus/sealed_file/order_of_others");
+        let sealed = fuzzing::sealed(sealed);
+        assert!(!run_sim(1, async |sim| recover(&sim, sealed).await));
+    }
+
     /// Cause: a checkpoint was taken with a batch of a later writer epoch than its own. Consequence: the
     /// shard had the one epoch until the node was restarted, and then the other. Fix: it is refused.
     #[test]
