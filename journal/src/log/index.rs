@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 // Every event that is written looks here, and every one that is read when a log is opened.
 use foldhash::quality::RandomState;
+use indexmap::IndexMap;
 
 use super::entry::LogId;
 use crate::id::{EntityId, Position, Seq, ShardId, Term};
@@ -64,9 +65,8 @@ impl EntityIndex {
 /// What one file knows of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardIndex {
-    /// The entities that a segment knows, in the order in which they came: a map could not be gone through a
-    /// few at a time.
-    pub entities: Vec<EntityId>,
+    /// Which of [`SegmentIndex::entities`] are the shard's, in the order in which they came.
+    pub entities: Vec<u32>,
     /// The batches, in commit order.
     pub places: Vec<Place>,
     /// The last position used, by whatever kind of frame.
@@ -80,7 +80,9 @@ pub(crate) struct ShardIndex {
 /// The index of one segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentIndex {
-    pub entities: HashMap<EntityId, EntityIndex, RandomState>,
+    /// Side by side, with their hashes: a segment may have half a million, and a plain hash map of so many takes
+    /// most of the time that a log needs to open, in growing and in touching memory. None is ever removed.
+    pub entities: IndexMap<EntityId, EntityIndex, RandomState>,
     pub shards: BTreeMap<ShardId, ShardIndex>,
     pub events: u64,
     /// Every deletion that took effect: where it stands, and up to which event. Segments without are
@@ -98,10 +100,7 @@ impl SegmentIndex {
         epoch: Term,
         place: Place,
     ) {
-        let known = match self.entities.get_mut(entity) {
-            Some(known) => known,
-            None => self.add(entity, shard),
-        };
+        let known = self.entity(entity, shard);
         known.runs.push(Run {
             first_seq: first_seq.0,
             last_seq: last_seq.0,
@@ -122,19 +121,23 @@ impl SegmentIndex {
         epoch: Term,
         position: Position,
     ) {
-        let known = match self.entities.get_mut(entity) {
-            Some(known) => known,
-            None => self.add(entity, shard),
-        };
+        let known = self.entity(entity, shard);
         known.deleted_to = known.deleted_to.max(Some(to));
         self.deletions.entry(entity.clone()).or_default().push((position, to));
         self.shard(shard, epoch, position);
     }
 
-    /// Notes an entity that was not known.
-    fn add(&mut self, entity: &EntityId, shard: ShardId) -> &mut EntityIndex {
-        self.shards.entry(shard).or_default().entities.push(entity.clone());
-        self.entities.entry(entity.clone()).or_default()
+    /// What is known of an entity, which is noted if it is new.
+    fn entity(&mut self, entity: &EntityId, shard: ShardId) -> &mut EntityIndex {
+        let at = self.entities.get_index_of(entity).unwrap_or_else(|| {
+            // Where there are many, most have one batch; a first push would make room for four.
+            let known = EntityIndex { runs: Vec::with_capacity(1), ..EntityIndex::default() };
+            let (at, _) = self.entities.insert_full(entity.clone(), known);
+            // Fewer than the segment has bytes.
+            self.shards.entry(shard).or_default().entities.push(at as u32);
+            at
+        });
+        &mut self.entities[at]
     }
 
     /// Whether any deletion took effect.

@@ -119,7 +119,8 @@ impl Live {
         let piece = move || {
             let piece: Vec<_> = self.with(|index| {
                 let known = index.shards.get(&shard).map_or(&[][..], |known| &known.entities);
-                known.iter().skip(from).take(AT_ONCE).cloned().collect()
+                let ids = index.entities.keys();
+                known.iter().skip(from).take(AT_ONCE).map(|at| ids[*at as usize].clone()).collect()
             });
             from += piece.len();
             (!piece.is_empty()).then_some(piece)
