@@ -1,4 +1,4 @@
-//! Tasks that end with their owner, and waiting: for a change, or until a time.
+//! Tasks that end with their owner, work that leaves room for others, and waiting: for a change, or until a time.
 
 use std::time::Duration;
 
@@ -6,11 +6,16 @@ pub(crate) use duractor_journal::wait::until;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     task::{AbortHandle, JoinHandle},
-    time::Instant,
+    time::{Instant, sleep},
 };
 
 /// What is longer counts as for ever: no time can be said that is [`Duration::MAX`] from now.
 const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// Work in the background rests when it has gone on for so long: about as long as a commit takes.
+const STRETCH: Duration = Duration::from_micros(500);
+/// And for so long, which is the least that the runtime's timers do.
+const REST: Duration = Duration::from_millis(1);
 
 /// When a user's time limit is over.
 pub(crate) fn deadline(limit: Duration) -> Instant {
@@ -31,6 +36,19 @@ pub(crate) fn begin(mut work: BoxFuture<'static, ()>) {
     }
 }
 
+/// Does jobs one after the other, with rests. What is read from memory never waits: without them it keeps a thread
+/// of the runtime, which may be the one that would look at the sockets, and a processor that commits need.
+pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output = ()>>) {
+    let mut began = Instant::now();
+    for job in jobs {
+        if began.elapsed() >= STRETCH {
+            sleep(REST).await;
+            began = Instant::now();
+        }
+        job.await;
+    }
+}
+
 /// A task that ends when this value is dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
 
@@ -48,5 +66,28 @@ impl AbortOnDrop {
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    /// How long four jobs are in the background, of which each takes so long.
+    async fn four_of(each: Duration) -> Duration {
+        let began = Instant::now();
+        in_background((0..4).map(|_| advance(each))).await;
+        began.elapsed()
+    }
+
+    /// Cause: the next owner of a shard read all of its hottest entities in one go. Consequence: meanwhile that
+    /// node answered nobody for up to 30 ms, also not the leaders of other shards. Fix: it rests in between.
+    #[tokio::test(start_paused = true)]
+    async fn long_work_rests_and_short_work_does_not() {
+        assert_eq!(four_of(Duration::ZERO).await, Duration::ZERO);
+        let long = Duration::from_millis(2);
+        assert_eq!(four_of(long).await, 4 * long + 3 * REST);
     }
 }

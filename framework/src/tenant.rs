@@ -27,10 +27,6 @@ use crate::{
 /// After a hand-over the journal says who leads within this time.
 const SAID: Duration = Duration::from_millis(20);
 
-/// For so long a hand-over waits until the next owner has read the entities that it will need first. This
-/// node runs them meanwhile.
-const READY: Duration = Duration::from_secs(1);
-
 /// A node's entities, as the cluster sees them.
 pub(crate) struct Entities {
     shared: Weak<Shared>,
@@ -53,14 +49,13 @@ impl Entities {
     /// Has the next owner read the entities that are used most, so that they start soon there.
     async fn make_ready(&self, shared: &Shared, shard: ShardId, to: Member) {
         let (Some(router), Some(kinds)) = (&shared.router, self.kinds.upgrade()) else { return };
-        let now = Instant::now();
-        let millis = shared.millis(now);
+        let millis = shared.millis(Instant::now());
         let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_READY));
         let mut hottest: Vec<_> = hottest.flatten().collect();
         hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
         let hottest: Vec<_> = hottest.into_iter().take(MAX_READY).map(|(_, id)| id).collect();
         if !hottest.is_empty() {
-            router.ready(to, &hottest, now + READY).await;
+            router.ready(to, &hottest).await;
         }
     }
 }

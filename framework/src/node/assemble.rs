@@ -35,7 +35,7 @@ use crate::{
     shared::{AnyKind, Shard, Shared},
     slot::Kind,
     step::DoTogether,
-    task::AbortOnDrop,
+    task::{AbortOnDrop, in_background},
     tenant::Entities,
     transact::local,
 };
@@ -196,13 +196,8 @@ impl Host for Desk {
             let kind = kinds.iter().find(|kind| kind.name() == id.kind())?;
             Some(kind.clone().make_ready(id))
         });
-        // One after the other, those first that are used most: all at once they take the time of everybody whom
-        // this node serves.
-        Box::pin(async move {
-            for one in ready {
-                one.await;
-            }
-        })
+        // Those come first that are used most.
+        Box::pin(in_background(ready))
     }
 
     fn arrived(&self, arrived: Arrived) {

@@ -38,7 +38,7 @@ use duractor_journal::{
     transport::{Channel, Class, Event, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::{
     detour::{Passing, mark, unmark},
@@ -66,6 +66,9 @@ use crate::{
 /// Commands to other nodes that wait for their answers at once, and those of them that nobody waits for. More are refused.
 const MAX_WAITING: usize = 1 << 18;
 
+/// For so long the next owner of a shard reads the entities that it will need first, while the old one runs them. A
+/// node that shuts down has 10 s unless set for all of its shards, one after the other: this leaves room for 30.
+const READY: Duration = Duration::from_millis(300);
 /// Entities that are made ready for one hand-over.
 pub(crate) const MAX_READY: usize = 256;
 
@@ -330,15 +333,15 @@ impl Router {
         host.arrived(Arrived { entity, command, version, payload, options, reply });
     }
 
-    /// Has another node read these entities. Returns when it has, or will not; at `deadline` at the latest.
-    pub(crate) async fn ready(&self, to: Member, entities: &[EntityId], deadline: Instant) {
+    /// Has another node read these entities. Returns when it has, or will not; after [`READY`] at the latest.
+    pub(crate) async fn ready(&self, to: Member, entities: &[EntityId]) {
         let Ok(mut question) = self.pending.ask(to, usize::MAX) else { return };
         let id = question.id;
         let entities = entities.iter().map(|id| (id.kind().to_owned(), id.key().to_owned()));
         let frame = Frame::Ready { id, entities: entities.collect() }.encode();
         if frame.is_ok_and(|frame| self.tell(to, &frame).is_ok()) {
             // It only makes things faster: what became of it does not matter.
-            let _ = timeout_at(deadline, &mut question.answer).await;
+            let _ = timeout(READY, &mut question.answer).await;
         }
     }
 
@@ -348,7 +351,8 @@ impl Router {
         let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
         tokio::spawn(async move {
             if let Some(host) = host {
-                host.make_ready(ids).await;
+                // Nobody waits for the rest: they recover when they are asked.
+                let _ = timeout(READY, host.make_ready(ids)).await;
             }
             if let Some(router) = router.upgrade() {
                 // It only makes things faster: some tries are enough.
