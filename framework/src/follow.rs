@@ -232,16 +232,19 @@ impl Follower {
         }
     }
 
-    /// Entities of an epoch that has ended wait for so long to hear what became of their writes.
+    /// Entities of an epoch that has ended wait for so long to hear what became of their writes. Then those that
+    /// rest leave memory, too.
     fn expect_outcomes(&self, shard: ShardId, epoch: Term) {
-        let (shared, kinds, turn) = (self.shared.clone(), self.kinds.clone(), self.turn.clone());
+        let (shared, kinds) = (self.shared.clone(), self.kinds.clone());
         tokio::spawn(async move {
             sleep(OUTCOME).await;
             if let Some(shard) = shared.shard(shard) {
                 shard.hold.give_up_on(epoch);
             }
-            let _turn = turn.lock().await;
-            kinds.iter().for_each(|kind| kind.evict(shard, None));
+            kinds.iter().for_each(|kind| kind.stop_working(shard, None));
+            for kind in kinds.iter() {
+                kind.evict_gradually(shard).await;
+            }
         });
     }
 

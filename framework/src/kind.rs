@@ -28,7 +28,7 @@ use crate::{
     slot::{Kind, Refused, Slot},
     step::{Decide, DoTogether, Part, Prepare, RawStep},
     stepping::Stepping,
-    task::spawn,
+    task::{gradually, spawn},
 };
 
 impl<E: EventSourced> Kind<E> {
@@ -315,5 +315,9 @@ impl<E: EventSourced> AnyKind for Kind<E> {
         for slot in self.all(|slot| slot.shard == shard) {
             slot.evict(refuse);
         }
+    }
+
+    fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()> {
+        Box::pin(gradually(self.all(|slot| slot.shard == shard), |slot| slot.evict(None)))
     }
 }

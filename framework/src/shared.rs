@@ -108,6 +108,10 @@ pub(crate) trait AnyKind: Send + Sync {
 
     /// The same with every entity of a shard, also those that rest.
     fn evict(&self, shard: ShardId, refuse: Option<&AskError>);
+
+    /// The same a few at a time, and nothing is refused. To leave memory takes an entity that remembers many
+    /// requests some tenths of a millisecond: a shard's all at once hold up whatever else the node serves.
+    fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()>;
 }
 
 /// Hears whether an entity is on the agenda.

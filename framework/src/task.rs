@@ -16,6 +16,8 @@ const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const STRETCH: Duration = Duration::from_micros(500);
 /// And for so long, which is the least that the runtime's timers do.
 const REST: Duration = Duration::from_millis(1);
+/// What is done gradually is done in at most so many steps, so in a second or two however much it is.
+const STEPS: usize = 1000;
 
 /// When a user's time limit is over.
 pub(crate) fn deadline(limit: Duration) -> Instant {
@@ -49,6 +51,17 @@ pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output 
     }
 }
 
+/// Does something with each, with rests: for work that other tasks do then, so that it cannot be timed here.
+pub(crate) async fn gradually<T>(all: Vec<T>, each: impl Fn(T)) {
+    let at_once = all.len().div_ceil(STEPS);
+    for (done, one) in all.into_iter().enumerate() {
+        if done > 0 && done.is_multiple_of(at_once) {
+            sleep(REST).await;
+        }
+        each(one);
+    }
+}
+
 /// A task that ends when this value is dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
 
@@ -71,6 +84,8 @@ impl Drop for AbortOnDrop {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use tokio::time::advance;
 
     use super::*;
@@ -89,5 +104,14 @@ mod tests {
         assert_eq!(four_of(Duration::ZERO).await, Duration::ZERO);
         let long = Duration::from_millis(2);
         assert_eq!(four_of(long).await, 4 * long + 3 * REST);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_done_gradually_ends_in_time_however_much_it_is() {
+        for (count, rests) in [(0, 0), (1, 0), (80, 79), (100 * STEPS, STEPS - 1)] {
+            let (began, done) = (Instant::now(), Cell::new(0));
+            gradually(vec![1; count], |one| done.set(done.get() + one)).await;
+            assert_eq!((done.get(), began.elapsed()), (count, REST * rests as u32));
+        }
     }
 }

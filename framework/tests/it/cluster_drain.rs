@@ -571,6 +571,38 @@ async fn singletons_that_never_finish_are_dropped() {
     stop_all(clusters).await;
 }
 
+/// Cause: a second after a hand-over all entities of the shard left the old owner's memory at once. Consequence: its
+/// other shards, and its next hand-over, stood still for up to 50 ms. Fix: they leave a few at a time.
+#[tokio::test(start_paused = true)]
+async fn entities_of_a_shard_that_was_handed_over_leave_a_few_at_a_time() {
+    let place = Place::new(3);
+    let clusters = place.cluster(3).await;
+    balanced(&clusters[0]).await;
+    let mut nodes = Vec::new();
+    for cluster in &clusters {
+        nodes.push(with_entities(&place, cluster).await);
+    }
+    let leader = place.world.group_of(1).leader;
+    let from = clusters.iter().position(|cluster| Some(cluster.me()) == leader).unwrap();
+    let counters = (0..).map(|n| nodes[from].entity::<Counter>(&n.to_string()).unwrap());
+    for counter in counters.filter(|counter| counter.id().shard(3) == ShardId(1)).take(100) {
+        counter.ask(Count).await.unwrap();
+    }
+    clusters[from].hand_over(ShardId(1), clusters[(from + 1) % 3].me().node).await.unwrap();
+    let mut active = Vec::new();
+    for _ in 0..2000 {
+        active.push(nodes[from].active::<Counter>().unwrap());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    active.dedup();
+    assert!(matches!(active[..], [100, .., 0]), "{active:?}");
+    assert!(active.windows(2).all(|two| two[0].abs_diff(two[1]) <= 2), "{active:?}");
+    for node in &nodes {
+        node.shutdown().await;
+    }
+    stop_all(clusters).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_is_asked_most_is_told() {
     let place = Place::new(3);
