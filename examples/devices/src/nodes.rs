@@ -94,6 +94,12 @@ impl Nodes {
         Ok(self.nodes[0].entity(&format!("device-{number}"))?)
     }
 
+    /// Whether there are several.
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        !self.clusters.is_empty()
+    }
+
     /// How many devices are in memory, on all nodes together.
     ///
     /// # Errors

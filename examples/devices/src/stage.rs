@@ -169,7 +169,11 @@ impl Task {
 async fn report(nodes: &Arc<Nodes>, devices: Vec<usize>, n: u64) -> Result<(), Failure> {
     let report = move |nodes: Arc<Nodes>, device: usize| async move {
         let command = Report { milli: Task::reading(device, n) };
-        match nodes.device(device)?.ask(command).timeout(ANSWER).await? {
+        let entity = nodes.device(device)?;
+        let ask = entity.ask(command).timeout(ANSWER);
+        // Leaders may change on the way, and only what takes effect once is tried again then.
+        let ask = if nodes.is_cluster() { ask.once() } else { ask };
+        match ask.await? {
             count if count == n => Ok(()),
             count => Err(format!("device {device} has {count} readings instead of {n}").into()),
         }
