@@ -288,6 +288,22 @@ fn sim_runs_for_hours() {
     assert!(!failures.exists(), "nothing failed");
 }
 
+/// Cause: all seeds ran in one process, and each of a cluster leaves some memory behind. Consequence: 50 000 would have
+/// needed 90 GB. Fix: one process after the other runs some, and together they say what one would.
+#[test]
+fn sim_says_the_same_of_seeds_in_several_processes() {
+    let [one, several] = [7, 3].map(|seeds| {
+        let line =
+            format!("--scenario log --seed 5 --seeds 7 --hashes --json --per-process {seeds}");
+        let (mut rows, good) = sim(&line);
+        assert!(good && rows.len() == 1, "{rows:?}");
+        rows[0]["seeds_per_s"].take();
+        rows.remove(0)
+    });
+    assert_eq!(one["seeds"], 7, "{one}");
+    assert_eq!(one, several);
+}
+
 #[test]
 fn sim_says_which_planted_bugs_it_found() {
     let (rows, good) = sim("--scenario log --planted ack-before-fsync --seeds 200 --json");

@@ -1,12 +1,10 @@
 //! Long runs: worker processes, one for each core, take turns with the scenarios until the time is over.
-//! Processes and not threads, so that one that dies or grows takes nothing else with it.
 
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
     io::Write as _,
     path::PathBuf,
-    process::{Output, Stdio},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -15,14 +13,16 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Map, Value, json};
-use tokio::{
-    process::Command,
-    runtime,
-    time::{Instant, timeout},
-};
+use serde_json::{Value, json};
+use tokio::{runtime, time::Instant};
 
-use crate::{Args, marks::Marks, report, what::What};
+use crate::{
+    Args,
+    marks::Marks,
+    report,
+    what::What,
+    worker::{self, Worker},
+};
 
 /// How long one worker process is to take: long enough that its start does not count, short enough that
 /// progress is seen.
@@ -67,17 +67,13 @@ impl Tally {
         self.acked += number("acked");
         self.checked += number("checked");
         self.worked += worked;
-        let nothing = Map::new();
         for (sum, name) in [(&mut self.faults, "faults"), (&mut self.counts, "counts")] {
-            for (kind, count) in result[name].as_object().unwrap_or(&nothing) {
-                *sum.entry(kind.clone()).or_default() += count.as_u64().unwrap_or(0);
+            for (kind, count) in worker::counted(result, name) {
+                *sum.entry(kind.to_owned()).or_default() += count;
             }
         }
         self.marks.add(serde_json::from_value(result["marks"].clone()).unwrap_or_default());
-        for found in result["found"].as_array().into_iter().flatten() {
-            let text = found["what"].as_str().unwrap_or_default().to_owned();
-            self.violations.push((found["seed"].as_u64().unwrap_or(0), text));
-        }
+        self.violations.extend(worker::found(result));
     }
 
     fn json(&self, what: What) -> Value {
@@ -180,7 +176,8 @@ impl Hunt<'_> {
         while Instant::now() < self.until && !self.is_stopped() {
             let Some((at, what, first, seeds)) = self.next() else { break };
             let begun = Instant::now();
-            let result = self.one(what, first, seeds);
+            let worker = Worker { what, first, seeds, threads: 1, longest: LONGEST };
+            let result = worker.run(&self.program, self.args);
             if result.is_err() && self.is_stopped() {
                 // Its process heard of it, too.
                 break;
@@ -234,29 +231,6 @@ impl Hunt<'_> {
         Some((at, *what, first, seeds))
     }
 
-    /// One worker process. `Err`: what became of it, where it came to nothing.
-    fn one(&self, what: What, first: u64, seeds: u64) -> Result<Value, String> {
-        let mut command = Command::new(&self.program);
-        command.args(["--scenario", what.name(), "--json", "--threads", "1"]);
-        command.args(["--seed", &first.to_string(), "--seeds", &seeds.to_string()]);
-        if self.args.twice {
-            command.arg("--twice");
-        }
-        let result = output(&mut command, LONGEST).and_then(|output| {
-            serde_json::from_slice(&output.stdout).map_err(|error| {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let said: Vec<_> = said.lines().collect();
-                let said = said[said.len().saturating_sub(20)..].join("\n");
-                format!("ended with {} ({error}):\n{said}", output.status)
-            })
-        });
-        result.map_err(|how| {
-            let (name, last) = (what.name(), first + seeds - 1);
-            let again = format!("sim --scenario {name} --seed {first} --seeds {seeds}");
-            format!("seeds {first} to {last}: their process ({again}) {how}")
-        })
-    }
-
     /// Appends seeds that failed to the file for them, at once: a long run may be stopped.
     fn note(&self, what: What, found: &[(u64, String)]) -> Result<(), String> {
         if found.is_empty() {
@@ -272,17 +246,6 @@ impl Hunt<'_> {
             std::io::Result::Ok(())
         };
         write().map_err(|error| format!("{}: {error}", file.display()))
-    }
-}
-
-/// What a process prints until it ends. `Err`: it does not start, or takes longer than this and is killed.
-fn output(command: &mut Command, longest: Duration) -> Result<Output, String> {
-    let runtime = runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("is not started: {error}"))?;
-    let command = command.stdin(Stdio::null()).kill_on_drop(true);
-    match runtime.block_on(async { timeout(longest, command.output()).await }) {
-        Ok(output) => output.map_err(|error| format!("does not start: {error}")),
-        Err(_) => Err(format!("did not end within {longest:?}, and was killed")),
     }
 }
 
@@ -318,12 +281,5 @@ mod tests {
         let noted = std::fs::read_to_string(failures).expect("a file");
         assert_eq!(noted.lines().count(), found.len());
         assert!(noted.starts_with("log:0 seeds 0 to 49: "), "{noted}");
-    }
-
-    #[test]
-    fn a_process_that_never_ends_is_killed() {
-        let mut command = Command::new("sleep");
-        let ended = output(command.arg("3600"), Duration::from_millis(50));
-        assert!(ended.is_err_and(|how| how.contains("was killed")));
     }
 }

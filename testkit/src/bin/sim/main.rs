@@ -5,6 +5,7 @@ mod marks;
 mod report;
 mod run;
 mod what;
+mod worker;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -15,7 +16,7 @@ use self::{
     what::{Bug, What},
 };
 
-/// A simulation is many small allocations, and none that outlives its seed.
+/// A simulation is many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -74,6 +75,10 @@ struct Args {
     /// Worker threads; with --hours, worker processes. One for each core unless set.
     #[arg(long)]
     threads: Option<usize>,
+    /// Where there are more seeds, one process after the other runs so many: nodes that crashed in a seed leave
+    /// some memory behind, up to 2 MB a seed. Not with --planted or --trace.
+    #[arg(long, value_name = "SEEDS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..))]
+    per_process: u64,
     /// Run the scenarios in turns for so long, over seeds from --seed on.
     #[arg(long, value_name = "H", conflicts_with_all = ["seeds", "planted", "trace", "hashes"])]
     hours: Option<f64>,

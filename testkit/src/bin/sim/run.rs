@@ -2,21 +2,24 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use duractor_testkit::consistency::{Report, Violation};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
     Args,
     marks::Marks,
     what::{Bug, What},
+    worker::{self, Worker},
 };
 
 /// How many violations are printed in full.
@@ -42,8 +45,7 @@ pub(crate) struct Run {
 pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
     let begun = Instant::now();
     let bar = progress(args, what);
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let result = Mutex::new(Run {
+    let mut run = Run {
         what,
         bug,
         first: args.seed,
@@ -54,7 +56,40 @@ pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
         violations: Vec::new(),
         hashes: BTreeMap::new(),
         hash: 0,
-    });
+    };
+    let threads = if args.trace { 1 } else { args.threads.unwrap_or_else(cores) };
+    let is_long = args.seeds > args.per_process && bug.is_none() && !args.trace;
+    match std::env::current_exe() {
+        Ok(program) if is_long => in_processes(args, (&program, threads), &mut run, &bar),
+        _ => here(args, threads, &mut run, &bar),
+    }
+    bar.finish_and_clear();
+    run.violations.sort();
+    run.seconds = begun.elapsed().as_secs_f64();
+    run
+}
+
+/// Has one process after the other run some of the seeds.
+fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, bar: &ProgressBar) {
+    let mut done = 0;
+    while done < args.seeds {
+        let (first, seeds) = (args.seed + done, args.per_process.min(args.seeds - done));
+        // A seed in which time stands still ends its process by itself.
+        let worker = Worker { what: run.what, first, seeds, threads, longest: Duration::MAX };
+        match worker.run(program, args) {
+            Ok(result) => run.take_printed(&result),
+            Err(how) => run.violations.push((first, how)),
+        }
+        done += seeds;
+        bar.inc(seeds);
+    }
+}
+
+/// Runs the seeds in this process.
+fn here(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
+    let (what, bug) = (run.what, run.bug);
+    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let result = Mutex::new(run);
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let n = next.fetch_add(1, Ordering::Relaxed);
@@ -70,15 +105,9 @@ pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
             bar.inc(1);
         }
     };
-    let threads = if args.trace { 1 } else { args.threads.unwrap_or_else(cores) };
     std::thread::scope(|scope| {
         (0..threads).for_each(|_| drop(scope.spawn(work)));
     });
-    bar.finish_and_clear();
-    let mut run = result.into_inner().unwrap_or_else(PoisonError::into_inner);
-    run.violations.sort();
-    run.seconds = begun.elapsed().as_secs_f64();
-    run
 }
 
 /// How many threads run at once.
@@ -132,6 +161,30 @@ impl Run {
         }
     }
 
+    /// Takes in the [`json`](Self::json) of other seeds.
+    fn take_printed(&mut self, result: &Value) {
+        let number = |name: &str| result[name].as_u64().unwrap_or(0);
+        let hash = |hex: &Value| u64::from_str_radix(hex.as_str()?, 16).ok();
+        self.seeds += number("seeds");
+        self.sum.lives += number("lives");
+        self.sum.acked += number("acked");
+        self.sum.checked += number("checked");
+        for (sum, key) in [(&mut self.sum.faults, "faults"), (&mut self.sum.counts, "counts")] {
+            for (name, count) in worker::counted(result, key) {
+                let known = sum.get_key_value(name).map(|(name, _)| *name);
+                // A report's names are for ever, and they are some dozens.
+                let name = known.unwrap_or_else(|| name.to_owned().leak());
+                *sum.entry(name).or_default() += count;
+            }
+        }
+        self.marks.add(serde_json::from_value(result["marks"].clone()).unwrap_or_default());
+        self.violations.extend(worker::found(result));
+        self.hash = self.hash.wrapping_add(hash(&result["hash"]).unwrap_or(0));
+        let hashes = result["hashes"].as_object().into_iter().flatten();
+        self.hashes
+            .extend(hashes.filter_map(|(seed, hex)| seed.parse::<u64>().ok().zip(hash(hex))));
+    }
+
     /// Whether it is as it must be: no violation, but one where a bug was planted.
     pub(crate) fn is_good(&self) -> bool {
         self.violations.is_empty() != self.bug.is_some()
@@ -180,7 +233,7 @@ impl Run {
         row
     }
 
-    pub(crate) fn json(&self) -> serde_json::Value {
+    pub(crate) fn json(&self) -> Value {
         // All seeds, for whoever counts them, as `--hours` does.
         let found = self.violations.iter().enumerate().map(|(n, (seed, what))| {
             let what =

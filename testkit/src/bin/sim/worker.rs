@@ -1,0 +1,83 @@
+//! Worker processes: this program once more, for some seeds of a scenario. One that dies or grows takes nothing else
+//! with it.
+
+use std::{
+    path::Path,
+    process::{Output, Stdio},
+    time::Duration,
+};
+
+use serde_json::Value;
+use tokio::{process::Command, runtime, time::timeout};
+
+use crate::{Args, what::What};
+
+/// What one process is to do.
+pub(crate) struct Worker {
+    pub(crate) what: What,
+    pub(crate) first: u64,
+    /// At least one.
+    pub(crate) seeds: u64,
+    pub(crate) threads: usize,
+    /// After this time it is killed.
+    pub(crate) longest: Duration,
+}
+
+impl Worker {
+    /// What it printed. `Err`: what became of it, where it came to nothing.
+    pub(crate) fn run(&self, program: &Path, args: &Args) -> Result<Value, String> {
+        let Self { what, first, seeds, threads, longest } = *self;
+        let again = format!("--scenario {} --seed {first} --seeds {seeds}", what.name());
+        let line = format!("{again} --json --threads {threads} --per-process {seeds}");
+        let mut command = Command::new(program);
+        command.args(line.split(' '));
+        command.args(args.twice.then_some("--twice")).args(args.hashes.then_some("--hashes"));
+        let result = output(&mut command, longest).and_then(|output| {
+            serde_json::from_slice(&output.stdout).map_err(|error| {
+                let said = String::from_utf8_lossy(&output.stderr);
+                let said: Vec<_> = said.lines().collect();
+                let said = said[said.len().saturating_sub(20)..].join("\n");
+                format!("ended with {} ({error}):\n{said}", output.status)
+            })
+        });
+        let last = first + seeds - 1;
+        result.map_err(|how| format!("seeds {first} to {last}: their process (sim {again}) {how}"))
+    }
+}
+
+/// The seeds that failed in what a process printed, with what they violated.
+pub(crate) fn found(result: &Value) -> impl Iterator<Item = (u64, String)> {
+    result["found"].as_array().into_iter().flatten().map(|found| {
+        let text = found["what"].as_str().unwrap_or_default().to_owned();
+        (found["seed"].as_u64().unwrap_or(0), text)
+    })
+}
+
+/// What a process has counted by name, under `key`.
+pub(crate) fn counted<'a>(result: &'a Value, key: &str) -> Vec<(&'a str, u64)> {
+    let counts = result[key].as_object().into_iter().flatten();
+    counts.map(|(name, count)| (name.as_str(), count.as_u64().unwrap_or(0))).collect()
+}
+
+/// What a process prints until it ends. `Err`: it does not start, or takes longer than this and is killed.
+fn output(command: &mut Command, longest: Duration) -> Result<Output, String> {
+    let runtime = runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| format!("is not started: {error}"))?;
+    let command = command.stdin(Stdio::null()).kill_on_drop(true);
+    match runtime.block_on(async { timeout(longest, command.output()).await }) {
+        Ok(output) => output.map_err(|error| format!("does not start: {error}")),
+        Err(_) => Err(format!("did not end within {longest:?}, and was killed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_never_ends_is_killed() {
+        let mut command = Command::new("sleep");
+        let ended = output(command.arg("3600"), Duration::from_millis(50));
+        assert!(ended.is_err_and(|how| how.contains("was killed")));
+    }
+}
