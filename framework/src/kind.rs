@@ -18,6 +18,7 @@ use crate::{
     entity::EventSourced,
     error::{AskError, is_unreadable},
     follow_ups::FollowUps,
+    idle::Idle,
     intent::{BoxEnvelope, Options, Step, Tell},
     look::{look_at_meta, wake},
     meta::{Judgement, Meta, Origin, is_reserved},
@@ -302,6 +303,13 @@ impl<E: EventSourced> AnyKind for Kind<E> {
         for slot in self.all(|_| true) {
             slot.close(refuse);
         }
+    }
+
+    fn forget_all(&self) {
+        // Dropped outside of the locks: so are the commands that wait in them, and their callers hear of it.
+        let _slots = self.all(|_| true);
+        self.slots.clear();
+        *self.idle() = Idle::new();
     }
 
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {

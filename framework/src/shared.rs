@@ -102,6 +102,10 @@ pub(crate) trait AnyKind: Send + Sync {
     /// Makes every entity finish, or refuse what it has not begun, and leave memory.
     fn close_all(&self, refuse: bool);
 
+    /// Forgets the entities whose actors were ended before they could leave. A kind and its slots hold each other,
+    /// and with them the whole node.
+    fn forget_all(&self);
+
     /// Makes the entities of a shard that have something to do look at whether it may go on. What they
     /// have not begun is refused with `refuse`, where that is given, or is left to their next incarnations.
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>);

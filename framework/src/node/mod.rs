@@ -244,6 +244,7 @@ impl Node {
         }
         // Ends the entities that are left; they answer their callers on the way.
         let _ = self.root.stop_and_wait(None, None).await;
+        self.forget_all();
         self.shared.let_go();
         self.shared.journal.shutdown().await;
         self.shared.snapshots.shutdown().await;
@@ -278,6 +279,11 @@ impl Node {
         self.shared.kill();
         let _ = self.root.kill_and_wait(None).await;
         self.close_all(true);
+        self.forget_all();
+    }
+
+    fn forget_all(&self) {
+        self.all.iter().for_each(|kind| kind.forget_all());
     }
 
     fn close_all(&self, refuse: bool) {

@@ -823,3 +823,17 @@ async fn a_delivery_that_is_too_large_is_refused() {
     assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer is still there");
     finish(node).await;
 }
+
+/// Cause: the entities of a node that was killed stayed in their kind's directory, and each holds its kind.
+/// Consequence: the node's memory was never given back, its journal's neither: 2 MB for each seed of a simulated
+/// cluster. Fix: they are forgotten.
+#[tokio::test(start_paused = true)]
+async fn nothing_is_left_of_a_node_that_was_killed() {
+    let world = World::new();
+    let node = world.start().await;
+    account(&node, "a").ask(Add { by: 1 }).await.unwrap();
+    node.kill().await;
+    drop(node);
+    wait(1000).await;
+    assert_eq!(Arc::strong_count(&world.snapshots), 1);
+}

@@ -75,8 +75,8 @@ struct Args {
     /// Worker threads; with --hours, worker processes. One for each core unless set.
     #[arg(long)]
     threads: Option<usize>,
-    /// Where there are more seeds, one process after the other runs so many: nodes that crashed in a seed leave
-    /// some memory behind, up to 2 MB a seed. Not with --planted or --trace.
+    /// Where there are more seeds, one process after the other runs so many: a seed that ends its process
+    /// takes no more with it. Not with --planted or --trace.
     #[arg(long, value_name = "SEEDS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..))]
     per_process: u64,
     /// Run the scenarios in turns for so long, over seeds from --seed on.
