@@ -73,6 +73,15 @@ fn ask() {
 }
 
 #[test]
+fn ask_at_the_owner_and_at_another_node() {
+    let line = "ask --nodes 3 --writers 4 --entities 5 --shards 3 --seconds 0.2";
+    let results = bench(line, 4, "callers asks_per_s p50_us p99_us");
+    let rows = results.iter().map(|row| format!("{} {}", row["what"], row["at"]).replace('"', ""));
+    let rows: Vec<_> = rows.collect();
+    assert_eq!(rows, ["read owner", "read other", "persist owner", "persist other"]);
+}
+
+#[test]
 fn replay() {
     let results = bench("replay --events 2000 --stream-events 50", 8, "events_per_s events_read");
     for result in results {
@@ -288,19 +297,16 @@ fn sim_runs_for_hours() {
     assert!(!failures.exists(), "nothing failed");
 }
 
-/// Cause: all seeds ran in one process, and each of a cluster leaves some memory behind. Consequence: 50 000 would have
-/// needed 90 GB. Fix: one process after the other runs some, and together they say what one would.
+/// A seed is the same run in any process, and twice in one; and several processes together say what one would.
 #[test]
 fn sim_says_the_same_of_seeds_in_several_processes() {
-    let [one, several] = [7, 3].map(|seeds| {
-        let line =
-            format!("--scenario log --seed 5 --seeds 7 --hashes --json --per-process {seeds}");
-        let (mut rows, good) = sim(&line);
-        assert!(good && rows.len() == 1, "{rows:?}");
-        rows[0]["seeds_per_s"].take();
-        rows.remove(0)
+    let [one, several] = ["--twice", "--per-process 2"].map(|how| {
+        let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
+        assert!(good && rows.len() == 6, "{rows:?}");
+        rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
+        rows
     });
-    assert_eq!(one["seeds"], 7, "{one}");
+    assert!(one.iter().all(|row| row["seeds"] == 3), "{one:?}");
     assert_eq!(one, several);
 }
 
@@ -320,10 +326,13 @@ fn sim_says_which_planted_bugs_it_found() {
 #[test]
 fn sim_names_every_seed_that_failed() {
     let line = "--scenario log --planted ack-before-fsync --finds 12 --seeds 2000 --json";
-    let (rows, _) = sim(line);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let (rows, _) = sim(&format!("{line} --failures {}", file.path().display()));
     let found = rows[0]["found"].as_array().map(Vec::len);
     assert!(found >= Some(12), "{rows:?}");
     assert_eq!(rows[0]["violations"].as_u64(), found.map(|found| found as u64));
+    let noted = std::fs::read_to_string(file.path()).expect("a file");
+    assert_eq!(Some(noted.lines().filter(|line| line.starts_with("log:")).count()), found);
 }
 
 #[test]

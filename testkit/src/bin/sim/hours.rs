@@ -2,9 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::OpenOptions,
-    io::Write as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +18,7 @@ use crate::{
     Args,
     marks::Marks,
     report,
+    run::note_failures,
     what::What,
     worker::{self, Worker},
 };
@@ -36,6 +35,8 @@ const FIRST_SEEDS: u64 = 50;
 const SAY: Duration = Duration::from_secs(60);
 /// Once so many processes of a scenario came to nothing, more of them tell nothing new.
 const MOST_LOST: u32 = 20;
+/// Where seeds that failed are noted, unless it is said.
+const FAILURES: &str = "sim-failures.txt";
 
 /// What a scenario gave so far.
 #[derive(Default)]
@@ -195,7 +196,9 @@ impl Hunt<'_> {
             let new = tally.violations[before..].to_vec();
             self.say(report::line(&tallies));
             drop(tallies);
-            self.note(what, &new)?;
+            // At once: a long run may be stopped.
+            let file = self.args.failures.as_deref().unwrap_or(Path::new(FAILURES));
+            note_failures(file, what, &new)?;
         }
         Ok(())
     }
@@ -229,23 +232,6 @@ impl Hunt<'_> {
         let first = tally.next;
         tally.next += seeds;
         Some((at, *what, first, seeds))
-    }
-
-    /// Appends seeds that failed to the file for them, at once: a long run may be stopped.
-    fn note(&self, what: What, found: &[(u64, String)]) -> Result<(), String> {
-        if found.is_empty() {
-            return Ok(());
-        }
-        let file = &self.args.failures;
-        let write = || {
-            let mut out = OpenOptions::new().create(true).append(true).open(file)?;
-            for (seed, text) in found {
-                let text = text.lines().next().unwrap_or_default();
-                writeln!(out, "{}:{seed} {text}", what.name())?;
-            }
-            std::io::Result::Ok(())
-        };
-        write().map_err(|error| format!("{}: {error}", file.display()))
     }
 }
 

@@ -82,9 +82,9 @@ struct Args {
     /// Run the scenarios in turns for so long, over seeds from --seed on.
     #[arg(long, value_name = "H", conflicts_with_all = ["seeds", "planted", "trace", "hashes"])]
     hours: Option<f64>,
-    /// Where --hours appends seeds that failed.
-    #[arg(long, value_name = "FILE", default_value = "sim-failures.txt")]
-    failures: PathBuf,
+    /// Append seeds that failed to this file. With --hours that is sim-failures.txt unless set.
+    #[arg(long, value_name = "FILE")]
+    failures: Option<PathBuf>,
     /// Where --hours writes a page about what it did.
     #[arg(long, value_name = "FILE", requires = "hours")]
     report: Option<PathBuf>,
@@ -173,6 +173,10 @@ fn main() -> ExitCode {
         }
         if bug.is_none() {
             run.tell();
+        }
+        if let Some(Err(error)) = args.failures.as_deref().map(|file| run.note(file)) {
+            eprintln!("sim: {error}");
+            good = false;
         }
         runs.push(run);
     }

@@ -2,6 +2,8 @@
 
 use std::{
     collections::BTreeMap,
+    fs::OpenOptions,
+    io::Write as _,
     path::Path,
     sync::{
         Mutex, PoisonError,
@@ -81,6 +83,7 @@ fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, 
             Err(how) => run.violations.push((first, how)),
         }
         done += seeds;
+        bar.set_message(run.so_far());
         bar.inc(seeds);
     }
 }
@@ -102,12 +105,36 @@ fn here(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
             result.take(args, seed, report);
             let enough = bug.is_some() && result.violations.len() >= args.finds;
             stop.fetch_or(enough, Ordering::Relaxed);
+            bar.set_message(result.so_far());
             bar.inc(1);
         }
     };
     std::thread::scope(|scope| {
         (0..threads).for_each(|_| drop(scope.spawn(work)));
     });
+}
+
+/// Appends seeds that failed to a file, each as `--replay` takes it and with the first line of what it violated.
+///
+/// # Errors
+/// The file cannot be written.
+pub(crate) fn note_failures(
+    file: &Path,
+    what: What,
+    found: &[(u64, String)],
+) -> Result<(), String> {
+    if found.is_empty() {
+        return Ok(());
+    }
+    let write = || {
+        let mut out = OpenOptions::new().create(true).append(true).open(file)?;
+        for (seed, text) in found {
+            let text = text.lines().next().unwrap_or_default();
+            writeln!(out, "{}:{seed} {text}", what.name())?;
+        }
+        std::io::Result::Ok(())
+    };
+    write().map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// How many threads run at once.
@@ -133,8 +160,9 @@ fn progress(args: &Args, what: What) -> ProgressBar {
     if args.trace {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{msg:9} {wide_bar} {pos}/{len} {per_sec} {eta}");
-    let bar = ProgressBar::new(args.seeds).with_message(what.name());
+    let style =
+        ProgressStyle::with_template("{prefix:9} {wide_bar} {pos}/{len} {per_sec} {eta} {msg}");
+    let bar = ProgressBar::new(args.seeds).with_prefix(what.name());
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
@@ -183,6 +211,17 @@ impl Run {
         let hashes = result["hashes"].as_object().into_iter().flatten();
         self.hashes
             .extend(hashes.filter_map(|(seed, hex)| seed.parse::<u64>().ok().zip(hash(hex))));
+    }
+
+    /// For the progress bar.
+    fn so_far(&self) -> String {
+        let (acked, faults) = (self.sum.acked, self.sum.faults.values().sum::<u64>());
+        format!("{acked} acked, {faults} faults, {} violations", self.violations.len())
+    }
+
+    /// Appends the seeds that failed to a file.
+    pub(crate) fn note(&self, file: &Path) -> Result<(), String> {
+        note_failures(file, self.what, &self.violations)
     }
 
     /// Whether it is as it must be: no violation, but one where a bug was planted.
