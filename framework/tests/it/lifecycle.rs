@@ -4,7 +4,9 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{AskError, EntityId, EntitySettings, Journal, Node, Seq, SnapshotStore, TookEffect};
+use duractor::{
+    AskError, EntityId, EntitySettings, Eviction, Journal, Node, Seq, SnapshotStore, TookEffect,
+};
 use duractor_journal::{AppendBatch, JournalError, NewEvent, Timestamp};
 use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
 use futures_util::future::BoxFuture;
@@ -146,6 +148,22 @@ async fn the_least_recently_used_leaves_first() {
     assert_eq!(a.ask(Get {}).await.unwrap(), 0);
     assert!(matches!(b.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_frequency_a_rush_of_new_entities_does_not_drive_out_one_that_is_used_much() {
+    for (eviction, stays) in
+        [(Eviction::LeastFrequentlyUsed, true), (Eviction::LeastRecentlyUsed, false)]
+    {
+        let settings = EntitySettings::default().active_limit(3).eviction(eviction);
+        let node = World::new().start_with(settings).await;
+        for key in ["hot"; 10].into_iter().chain(["a", "b", "c", "d", "e"]) {
+            account(&node, key).ask(Get {}).await.unwrap();
+            wait(10).await;
+        }
+        assert_eq!(duractor::testing::is_active(&account(&node, "hot")), stays, "{eviction:?}");
+        finish(node).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

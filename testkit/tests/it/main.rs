@@ -10,6 +10,7 @@ mod disk_engine;
 mod disk_faults;
 mod entity;
 mod entity_faults;
+mod hand_over;
 mod nodes;
 mod outside;
 mod pages;

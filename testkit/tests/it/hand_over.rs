@@ -1,0 +1,96 @@
+//! Hand-overs between whole nodes with real journal groups: what the next owner does before, and who is none.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::{cell::Cell, time::Duration};
+
+use duractor::{
+    NodeId, ShardId,
+    cluster::{Cluster, ClusterError, Refusal},
+    prelude::*,
+};
+use duractor_testkit::sim::{Sim, World};
+
+thread_local! {
+    /// How many events were applied, on all nodes: a run has one thread.
+    static APPLIED: Cell<u64> = const { Cell::new(0) };
+}
+
+#[derive(Event)]
+struct Counted;
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Count;
+
+struct Counter;
+
+impl EventSourced for Counter {
+    const KIND: &'static str = "counter";
+    type State = u64;
+    type Event = Counted;
+    type Commands = (Count,);
+
+    fn apply(count: &mut u64, _: &Counted) {
+        APPLIED.set(APPLIED.get() + 1);
+        *count += 1;
+    }
+}
+
+impl Handle<Count> for Counter {
+    fn handle(&self, _: &u64, _: Count, _: &Context) -> Effect<Self, u64> {
+        Self::persist(Counted).reply(|count| *count)
+    }
+}
+
+fn sim() -> Sim {
+    Sim::new(|node, _: &World| node.register(Counter))
+}
+
+async fn count(world: &World, times: u64) {
+    for _ in 0..times {
+        world.ask::<Counter, _>("one", Count).await.unwrap();
+    }
+}
+
+/// The counter's owner, its shard, and another node. From now on only the test moves leaderships.
+async fn owner(world: &World) -> (Cluster, ShardId, NodeId) {
+    world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
+    world.advance(Duration::from_secs(1)).await;
+    let groups = world.cluster(1).unwrap().status().groups;
+    let counter = world.node(1).unwrap().entity::<Counter>("one").unwrap();
+    let shard = counter.id().shard(groups.len() as u16);
+    let leader = counter.owner().map_or(1, |owner| owner.0);
+    (world.cluster(leader).unwrap(), shard, NodeId(leader % 3 + 1))
+}
+
+#[test]
+fn the_next_owner_recovers_what_is_used_before_it_is_asked() {
+    let outcome = sim().run(1, async |world: World| {
+        count(&world, 20).await;
+        let ((owner, shard, next), before) = (owner(&world).await, APPLIED.get());
+        owner.hand_over(shard, next).await.unwrap();
+        assert_eq!(APPLIED.get() - before, 20, "it has read ahead");
+        count(&world, 1).await;
+        assert_eq!(APPLIED.get() - before, 21, "and does not replay again");
+    });
+    outcome.passed();
+}
+
+#[test]
+fn a_replica_that_is_behind_gets_no_shard_until_it_has_caught_up() {
+    let outcome = sim().run(1, async |world: World| {
+        count(&world, 1).await;
+        let (owner, shard, next) = owner(&world).await;
+        world.stall_disk(next.0, Duration::from_secs(60));
+        count(&world, 150).await;
+        let refused = owner.hand_over(shard, next).await;
+        let lags =
+            matches!(refused, Err(ClusterError::Refused(Refusal::Lags { entries: 150.., .. })));
+        assert!(lags, "{refused:?}");
+        world.heal();
+        let taken = async || owner.hand_over(shard, next).await.is_ok();
+        world.until("it takes the shard", Duration::from_secs(30), taken).await;
+    });
+    outcome.passed();
+}
