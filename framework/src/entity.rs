@@ -31,12 +31,12 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     /// Changes the state by one event.
     fn apply(state: &mut Self::State, event: &Self::Event);
 
-    /// How entities of this kind behave. Asked once, when the kind is registered.
+    /// How entities of this kind behave. Asked while the node is set up, and not later.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default()
     }
 
-    /// Labels to find the event by in projections.
+    /// Labels that are stored with the event, for [projections](crate::Committed::tags).
     fn tags(&self, event: &Self::Event) -> Vec<String> {
         let _ = event;
         Vec::new()

@@ -288,7 +288,7 @@ impl AskError {
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// A kind, or the name of a singleton or a schedule, is not allowed.
+    /// A kind, or the name of a singleton, a schedule or a projection, is not allowed.
     #[error(transparent)]
     InvalidId(#[from] InvalidId),
     /// Two entities were registered under one kind.
@@ -303,7 +303,7 @@ pub enum NodeError {
         /// The kind.
         kind: &'static str,
     },
-    /// Two singletons have one name.
+    /// Two singletons, schedules or projections have one name.
     #[error("the singleton {name:?} was added twice")]
     DuplicateSingleton {
         /// The name.
@@ -318,6 +318,22 @@ pub enum NodeError {
         expression: String,
         /// What is wrong with it.
         reason: String,
+    },
+    /// A projection is of a kind of entity that the node does not have.
+    #[error("the projection {name:?} is of the kind {kind:?}, which is not registered")]
+    ProjectionWithoutKind {
+        /// The projection's name.
+        name: &'static str,
+        /// The kind.
+        kind: &'static str,
+    },
+    /// A projection would miss events, and not know it: its kind deletes them, as one with durable state does.
+    #[error("the projection {name:?} would miss events, as the kind {kind:?} deletes them")]
+    ProjectionOfDeleted {
+        /// The projection's name.
+        name: &'static str,
+        /// The kind.
+        kind: &'static str,
     },
     /// Two handlers of the leader take one command.
     #[error("two handlers of the leader take {name:?}")]

@@ -90,6 +90,7 @@
 //! | to send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
 //! | to send them from a process that is no node of the cluster | [`Client`] |
 //! | to go through all entities of a kind | [`Node::keys`] |
+//! | a read model over all of them | [`Projection`], [`NodeBuilder::projection`] |
 //! | one task in the whole cluster, or several | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
 //! | one that runs at certain times | [`NodeBuilder::scheduled`], [`Schedule`] |
 //! | what only the leader does | [`Leader`], [`NodeBuilder::leader_handler`] |
@@ -137,6 +138,7 @@
 //! keys                      which entities of a kind there are
 //! entity_ref, parts         the way in; what effects may have beside events and an answer
 //! singleton, schedule/      tasks of which one runs in the cluster; those that run at certain times
+//! projection/               read models that follow the events of a kind
 //! transact/                 commands on several entities, all carried out or none
 //! coordination/, leader/    locks and the like as entities; the owner of shard 0
 //! node/                     all of it together
@@ -219,6 +221,7 @@ mod pending;
 #[doc(hidden)]
 pub mod planted;
 mod post;
+mod projection;
 mod replica;
 mod route;
 mod runs;
@@ -262,6 +265,7 @@ pub use leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadershi
 pub use ledger::LedgerCounts;
 pub use node::{Node, NodeBuilder};
 pub use outcome::{Outcome, Undelivered};
+pub use projection::{Chunk, Committed, Projection, Resume};
 pub use schedule::{Occurrence, Schedule};
 pub use settings::{EntitySettings, Eviction};
 pub use singleton::Singleton;
@@ -269,8 +273,8 @@ pub use transact::{Done, Ticket, Transaction, TransactionError, Veto};
 
 pub use duractor_derive::{Command, Event, Payload};
 pub use duractor_journal::{
-    Effect as TookEffect, EntityId, Env, Journal, JournalError, Member, NodeId, RequestId, Seq,
-    ShardId, Timestamp,
+    Effect as TookEffect, EntityId, Env, Journal, JournalError, Member, NodeId, Position,
+    RequestId, Seq, ShardId, Timestamp,
 };
 pub use duractor_snapshot::SnapshotStore;
 

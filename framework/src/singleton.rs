@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, ShardId, Term, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Journal, ShardId, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
@@ -252,6 +252,14 @@ impl Singleton {
     pub(crate) fn now(&self) -> Result<Timestamp, AskError> {
         let shared = self.shared.upgrade().ok_or(AskError::ShuttingDown)?;
         Ok(shared.env.clock.now())
+    }
+
+    /// The node's journal.
+    ///
+    /// # Errors
+    /// [`AskError::ShuttingDown`]: the node is gone.
+    pub(crate) fn journal(&self) -> Result<Arc<dyn Journal>, AskError> {
+        Ok(self.shared.upgrade().ok_or(AskError::ShuttingDown)?.journal.clone())
     }
 
     /// An entity, as [`Node::entity`](crate::Node::entity).

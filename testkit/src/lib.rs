@@ -18,12 +18,13 @@
 //! | [`linear`] | a checker of linearizability |
 //! | [`recorded`] | journals of older releases, as texts that tests replay |
 //! | [`entity`] | the entity test kit, for plain `#[test]`s of an application's entities |
+//! | [`projection`] | the test kit for an application's projections |
 //! | [`sim`] | simulated clusters for tests of an application |
 //! | [`process`] | clusters of real processes, for `stage` and the binaries `crash` and `bench` |
 //! | [`stage`] | scripts that run on simulated nodes and on real processes |
 //! | `pages` | the pages of `docs` as doc tests |
 //!
-//! For an application's own tests: [`entity`], [`recorded`], [`sim`], [`stage`] and [`linear`].
+//! For an application's own tests: [`entity`], [`projection`], [`recorded`], [`sim`], [`stage`] and [`linear`].
 
 #[doc(hidden)]
 pub mod bank;
@@ -41,6 +42,7 @@ pub mod nodes;
 mod pages;
 #[doc(hidden)]
 pub mod process;
+pub mod projection;
 mod rare;
 pub mod recorded;
 pub mod rng;
@@ -55,4 +57,5 @@ pub use disk::{DiskFaults, Fault, Keep, Op, Rule, SimDisk};
 pub use duractor::sometimes;
 pub use entity::EntityTestKit;
 pub use env::{SimEnv, run_sim};
+pub use projection::ProjectionTestKit;
 pub use rng::Rng;

@@ -14,6 +14,7 @@ pages! {
     Messages: "messages.md",
     Transactions: "transactions.md",
     Coordination: "coordination.md",
+    Projections: "projections.md",
     Testing: "testing.md",
     Clusters: "clusters.md",
     Operations: "operations.md",

@@ -54,6 +54,18 @@ impl Watchdog {
     }
 }
 
+/// Ends the process where a step of a test kit never ends: a task that never waits cannot be ended by itself.
+pub(crate) fn watch(kit: &'static str) -> Watchdog {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    Watchdog::new(LOOK, move || {
+        let text = format!(
+            "\n{test} hangs: a step of its `{kit}` never ends, as time stands still. Something never \
+             waits, as entities that send each other commands for ever, or blocks the thread.\n"
+        );
+        end(&text)
+    })
+}
+
 /// Ends the process of a test that hangs, and says why.
 pub(crate) fn end(text: &str) -> ! {
     // What `eprintln!` writes is kept for the end of the test, which never comes.

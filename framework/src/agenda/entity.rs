@@ -22,9 +22,19 @@ const MAILBOX: usize = 1 << 16;
 
 /// The agenda of a shard, where there are `shards`.
 pub(crate) fn agenda_of(shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
+    entity_in(KIND, "", shard, shards)
+}
+
+/// The entity of a kind that stands for a shard, and is in it: the first of some keys that begin with `prefix`.
+pub(crate) fn entity_in(
+    kind: &str,
+    prefix: &str,
+    shard: ShardId,
+    shards: u16,
+) -> Result<EntityId, InvalidId> {
     let mut n = 0_u64;
     loop {
-        let id = EntityId::new(KIND, &format!("{}-{n}", shard.0))?;
+        let id = EntityId::new(kind, &format!("{prefix}{}-{n}", shard.0))?;
         if id.shard(shards) == shard {
             return Ok(id);
         }

@@ -34,7 +34,7 @@ use self::{
     entity::{Enter, Leave},
 };
 pub(crate) use self::{
-    entity::{Agenda, agenda_of},
+    entity::{Agenda, agenda_of, entity_in},
     keeper::{keep, nothing_in},
 };
 use crate::{

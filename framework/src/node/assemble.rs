@@ -56,6 +56,7 @@ pub(super) struct Registered {
 pub(super) struct Entry {
     pub(super) kind: &'static str,
     pub(super) id: TypeId,
+    pub(super) deletes_events: bool,
     pub(super) check: fn() -> Result<(), NodeError>,
     pub(super) register: Registration,
 }

@@ -25,6 +25,7 @@ use crate::{
     error::NodeError,
     leader::{Forward, Handlers, Leader, Setup},
     meta::is_reserved,
+    projection::Cursors,
     replica::{Replicas, Voters},
     route::Router,
     schedule::Schedules,
@@ -52,6 +53,7 @@ impl Node {
             quiet: false,
             kinds: Vec::new(),
             singletons: Vec::new(),
+            projected: Vec::new(),
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
@@ -79,6 +81,8 @@ pub struct NodeBuilder {
     quiet: bool,
     kinds: Vec<Entry>,
     singletons: Vec<Result<Plan, NodeError>>,
+    /// The names of projections, each with its kind.
+    projected: Vec<(&'static str, &'static str)>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
@@ -97,13 +101,14 @@ impl NodeBuilder {
     }
 
     pub(crate) fn register_arc<E: EventSourced>(mut self, entity: Arc<E>) -> Self {
+        let deletes_events = entity.settings().delete_events;
         let register: Registration = Box::new(move |shared| {
             let kind = Kind::new(entity, shared.clone());
             let idle_timeout = kind.settings().idle_timeout;
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
         let (kind, id) = (E::KIND, TypeId::of::<E>());
-        self.kinds.push(Entry { kind, id, check: check::<E>, register });
+        self.kinds.push(Entry { kind, id, deletes_events, check: check::<E>, register });
         self
     }
 
@@ -249,6 +254,7 @@ impl NodeBuilder {
             .register(Barriers::new(warden.clone()))
             .register(Coordinator)
             .register(Schedules)
+            .register(Cursors)
     }
 
     /// Whether what was registered fits together. Returns the singletons, and the leader's handlers.
@@ -259,6 +265,7 @@ impl NodeBuilder {
             return Err(NodeError::DuplicateKind { kind: twice[0] });
         }
         self.kinds.iter().try_for_each(|entry| (entry.check)())?;
+        self.check_projected()?;
         let singletons = self.singletons.iter().cloned().collect::<Result<Vec<_>, _>>()?;
         let mut names: Vec<_> = singletons.iter().map(|plan| plan.name().to_owned()).collect();
         names.sort_unstable();

@@ -28,6 +28,7 @@ mod link_peers;
 mod locks;
 mod ownership;
 mod pipeline;
+mod projections;
 mod replicas;
 mod routing;
 mod schedules;

@@ -19,29 +19,14 @@ use super::{
     ran::{Happened, Ran},
     stores::{Live, Stores},
 };
-use crate::{
-    env::SimEnv,
-    watchdog::{LOOK, Watchdog, end},
-};
+use crate::env::SimEnv;
 
 /// How long a step takes at least. The clock is paused: it moves on only once nothing else is left
 /// to do, so after this, however short, everything that could happen has happened.
 pub(super) const SETTLE: Duration = Duration::from_millis(1);
 
-/// Ends the process where a step never ends: a task that never waits cannot be ended by itself.
-pub(super) fn watch() -> Watchdog {
-    let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    Watchdog::new(LOOK, move || {
-        let text = format!(
-            "\n{test} hangs: a step of its `EntityTestKit` never ends, as time stands still. Something never \
-             waits, as entities that send each other commands for ever, or blocks the thread.\n"
-        );
-        end(&text)
-    })
-}
-
 /// Adds a kind of entity to a node.
-pub(super) type Register = Box<dyn Fn(NodeBuilder) -> NodeBuilder>;
+pub(crate) type Register = Box<dyn Fn(NodeBuilder) -> NodeBuilder>;
 
 /// What the replies' check found, by tasks that nobody waits for.
 type Failures = Arc<Mutex<Vec<String>>>;

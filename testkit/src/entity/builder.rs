@@ -12,7 +12,7 @@ use duractor_snapshot::{Retention, Snapshot};
 use tokio::runtime::Handle;
 
 use super::{
-    bench::{Bench, Register, watch},
+    bench::{Bench, Register},
     checks::{Check, Off},
     kit::EntityTestKit,
     observe::{Observer, Same},
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     env::{SimEnv, paused_runtime},
     recorded::entities,
+    watchdog::watch,
 };
 
 /// Events in one batch of what is given.
@@ -88,15 +89,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     #[track_caller]
     pub fn given_events(mut self, events: impl IntoIterator<Item = E::Event>) -> Self {
         for event in events {
-            let schema = event.schema();
-            match event.encode() {
-                Ok(payload) => {
-                    let tags = self.entity.tags(&event);
-                    let event = NewEvent::new(schema.name, schema.version, payload);
-                    self.given.push(Given::Event(NewEvent { tags, ..event }));
-                }
-                Err(error) => panic!("a given event does not encode: {error}"),
-            }
+            self.given.push(Given::Event(stored(self.entity.as_ref(), &event)));
         }
         self
     }
@@ -200,7 +193,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             Ok(runtime) => runtime,
             Err(error) => panic!("no runtime for the entity test kit: {error}"),
         };
-        let _watched = watch();
+        let _watched = watch("EntityTestKit");
         match runtime.block_on(self.begin()) {
             Ok(bench) => EntityTestKit::new_on(runtime, bench),
             Err(failure) => panic!("{failure}"),
@@ -214,6 +207,16 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         let observer = Observer { entity: self.entity, id, stores, env, same: self.same };
         Writer::store(&observer, self.given).await?;
         Bench::new(observer, sim, self.kinds, self.off, self.recover_each_time).await
+    }
+}
+
+/// An event that a test gives, as its entity would have written it.
+#[track_caller]
+pub(crate) fn stored<E: EventSourced>(entity: &E, event: &E::Event) -> NewEvent {
+    let (schema, tags) = (event.schema(), entity.tags(event));
+    match event.encode() {
+        Ok(payload) => NewEvent { tags, ..NewEvent::new(schema.name, schema.version, payload) },
+        Err(error) => panic!("a given event does not encode: {error}"),
     }
 }
 

@@ -7,13 +7,14 @@ use duractor_journal::{EntityId, EventRecord};
 use tokio::{runtime::Runtime, time::sleep};
 
 use super::{
-    bench::{Bench, SETTLE, watch},
+    bench::{Bench, SETTLE},
     builder::EntityTestKitBuilder,
     checks,
     observe::decode_state,
     ran::{Happened, Ran},
     stores::Fail,
 };
+use crate::watchdog::watch;
 
 /// One entity on a node of its own, with stores in memory and a clock that the test moves. See the
 /// [module](super) for a guide.
@@ -28,7 +29,7 @@ pub struct EntityTestKit<E: EventSourced> {
 /// A step's failure becomes a panic at the line of the test.
 macro_rules! step {
     ($kit:ident, $step:expr) => {{
-        let _watched = watch();
+        let _watched = watch("EntityTestKit");
         match $kit.runtime.block_on($step) {
             Ok(result) => result,
             Err(failure) => panic!("{failure}"),

@@ -333,7 +333,9 @@ mod ran;
 mod stores;
 pub(crate) mod tree;
 
+pub(crate) use bench::Register;
 pub use builder::EntityTestKitBuilder;
+pub(crate) use builder::stored;
 pub use checks::Check;
 pub(crate) use checks::ORDER;
 pub use kit::EntityTestKit;

@@ -14,6 +14,7 @@ mod hand_over;
 mod nodes;
 mod outside;
 mod pages;
+mod projection;
 mod sim;
 mod stage;
 mod tools;

@@ -1,12 +1,15 @@
-//! Tasks: those of which one runs in the cluster, those that run at certain times, and what only the leader
-//! does.
+//! Tasks: those of which one runs in the cluster, those that run at certain times, projections, and what only
+//! the leader does.
 
 use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
+    entity::EventSourced,
+    error::NodeError,
     intent::SideError,
     leader::Leadership,
+    projection::{self, Projection},
     schedule::{self, Occurrence, Schedule},
     singleton::{Plan, Singleton},
 };
@@ -157,6 +160,25 @@ impl NodeBuilder {
     {
         self.singletons.push(Plan::each(name, run));
         self
+    }
+
+    /// Adds a [`Projection`]: a [worker in each shard](Self::shard_workers) gives it the shard's events. Register
+    /// it on every node. One that is new begins with the first event that there is.
+    pub fn projection<P: Projection>(mut self, projection: P) -> Self {
+        self.projected.push((P::NAME, <P::Entity as EventSourced>::KIND));
+        self.singletons.push(projection::plan(projection));
+        self
+    }
+
+    /// Whether all projections get the events of their kinds.
+    pub(super) fn check_projected(&self) -> Result<(), NodeError> {
+        self.projected.iter().try_for_each(|&(name, kind)| {
+            match self.kinds.iter().find(|entry| entry.kind == kind) {
+                None => Err(NodeError::ProjectionWithoutKind { name, kind }),
+                Some(of) if of.deletes_events => Err(NodeError::ProjectionOfDeleted { name, kind }),
+                Some(_) => Ok(()),
+            }
+        })
     }
 
     /// Adds a handler that only the cluster's leader runs: any node calls it by

@@ -1,0 +1,238 @@
+//! Projections: which events they are given, where they go on, and what is refused.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use duractor::{
+    Chunk, EntityId, EntitySettings, Journal, Node, NodeError, Position, Projection, Resume,
+    ShardId, SideError, Singleton,
+};
+use duractor_journal::{AppendBatch, NewEvent, Timestamp};
+use tokio::time::sleep;
+
+use crate::common::{
+    group::{Group, View},
+    *,
+};
+
+/// Less than a worker waits until it has on record how far it is, and more.
+const SOON: Duration = Duration::from_millis(50);
+const LATER: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+struct Model {
+    /// What it was given: whose, and how much.
+    seen: Vec<(String, i64)>,
+    /// Where it keeps how far it is.
+    positions: Option<BTreeMap<ShardId, Position>>,
+    /// It fails where it is given this amount, once.
+    fails_at: Option<i64>,
+    /// By a panic.
+    panics: bool,
+    chunks: usize,
+}
+
+#[derive(Default, Clone)]
+struct Added(Arc<Mutex<Model>>);
+
+impl Added {
+    fn with_positions() -> Self {
+        let added = Self::default();
+        added.model().positions = Some(BTreeMap::new());
+        added
+    }
+
+    fn model(&self) -> MutexGuard<'_, Model> {
+        self.0.lock().unwrap()
+    }
+
+    fn of(&self, key: &str) -> Vec<i64> {
+        self.model().seen.iter().filter(|(of, _)| of == key).map(|(_, by)| *by).collect()
+    }
+
+    async fn start(&self, world: &World) -> Node {
+        world.builder().register(Account::default()).projection(self.clone()).start().await.unwrap()
+    }
+}
+
+impl Projection for Added {
+    const NAME: &'static str = "added";
+    type Entity = Account;
+
+    async fn project(&self, chunk: Chunk<Moved>, worker: &Singleton) -> Result<(), SideError> {
+        let mut model = self.model();
+        let mut seen = Vec::new();
+        for one in chunk.events {
+            let Moved::Added { by } = one.event else { continue };
+            if model.fails_at.take_if(|at| *at == by).is_some() {
+                let panics = model.panics;
+                drop(model);
+                assert!(!panics, "as it was told to");
+                return Err("the read model is away".into());
+            }
+            seen.push((one.key, by));
+        }
+        if let Some(positions) = &mut model.positions {
+            let stored = positions.entry(worker.shard()).or_default();
+            if *stored != chunk.after {
+                return Err("these events do not follow those that are stored".into());
+            }
+            *stored = chunk.through;
+        }
+        model.seen.extend(seen);
+        model.chunks += 1;
+        Ok(())
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+        Ok(self.model().positions.as_ref().map_or(Resume::Recorded, |positions| {
+            Resume::After(positions.get(&worker.shard()).copied().unwrap_or_default())
+        }))
+    }
+}
+
+async fn add(node: &Node, key: &str, by: i64) {
+    account(node, key).ask(Add { by }).await.unwrap();
+    sleep(SOON).await;
+}
+
+/// Writes events while no node runs.
+async fn write(world: &World, kind: &str, key: &str, events: Vec<NewEvent>) {
+    let entity = EntityId::new(kind, key).unwrap();
+    let epoch = world.journal.claim(entity.shard(world.journal.shards())).await.unwrap();
+    let expected_seq = world.journal.head(&entity).await.unwrap().last_seq;
+    let (timestamp, request) = (Timestamp(0), None);
+    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request, events };
+    world.journal.append(batch).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_is_given_the_events_of_its_kind_in_order_from_the_first_on() {
+    let (world, added) = (World::new(), Added::default());
+    let keys = ["a", "b", "c", "d", "e"];
+    let before = world.start().await;
+    for key in keys {
+        account(&before, key).ask(AddMany { each: vec![1, 2] }).await.unwrap().unwrap();
+    }
+    before.kill().await;
+    write(&world, "other", "a", vec![NewEvent::new("unknown", 1, "?")]).await;
+    let node = added.start(&world).await;
+    for key in keys {
+        // The delivery is an event of the framework in the account's stream.
+        account(&node, key).ask(DeliverWhen { key: "z".into() }).await.unwrap();
+        add(&node, key, 3).await;
+    }
+    assert_eq!(keys.map(|key| added.of(key)), keys.map(|_| vec![1, 2, 3]));
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_crash_only_what_was_not_on_record_comes_again() {
+    for (added, seen) in
+        [(Added::default(), &[1, 2, 2, 3][..]), (Added::with_positions(), &[1, 2, 3])]
+    {
+        let world = World::new();
+        let node = added.start(&world).await;
+        add(&node, "a", 1).await;
+        sleep(LATER).await;
+        add(&node, "a", 2).await;
+        node.kill().await;
+        let node = added.start(&world).await;
+        add(&node, "a", 3).await;
+        assert_eq!(added.of("a"), seen);
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_it_failed_at_comes_again_and_nothing_before() {
+    for panics in [false, true] {
+        let added = Added::default();
+        *added.model() = Model { fails_at: Some(2), panics, ..Model::default() };
+        let node = added.start(&World::new()).await;
+        for by in [1, 2, 3] {
+            add(&node, "a", by).await;
+        }
+        sleep(LATER).await;
+        assert_eq!((added.of("a"), added.model().fails_at), (vec![1, 2, 3], None));
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_model_that_was_emptied_is_built_anew() {
+    let added = Added::with_positions();
+    let node = added.start(&World::new()).await;
+    add(&node, "a", 1).await;
+    sleep(30 * LATER).await;
+    assert_eq!(added.of("a"), [1]);
+    *added.model() = Model { positions: Some(BTreeMap::new()), ..Model::default() };
+    sleep(6 * LATER).await;
+    assert_eq!(added.of("a"), [1]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_goes_on_at_the_next_owner() {
+    let (group, added) = (Group::new(), [Added::default(), Added::default()]);
+    let views = [View::new(&group, 1), View::new(&group, 2)];
+    let mut nodes = Vec::new();
+    for (view, added) in views.iter().zip(&added) {
+        let node = view.builder().register(Account::default()).projection(added.clone());
+        nodes.push(node.start().await.unwrap());
+    }
+    for (leader, by) in [(0, 1), (1, 2), (0, 3)] {
+        group.elect(Some(&views[leader]), &[&views[0], &views[1]]);
+        sleep(SOON).await;
+        add(&nodes[leader], "a", by).await;
+        sleep(LATER).await;
+    }
+    assert_eq!((added[0].of("a"), added[1].of("a")), (vec![1, 3], vec![2]));
+    for node in nodes {
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_passes_events_of_other_kinds_and_comes_to_rest() {
+    let (world, added) = (World::new(), Added::default());
+    for _ in 0..11 {
+        write(&world, "other", "a", vec![NewEvent::new("unknown", 1, ""); 1000]).await;
+    }
+    let node = added.start(&world).await;
+    sleep(30 * LATER).await;
+    assert_eq!(added.model().chunks, 1, "its own cursor's events do not move it");
+    node.kill().await;
+    let node = added.start(&world).await;
+    sleep(LATER).await;
+    assert_eq!(added.model().chunks, 1, "what it has passed is not read again");
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_it_cannot_read_is_never_passed() {
+    let (world, added) = (World::new(), Added::with_positions());
+    write(&world, "account", "a", vec![NewEvent::new("OfANewerRelease", 1, "")]).await;
+    write(&world, "account", "a", vec![NewEvent::new("Added", 1, vec![2])]).await;
+    let node = added.start(&world).await;
+    sleep(30 * LATER).await;
+    assert_eq!(added.model().chunks, 0);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_that_would_miss_events_is_refused() {
+    let node = || World::new().builder().projection(Added::default());
+    let alone = node().start().await.err();
+    assert!(matches!(alone, Some(NodeError::ProjectionWithoutKind { kind: "account", .. })));
+    let settings = EntitySettings::default().delete_events(true);
+    let deleting = node().register(Account { settings }).start().await.err();
+    assert!(matches!(deleting, Some(NodeError::ProjectionOfDeleted { name: "added", .. })));
+    let twice = node().register(Account::default()).projection(Added::default());
+    assert!(matches!(twice.start().await.err(), Some(NodeError::DuplicateSingleton { .. })));
+}

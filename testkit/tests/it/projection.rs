@@ -1,0 +1,296 @@
+//! The test kit for projections passes what is right and finds mistakes; and projections in a simulated cluster.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use duractor::{
+    Chunk, Position, Projection, Resume, ShardId, SideError, Singleton, prelude::*, sometimes,
+};
+use duractor_testkit::{
+    ProjectionTestKit,
+    sim::{Nemesis, Sim, World, sim_test},
+};
+use tokio::time::sleep;
+
+#[derive(Event)]
+struct Deposited {
+    cents: u64,
+}
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Deposit {
+    cents: u64,
+}
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Balance;
+
+struct Account;
+
+impl EventSourced for Account {
+    const KIND: &'static str = "account";
+    type State = u64;
+    type Event = Deposited;
+    type Commands = (Deposit, Balance);
+
+    fn apply(cents: &mut u64, event: &Deposited) {
+        *cents += event.cents;
+    }
+}
+
+impl Handle<Deposit> for Account {
+    fn handle(&self, _: &u64, Deposit { cents }: Deposit, _: &Context) -> Effect<Self, u64> {
+        Self::persist(Deposited { cents }).reply(|cents| *cents)
+    }
+}
+
+impl Handle<Balance> for Account {
+    fn handle(&self, cents: &u64, _: Balance, _: &Context) -> Effect<Self, u64> {
+        Effect::reply(*cents)
+    }
+}
+
+/// A mistake that a projection may make.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mistake {
+    None,
+    /// It counts, and leaves it to the cluster how far it is.
+    CountsRepeats,
+    /// It stores how far it is a moment after what it made of the events.
+    TwoTransactions,
+    /// It does not look whether a chunk follows what is stored.
+    ComparesNothing,
+    /// It keeps who was last, of all shards.
+    OrdersShards,
+    /// It takes a chunk for one event.
+    TakesTheFirst,
+    Fails,
+}
+
+#[derive(Default)]
+struct Tables {
+    cents: BTreeMap<String, u64>,
+    positions: BTreeMap<ShardId, Position>,
+}
+
+#[derive(Clone)]
+struct Totals {
+    mistake: Mistake,
+    tables: Arc<Mutex<Tables>>,
+}
+
+impl Totals {
+    fn new(mistake: Mistake) -> Self {
+        Self { mistake, tables: Arc::default() }
+    }
+
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().unwrap()
+    }
+}
+
+impl Projection for Totals {
+    const NAME: &'static str = "totals";
+    type Entity = Account;
+
+    async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
+        // The way to the database.
+        sleep(Duration::from_millis(3)).await;
+        let stored = self.tables().positions.get(&chunk.shard).copied().unwrap_or_default();
+        match self.mistake {
+            Mistake::Fails => return Err("no such table".into()),
+            Mistake::CountsRepeats | Mistake::ComparesNothing => {}
+            _ if stored != chunk.after => return Err("another worker was here".into()),
+            Mistake::TakesTheFirst => chunk.events.truncate(1),
+            _ => {}
+        }
+        for one in chunk.events {
+            let mut tables = self.tables();
+            *tables.cents.entry(one.key).or_default() += one.event.cents;
+            if self.mistake == Mistake::OrdersShards {
+                tables.cents.insert("last".into(), one.event.cents);
+            }
+        }
+        if self.mistake == Mistake::TwoTransactions {
+            sleep(Duration::from_millis(3)).await;
+        }
+        self.tables().positions.insert(chunk.shard, chunk.through);
+        Ok(())
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+        let stored = self.tables().positions.get(&worker.shard()).copied().unwrap_or_default();
+        let is_recorded = self.mistake == Mistake::CountsRepeats;
+        Ok(if is_recorded { Resume::Recorded } else { Resume::After(stored) })
+    }
+}
+
+const KEYS: [&str; 4] = ["alice", "bob", "carol", "dave"];
+
+/// Each has deposited 1, 2 and 3 times as much as its number.
+fn given<P: Projection<Entity = Account>>(make: impl Fn() -> P + 'static) -> ProjectionTestKit<P> {
+    let keys = KEYS.into_iter().zip(1..);
+    keys.fold(ProjectionTestKit::new(Account, make), |kit, (key, n)| {
+        kit.given(key, [1, 2, 3].map(|times| Deposited { cents: n * times }))
+    })
+}
+
+fn totals(kit: ProjectionTestKit<Totals>) -> Vec<u64> {
+    kit.run(async |totals, _| totals.tables().cents.values().copied().collect())
+}
+
+fn told(kit: ProjectionTestKit<Totals>) -> String {
+    let failed = catch_unwind(AssertUnwindSafe(|| totals(kit))).expect_err("it is not found");
+    *failed.downcast::<String>().unwrap()
+}
+
+#[test]
+fn a_projection_that_is_right_passes() {
+    let kit = given(|| Totals::new(Mistake::None)).given_stored("alice", "Deposited", 1, vec![100]);
+    assert_eq!(totals(kit), [106, 12, 18, 24]);
+}
+
+#[test]
+fn mistakes_are_found() {
+    for (mistake, shown) in [
+        (Mistake::CountsRepeats, "worker "),
+        (Mistake::ComparesNothing, "a deposed worker is still given"),
+        (Mistake::TwoTransactions, "the worker is dropped in the middle of it"),
+        (Mistake::OrdersShards, "given alice 1"),
+        (Mistake::TakesTheFirst, "given alice 1"),
+    ] {
+        let text = told(given(move || Totals::new(mistake)));
+        assert!(text.contains("depends on how its events come"), "{mistake:?}: {text}");
+        assert!(text.contains(shown), "{mistake:?}: {text}");
+    }
+}
+
+#[test]
+fn it_is_told_why_a_projection_does_not_get_through() {
+    let text = told(given(|| Totals::new(Mistake::Fails)));
+    assert!(text.contains("is not projected") && text.contains("no such table"), "{text}");
+    let text = told(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
+    assert!(text.contains("a given event of account/bob"), "{text}");
+}
+
+/// A read model that is an entity: all deposits added up, and how far that is in each shard.
+struct Sum;
+type Sums = (u64, BTreeMap<ShardId, Position>);
+
+#[derive(Event)]
+struct Taken {
+    shard: ShardId,
+    through: Position,
+    cents: u64,
+}
+
+/// Answers how far the shard is then.
+#[derive(Command)]
+#[command(reply = Position)]
+struct Take {
+    shard: ShardId,
+    after: Position,
+    through: Position,
+    cents: u64,
+}
+
+impl EventSourced for Sum {
+    const KIND: &'static str = "sum";
+    type State = Sums;
+    type Event = Taken;
+    type Commands = (Take, Balance);
+
+    fn apply((cents, positions): &mut Sums, taken: &Taken) {
+        *cents += taken.cents;
+        positions.insert(taken.shard, taken.through);
+    }
+}
+
+impl Handle<Take> for Sum {
+    fn handle(&self, (_, positions): &Sums, take: Take, _: &Context) -> Effect<Self, Position> {
+        let Take { shard, after, through, cents } = take;
+        let at = positions.get(&shard).copied().unwrap_or_default();
+        if at != after || at == through {
+            return Effect::reply(at);
+        }
+        Self::persist(Taken { shard, through, cents }).reply_with(through)
+    }
+}
+
+impl Handle<Balance> for Sum {
+    fn handle(&self, (cents, _): &Sums, _: Balance, _: &Context) -> Effect<Self, u64> {
+        Effect::reply(*cents)
+    }
+}
+
+struct Summed;
+
+impl Projection for Summed {
+    const NAME: &'static str = "summed";
+    type Entity = Account;
+
+    async fn project(&self, chunk: Chunk<Deposited>, worker: &Singleton) -> Result<(), SideError> {
+        let Chunk { shard, after, through, events } = chunk;
+        let cents = events.iter().map(|one| one.event.cents).sum();
+        let at = worker.entity::<Sum>("all")?.ask(Take { shard, after, through, cents }).await?;
+        if at == through { Ok(()) } else { Err("another worker was here".into()) }
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+        let (shard, after, through) = (worker.shard(), Position::ZERO, Position::ZERO);
+        let nothing = Take { shard, after, through, cents: 0 };
+        Ok(Resume::After(worker.entity::<Sum>("all")?.ask(nothing).await?))
+    }
+}
+
+#[test]
+fn a_read_model_may_be_an_entity() {
+    let kit = given(|| Summed).with(Sum);
+    let sum = kit.run(async |_, node| node.entity::<Sum>("all").unwrap().ask(Balance).await.ok());
+    assert_eq!(sum, Some(60));
+}
+
+/// The database that all nodes reach.
+fn database(world: &World) -> Totals {
+    world.shared("totals", || Totals::new(Mistake::None))
+}
+
+fn cluster() -> Sim {
+    let app = |node: NodeBuilder, world: &World| {
+        let node = node.register(Account).register(Sum);
+        node.projection(database(world)).projection(Summed)
+    };
+    Sim::new(app).invariant("read models have each event once", |world: World| async move {
+        let mut all = 0;
+        for key in KEYS {
+            let cents = world.ask::<Account, _>(key, Balance).await.map_err(|e| e.to_string())?;
+            let total = database(&world).tables().cents.get(key).copied().unwrap_or(0);
+            if total != cents {
+                return Err(format!("{key} has {cents}, and its total is {total}"));
+            }
+            all += cents;
+        }
+        sometimes!(all > 0, "something was projected");
+        let sum = world.ask::<Sum, _>("all", Balance).await.map_err(|e| e.to_string())?;
+        if sum == all { Ok(()) } else { Err(format!("all have {all}, and their sum is {sum}")) }
+    })
+}
+
+#[sim_test(sim = cluster(), seeds = 20)]
+async fn projections_under_everything(world: World) {
+    world.clients(2, |world, _| async move {
+        let (key, cents) = (KEYS[world.rng().index(KEYS.len())], world.rng().below(50) + 1);
+        let _ = world.ask::<Account, _>(key, Deposit { cents }).await;
+        world.advance(Duration::from_millis(50)).await;
+    });
+    world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
+    world.advance(Duration::from_secs(3)).await;
+}
