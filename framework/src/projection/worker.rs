@@ -63,7 +63,7 @@ async fn follow<P: Projection>(
             biased;
             () = worker.ending() => return Ok(()),
             () = progress.is_due() => {
-                if progress.cursor.is_some() {
+                if matches!(progress.kept, Kept::Cursor { .. }) {
                     progress.record().await?;
                 } else if projection.resume(worker).await? == Resume::After(progress.at) {
                     progress.reach(progress.at);
@@ -110,40 +110,51 @@ fn events_of<E: EventSourced>(
 /// How far a worker is.
 struct Progress {
     at: Position,
-    /// `None` where the read model keeps that.
-    cursor: Option<EntityRef<Cursors>>,
-    /// When it goes on record, or the read model is asked for it. `None` where it is on record.
-    due: Option<Instant>,
+    kept: Kept,
+}
+
+/// Who keeps the position for the next worker.
+enum Kept {
+    /// The shard's cursor. `record_at` is `None` where it has the position already.
+    Cursor { cursor: EntityRef<Cursors>, record_at: Option<Instant> },
+    /// The read model, which is asked for it again at that time.
+    ReadModel { ask_at: Instant },
 }
 
 impl Progress {
     async fn begin(name: &str, worker: &Singleton, resume: Resume) -> Result<Self, SideError> {
         if let Resume::After(at) = resume {
-            return Ok(Self { at, cursor: None, due: Some(Instant::now() + ASK_AGAIN) });
+            return Ok(Self { at, kept: Kept::ReadModel { ask_at: Instant::now() + ASK_AGAIN } });
         }
         let id = cursor_of(name, worker.shard(), worker.journal()?.shards())?;
         let cursor = worker.entity::<Cursors>(id.key())?;
         let at = cursor.ask(Reach { position: Position::ZERO }).await?;
-        Ok(Self { at, cursor: Some(cursor), due: None })
+        Ok(Self { at, kept: Kept::Cursor { cursor, record_at: None } })
     }
 
     fn reach(&mut self, position: Position) {
         self.at = position;
-        self.due = Some(match self.cursor {
-            Some(_) => self.due.unwrap_or_else(|| Instant::now() + RECORD_AFTER),
-            None => Instant::now() + ASK_AGAIN,
-        });
+        match &mut self.kept {
+            Kept::Cursor { record_at, .. } => {
+                record_at.get_or_insert_with(|| Instant::now() + RECORD_AFTER);
+            }
+            Kept::ReadModel { ask_at } => *ask_at = Instant::now() + ASK_AGAIN,
+        }
     }
 
     async fn is_due(&self) {
-        match self.due {
-            Some(due) => sleep_until(due).await,
-            None => pending().await,
+        match self.kept {
+            Kept::Cursor { record_at: Some(due), .. } | Kept::ReadModel { ask_at: due } => {
+                sleep_until(due).await;
+            }
+            Kept::Cursor { record_at: None, .. } => pending().await,
         }
     }
 
     async fn record(&mut self) -> Result<(), SideError> {
-        if let (Some(_), Some(cursor)) = (self.due.take(), &self.cursor) {
+        if let Kept::Cursor { cursor, record_at } = &mut self.kept
+            && record_at.take().is_some()
+        {
             cursor.ask(Reach { position: self.at }).await?;
         }
         Ok(())

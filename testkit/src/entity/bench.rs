@@ -8,7 +8,7 @@ use std::{
 
 use duractor::{
     Ask, AskError, Command, EntityRef, EventSourced, Handle, Journal, Node, NodeBuilder, Seq,
-    testing::is_active,
+    testing::{is_active, register_shared},
 };
 use duractor_journal::EventRecord;
 use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
@@ -27,6 +27,11 @@ pub(super) const SETTLE: Duration = Duration::from_millis(1);
 
 /// Adds a kind of entity to a node.
 pub(crate) type Register = Box<dyn Fn(NodeBuilder) -> NodeBuilder>;
+
+/// Adds this one, to each node that a test starts.
+pub(crate) fn registers<E: EventSourced>(entity: Arc<E>) -> Register {
+    Box::new(move |node| register_shared(node, entity.clone()))
+}
 
 /// What the replies' check found, by tasks that nobody waits for.
 type Failures = Arc<Mutex<Vec<String>>>;

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor::{
-    EntityId, Event, EventSourced, Journal, NodeBuilder, Seq, SnapshotStore,
-    testing::{register_shared, snapshot_image},
+    EntityId, Event, EventSourced, Journal, Seq, SnapshotStore, testing::snapshot_image,
 };
 use duractor_journal::{AppendBatch, NewEvent, ShardId, Term};
 use duractor_snapshot::{Retention, Snapshot};
 use tokio::runtime::Handle;
 
 use super::{
-    bench::{Bench, Register},
+    bench::{Bench, Register, registers},
     checks::{Check, Off},
     kit::EntityTestKit,
     observe::{Observer, Same},
@@ -50,9 +49,7 @@ enum Given {
 impl<E: EventSourced> EntityTestKitBuilder<E> {
     pub(super) fn new(entity: E) -> Self {
         let entity = Arc::new(entity);
-        let shared = entity.clone();
-        let register: Register =
-            Box::new(move |node: NodeBuilder| register_shared(node, shared.clone()));
+        let register = registers(entity.clone());
         Self {
             entity,
             key: "test".to_owned(),
@@ -77,8 +74,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
 
     /// Adds another kind of entity to the node: one that the tested entity sends commands to.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
-        let entity = Arc::new(entity);
-        self.kinds.push(Box::new(move |node| register_shared(node, entity.clone())));
+        self.kinds.push(registers(Arc::new(entity)));
         self
     }
 

@@ -333,7 +333,7 @@ mod ran;
 mod stores;
 pub(crate) mod tree;
 
-pub(crate) use bench::Register;
+pub(crate) use bench::{Register, registers};
 pub use builder::EntityTestKitBuilder;
 pub(crate) use builder::stored;
 pub use checks::Check;

@@ -64,11 +64,14 @@ use duractor::{
 };
 use duractor_journal::{AppendBatch, Limits, MemoryJournal, NewEvent};
 use duractor_snapshot::MemorySnapshots;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
 
 use self::troubled::Troubled;
 use crate::{
-    entity::{Register, stored},
+    entity::{Register, registers, stored},
     env::run_sim,
     rng::Rng,
     watchdog::watch,
@@ -101,8 +104,7 @@ impl<P: Projection> ProjectionTestKit<P> {
 
     /// Adds another kind of entity to the node: one that the projection sends commands to.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
-        let entity = Arc::new(entity);
-        self.others.push(Box::new(move |node| register_shared(node, entity.clone())));
+        self.others.push(registers(Arc::new(entity)));
         self
     }
 
@@ -145,9 +147,13 @@ impl<P: Projection> ProjectionTestKit<P> {
     ///
     /// # Panics
     /// Where it sees something else after a run with trouble, or the projection does not get through the events:
-    /// the text has what the projection was given, and what happened to it.
+    /// the text has what the projection was given, and what happened to it. Also in an async test.
     #[track_caller]
     pub fn run<V: PartialEq + Debug>(self, view: impl AsyncFn(&P, &Node) -> V) -> V {
+        assert!(
+            Handle::try_current().is_err(),
+            "the projection test kit has a runtime of its own and blocks on it: use it in a plain `#[test] fn`"
+        );
         let _watched = watch("ProjectionTestKit");
         let (plain, _) = self.once(None, &view);
         for seed in 0..self.seeds {
