@@ -491,6 +491,9 @@ async fn a_shutdown_that_takes_too_long_refuses_the_rest() {
     let error = waiting.await.unwrap().unwrap_err();
     assert_eq!(error.effect(), TookEffect::None, "{error}");
     finish(node).await;
+    drop(one);
+    wait(1000).await;
+    assert_eq!(Arc::strong_count(&world.snapshots), 1, "nothing is left of the node");
 }
 
 #[tokio::test(start_paused = true)]
