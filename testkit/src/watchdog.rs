@@ -66,6 +66,22 @@ pub(crate) fn watch(kit: &'static str) -> Watchdog {
     })
 }
 
+/// Ends the process where a seed of one of `sim`'s scenarios never ends, and says which. Not where it is traced: whoever
+/// reads the trace may hold it up.
+pub(crate) fn watch_seed(
+    scenario: &str,
+    seed: u64,
+    planted: Option<&str>,
+    trace: bool,
+) -> Option<Watchdog> {
+    let planted = planted.map(|bug| format!(" --planted {bug}")).unwrap_or_default();
+    let text = format!(
+        "\nA seed hangs: virtual time stands still, as something never waits.\n\
+         replay: sim --scenario {scenario} --seed {seed} --seeds 1{planted} --trace\n"
+    );
+    (!trace).then(|| Watchdog::new(LOOK, move || end(&text)))
+}
+
 /// Ends the process of a test that hangs, and says why.
 pub(crate) fn end(text: &str) -> ! {
     // What `eprintln!` writes is kept for the end of the test, which never comes.

@@ -142,7 +142,13 @@ impl<F: Flavor> Seat<F> {
                     return Tried::Got(self.guard(wanted, token, permits));
                 }
                 Ok(Acquired::Token(_) | Acquired::GivenUp) => return Tried::Again,
-                Ok(Acquired::NoLease) => since = Some(inner.force(self.shard)),
+                Ok(Acquired::NoLease) => {
+                    // A renewal of this very moment counts as new, so none is sent until the clock moves on.
+                    if since == Some(Instant::now()) {
+                        sleep(PAUSE).await;
+                    }
+                    since = Some(inner.force(self.shard));
+                }
                 Ok(Acquired::LeaseOver) => {
                     inner.over(self.shard, wanted.ticket.era);
                     return Tried::Again;

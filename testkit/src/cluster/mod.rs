@@ -54,6 +54,7 @@ use crate::{
     env::paused_runtime,
     rare,
     rng::Rng,
+    watchdog::watch_seed,
 };
 
 pub use planted::Planted;
@@ -61,6 +62,7 @@ pub use planted::Planted;
 /// Runs one seed. `trace` prints what happens to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
+    let _watched = watch_seed("journal", seed, planted.map(Planted::name), trace);
     rare::with(seed, || run_with(&subject::real(), seed, planted, trace))
 }
 

@@ -66,6 +66,7 @@ use crate::{
     machines::Site,
     rare,
     rng::Rng,
+    watchdog::watch_seed,
 };
 
 pub use planted::Planted;
@@ -73,6 +74,7 @@ pub use planted::Planted;
 /// Runs one seed. `trace` prints what happens to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
+    let _watched = watch_seed("cluster", seed, planted.map(Planted::name), trace);
     rare::with(seed, || run_one(seed, planted, trace))
 }
 

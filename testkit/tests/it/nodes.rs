@@ -6,6 +6,8 @@ use duractor_testkit::{
     nodes::{self, Planted},
 };
 
+use crate::pages::patience;
+
 #[test]
 fn the_invariants_hold() {
     let mut sum = Report::default();
@@ -44,12 +46,12 @@ fn runs_of_a_seed_are_equal() {
     }
 }
 
+/// And about as soon as the catalogue says.
 #[test]
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
     for bug in Planted::ALL {
-        // One seed of some ninety finds the rarest.
-        let found = (0..700).find_map(|seed| {
+        let found = (0..patience(bug.name(), "cluster")).find_map(|seed| {
             let violation = nodes::run(seed, Some(bug), false).violation?;
             Some((seed, violation))
         });
@@ -116,4 +118,13 @@ fn each_singleton_has_its_own_time_to_run_again() {
 #[test]
 fn a_node_that_was_resumed_is_not_drained_later() {
     assert_eq!(nodes::run(16_156, None, false).violation, None);
+}
+
+/// Cause: a lease was renewed, and its shard had another tenure, at one instant of virtual time. The lock said that it knows
+/// no lease; the session took the renewal for new enough, and asked again at once. Consequence: it did so for ever, as no time
+/// passed. Fix: where none has, it waits a moment, and then renews.
+#[test]
+fn a_session_whose_new_lease_is_not_known_lets_time_pass() {
+    // That something is found or not says nothing: it ends.
+    let _ = nodes::run(29, Some(Planted::HostedEarly), false);
 }

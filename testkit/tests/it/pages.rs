@@ -224,6 +224,16 @@ fn catalogue() -> Vec<(String, String)> {
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
 }
 
+/// Within so many seeds a scenario must find a bug, or the catalogue's median is no longer true. It is wide, as the
+/// median of a few findings is rough: the first of `leftover-tail` takes 600 seeds, and its median is 52.
+pub(crate) fn patience(bug: &str, scenario: &str) -> u64 {
+    let rows = table("docs/how-tested.md", "## Planted bugs");
+    let row = rows.iter().find(|row| code(&row[0]) == [bug]).expect(bug);
+    let (scenarios, medians) = (row[1].split(", "), row[row.len() - 1].split(", "));
+    let (_, median) = scenarios.zip(medians).find(|(name, _)| *name == scenario).expect(bug);
+    20 * median.parse::<u64>().unwrap() + 50
+}
+
 #[test]
 fn the_catalogue_names_exactly_the_planted_bugs() {
     let mut listed: Vec<_> = catalogue().into_iter().map(|(name, _)| name).collect();
