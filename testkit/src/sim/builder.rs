@@ -206,8 +206,8 @@ impl Sim {
         self
     }
 
-    /// Runs one seed.
-    pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T) -> Outcome {
+    /// Runs one seed, on a thread of its own.
+    pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T + Sync) -> Outcome {
         run_one(&Scenario { sim: self, name: None, seed, only: None, keeps: true }, &test)
     }
 

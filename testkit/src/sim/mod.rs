@@ -77,6 +77,7 @@
 //! | `disks`, `nemesis` | what goes wrong with disks; faults at random |
 //! | `outside` | other systems |
 //! | `settle`, `formed` | the end of a run; what runs begin with |
+//! | `thread` | a thread for each run, whose random numbers follow from the seed |
 //! | `run`, `seeds` | one run; many, and what is said of one that fails |
 //! | `builder` | what a test is about |
 //! | [`app`] | a test as users write it, run by the binary `sim` |
@@ -96,6 +97,7 @@ mod seeds;
 mod settle;
 mod subject;
 mod sweep;
+mod thread;
 mod transaction;
 mod world;
 

@@ -15,6 +15,7 @@ use super::{
     nemesis::Struck,
     notes::{begin_marks, take_marks},
     settle,
+    thread::on_own_thread,
     world::{Inner, World},
 };
 use crate::{
@@ -81,18 +82,26 @@ pub(super) struct Scenario<'a> {
 
 pub(super) fn run_one<T: Passes>(
     scenario: &Scenario<'_>,
+    test: &(impl AsyncFn(World) -> T + Sync),
+) -> Outcome {
+    // Not on the run's thread: only the first run of a process forms a cluster, and would draw more than the others.
+    let left = formed(&scenario.sim.setup);
+    on_own_thread(scenario.seed, || run_here(scenario, left.as_deref(), test))
+}
+
+fn run_here<T: Passes>(
+    scenario: &Scenario<'_>,
+    left: Option<&Left>,
     test: &impl AsyncFn(World) -> T,
 ) -> Outcome {
     let mut outcome = Outcome { seed: scenario.seed, ..Outcome::default() };
-    let left = formed(&scenario.sim.setup);
     begin_marks();
     note_seen(true);
     let report = watched(|_| {
         let runtime = paused_runtime()?;
-        runtime.block_on(whole(scenario, left.as_deref(), test, &mut outcome));
+        runtime.block_on(whole(scenario, left, test, &mut outcome));
         outcome.violation.clone().map_or(Ok(()), |what| Err(Violation(what)))
     });
-    note_seen(false);
     outcome.marks = take_marks();
     outcome.violation = report.violation.map(|Violation(what)| what);
     outcome

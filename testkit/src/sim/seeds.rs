@@ -26,9 +26,9 @@ const SHRINK_MS: u64 = 600_000;
 /// How many lines of the trace are printed, and a quarter of it after the command that fails.
 const TRACE_LINES: usize = 40;
 /// Said where two runs of a seed differ: what is easily overlooked.
-const DIFFERS: &str = "Something does not follow from the seed: a clock, random numbers, a thread; a \
-                       `select!` without `biased;`; the order of a `HashMap` or `HashSet`. See \"Rules \
-                       for what is simulated\" in docs/testing.md.";
+const DIFFERS: &str = "Something does not follow from the seed: a clock, a thread, a `static`; a `select!` \
+                       without `biased;`; without the feature `entropy`, random numbers and the order of a \
+                       `HashMap` or `HashSet`. See \"Rules for what is simulated\" in docs/testing.md.";
 /// How a violation begins that `SIM_TWICE` found.
 const TWO_DIFFER: &str = "two runs of the seed differ";
 /// So many entities are named that were not checked.
@@ -286,7 +286,7 @@ fn is_of_machines(line: &str) -> bool {
 fn shrink<T: Passes>(
     sim: &Sim,
     name: &str,
-    test: &impl AsyncFn(World) -> T,
+    test: &(impl AsyncFn(World) -> T + Sync),
     failed: Outcome,
 ) -> Outcome {
     let seed = failed.seed;

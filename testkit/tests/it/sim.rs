@@ -785,6 +785,35 @@ fn two_runs_of_a_seed_are_compared_where_that_is_wanted() {
     }
 }
 
+/// How the order of a map is said, before the keys.
+const ORDER: &str = "the order is";
+
+/// Says in which order a map has its keys, when a command was handled and a node has recovered.
+#[sim_test(app, seeds = 3)]
+#[ignore = "run by the next test, in processes of its own"]
+async fn orders_are_said(world: World) {
+    world.ask::<Account, _>("red", Deposit { cents: 1 }).await.expect("nothing is wrong yet");
+    world.crash(1);
+    world.restart(1);
+    world.advance(Duration::from_secs(1)).await;
+    let map: HashMap<u8, ()> = (0..32).map(|key| (key, ())).collect();
+    println!("{ORDER} {:?}", map.keys());
+}
+
+/// A seed that failed as the third of a process is replayed as the first of another one, which logs.
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn the_order_of_a_hash_map_follows_from_the_seed() {
+    let orders = |said: String| -> Vec<String> {
+        said.lines().filter_map(|line| Some(line.split_once(ORDER)?.1.to_owned())).collect()
+    };
+    let test = "sim::orders_are_said";
+    let all = orders(said_with(test, [("SIM_THREADS", "1")]));
+    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 3, "each seed has its own: {all:?}");
+    let replayed = orders(said_with(test, [("SIM_SEED", "2"), ("RUST_LOG", "duractor=debug")]));
+    assert_eq!(replayed.first(), Some(&all[2]));
+}
+
 /// Cause: `SIM_SEED` brought all faults back, and `RUST_LOG` did nothing. Consequence: the fewest faults that
 /// show a violation could be read, and not seen at work. Fix: `SIM_FAULTS` names those that strike, and nodes
 /// log.
