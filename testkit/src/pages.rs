@@ -18,6 +18,7 @@ pages! {
     Testing: "testing.md",
     Clusters: "clusters.md",
     Operations: "operations.md",
+    Performance: "performance.md",
 }
 
 // The README's second example stands on the entity of its first one, and shows no lines that a reader need not

@@ -45,6 +45,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use cli::{Benchmark, Child, Cli};
 use run::{Failure, Run};
 
+/// What docs/performance.md advises for services: with glibc's, a tenth of a busy node's time is allocation.
+#[cfg(not(feature = "system-allocator"))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
     match start(cli) {

@@ -28,7 +28,8 @@ pub(crate) fn machine() -> io::Result<Row> {
         .with("cpu", value("/proc/cpuinfo", "model name"))
         .with("cores", std::thread::available_parallelism()?.get())
         .with("memory_gib", (kib / f64::from(1 << 20)).round() as u64)
-        .with("system", format!("Linux {version}")))
+        .with("system", format!("Linux {version}"))
+        .with("allocator", if cfg!(feature = "system-allocator") { "system" } else { "mimalloc" }))
 }
 
 /// Resident memory of this process, in bytes.
