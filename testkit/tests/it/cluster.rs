@@ -53,13 +53,21 @@ fn threads_do_not_matter() {
     assert_eq!(traces([5, 6, 7]), traces([7, 5, 6]));
 }
 
+/// How many seeds each bug is given at most, whatever the catalogue says.
+fn most(bug: Planted) -> u64 {
+    match bug {
+        Planted::AckBeforeFsync | Planted::SkipEpochCheck | Planted::SkipSeqCheck => 40,
+        _ => 600,
+    }
+}
+
 /// And about as soon as the catalogue says.
 #[test]
 fn every_planted_bug_is_found() {
     for bug in Planted::ALL {
         // It costs a group its service, and nothing else.
         let any = bug == Planted::HalfCheckpoint;
-        let found = (0..patience(bug.name(), "journal")).find_map(|seed| {
+        let found = (0..patience(bug.name(), "journal").min(most(bug))).find_map(|seed| {
             let violation = cluster::run(seed, Some(bug), false).violation;
             Some((seed, violation.filter(|found| any || !is_liveness(found))?))
         });

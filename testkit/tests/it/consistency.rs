@@ -65,12 +65,21 @@ fn a_log_that_does_not_open_for_damage_says_so() {
     assert_eq!(Scenario::Flips.run(80_003_135, None, false).violation, None);
 }
 
+/// How many seeds each bug is given at most, whatever the catalogue says.
+fn most(bug: Planted) -> u64 {
+    match bug {
+        Planted::LeftoverTail => 1_500,
+        Planted::NoRewrite | Planted::UnboundFrames | Planted::CutAtDamage => 400,
+        _ => 100,
+    }
+}
+
 /// And about as soon as the catalogue says.
 #[test]
 fn every_planted_bug_is_found() {
     for bug in Planted::ALL {
         for scenario in bug.found_by() {
-            let found = (0..patience(bug.name(), scenario.name()))
+            let found = (0..patience(bug.name(), scenario.name()).min(most(bug)))
                 .find_map(|seed| Some((seed, scenario.run(seed, Some(bug), false).violation?)));
             println!("{} by {}: {found:?}", bug.name(), scenario.name());
             assert!(found.is_some(), "{bug:?} was not found by {scenario:?}");

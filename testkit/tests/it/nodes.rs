@@ -51,7 +51,7 @@ fn runs_of_a_seed_are_equal() {
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
     for bug in Planted::ALL {
-        let found = (0..patience(bug.name(), "cluster")).find_map(|seed| {
+        let found = (0..patience(bug.name(), "cluster").min(700)).find_map(|seed| {
             let violation = nodes::run(seed, Some(bug), false).violation?;
             Some((seed, violation))
         });
