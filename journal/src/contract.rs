@@ -36,7 +36,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 
-use crate::port::Journal;
+use crate::journal::Journal;
 
 mod append;
 mod kit;

@@ -27,31 +27,34 @@ pub mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod group;
 pub mod id;
+pub mod journal;
 pub mod log;
 pub mod memory;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
-pub mod port;
+pub mod raft;
 pub mod record;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;
 
+#[doc(hidden)]
+pub use self::{journal as port, raft as group};
+
 pub use env::Env;
 pub use error::{Corruption, Effect, JournalError};
-pub use group::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
+pub use journal::{
+    Ack, AllDone, AppendDone, Appended, Deletions, Head, Journal, Ownership, Ownerships,
+    RecordChunks, ReplayRange, Shortage,
+};
 #[cfg(feature = "contract")]
 #[doc(hidden)]
 pub use log::probe;
 pub use log::{LogConfig, LogUsage};
 pub use memory::MemoryJournal;
-pub use port::{
-    Ack, AllDone, AppendDone, Appended, Deletions, Head, Journal, Ownership, Ownerships,
-    RecordChunks, ReplayRange, Shortage,
-};
+pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use transport::{Member, NodeId, Transport};

@@ -27,7 +27,7 @@ use crate::{
     check::{check_batch, check_together},
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
-    port::{
+    journal::{
         Ack, AllDone, AppendDone, Deletions, Head, Journal, RecordChunks, ReplayRange, Shortage,
     },
     record::{AppendBatch, EventRecord, Limits},

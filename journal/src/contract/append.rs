@@ -11,7 +11,7 @@ use super::{
 use crate::{
     error::{Effect, JournalError},
     id::{Position, Seq, ShardId, Term},
-    port::{Head, ReplayRange},
+    journal::{Head, ReplayRange},
     record::{AppendBatch, NewEvent},
 };
 

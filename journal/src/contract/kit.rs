@@ -8,7 +8,7 @@ use super::Provider;
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
-    port::{Appended, Head, Journal, RecordChunks, ReplayRange},
+    journal::{Appended, Head, Journal, RecordChunks, ReplayRange},
     record::{AppendBatch, EventRecord, NewEvent},
 };
 

@@ -10,7 +10,7 @@ use crate::{
     check::batch_bytes,
     error::{Effect, JournalError},
     id::{EntityId, Position},
-    port::{Head, ReplayRange},
+    journal::{Head, ReplayRange},
     record::{AppendBatch, MAX_NAME_BYTES, NewEvent, Request, RequestId},
 };
 

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
-    port::{Appended, Head, ReplayRange},
+    journal::{Appended, Head, ReplayRange},
     record::{AppendBatch, EventRecord, NewEvent, Request, RequestId},
 };
 

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Timestamp},
-    port::{Head, ReplayRange},
+    journal::{Head, ReplayRange},
     record::{EventRecord, NewEvent, Request, RequestId},
 };
 

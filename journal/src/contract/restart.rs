@@ -11,7 +11,7 @@ use super::{
 use crate::{
     error::JournalError,
     id::{Position, Seq, ShardId},
-    port::{Head, ReplayRange},
+    journal::{Head, ReplayRange},
     record::{Request, RequestId},
 };
 

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     error::JournalError,
     id::{Position, Seq, ShardId},
-    port::ReplayRange,
+    journal::ReplayRange,
 };
 
 /// A tail from the beginning gives what was and what comes, once each, as replay gives it.

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     error::{Effect, JournalError},
     id::{EntityId, Position, Seq, ShardId, Term},
-    port::ReplayRange,
+    journal::ReplayRange,
     record::{AppendBatch, MAX_TOGETHER},
 };
 

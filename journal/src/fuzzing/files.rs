@@ -1,6 +1,6 @@
 //! Files of a log whose frames are any bytes.
 
-use crate::log::{
+use crate::log::format::{
     frame::{bound_crc, claimed},
     layout::{FILE_HEADER_BYTES, FileHeader, FileKind, sealed_name, segment_name},
 };

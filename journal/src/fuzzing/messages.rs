@@ -5,18 +5,20 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::{
-    group::{
+    id::{Position, ShardId},
+    log::{
+        format::{
+            chunk::{Chunk, Cut, Place},
+            entry::{Body, LogId, Ops},
+        },
+        probe::ProbeCut,
+    },
+    raft::{
         types::{decode_membership, encode_membership, from_entry},
         wire::{
             Answer, Call, Header, Kind, decode_append, decode_appended, encode_append,
             encode_appended, finish, parse,
         },
-    },
-    id::{Position, ShardId},
-    log::{
-        chunk::{Chunk, Cut, Place},
-        entry::{Body, LogId, Ops},
-        probe::ProbeCut,
     },
 };
 

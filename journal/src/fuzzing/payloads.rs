@@ -5,22 +5,24 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::{
-    group::types::{decode_membership, decode_vote, encode_vote},
     id::{Position, Seq, ShardId, Term},
     log::{
-        codec::{
-            Decoder, batch_count, decode_batch_head, decode_delete, decode_request,
-            decode_together, encode_batch, encode_delete, encode_together,
+        format::{
+            codec::{
+                Decoder, batch_count, decode_batch_head, decode_delete, decode_request,
+                decode_together, encode_batch, encode_delete, encode_together,
+            },
+            frame::{HEADER_BYTES, Header, Kind},
+            markers::{
+                Begin, decode_applied, decode_begin, decode_carried, encode_applied, encode_carried,
+            },
         },
-        footer::{
+        segment::footer::{
             Trailer, decode_entity, decode_order, decode_order_top, decode_shards, encode_entity,
             encode_order, encode_order_top, encode_shards,
         },
-        frame::{HEADER_BYTES, Header, Kind},
-        marks::{
-            Begin, decode_applied, decode_begin, decode_carried, encode_applied, encode_carried,
-        },
     },
+    raft::types::{decode_membership, decode_vote, encode_vote},
     record::{AppendBatch, EventRecord},
 };
 

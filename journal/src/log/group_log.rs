@@ -9,27 +9,33 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::sync::{MutexGuard, OwnedSemaphorePermit, mpsc, oneshot};
 
+pub(crate) use super::state::{apply::Outcome, group_state::GroupState, shared::Flushed};
 use super::{
-    access::{Access, Missed, cached_first},
-    apply::{Fetched, Machine, Need, Pause, Placed, fetch},
-    codec::Name,
-    entries::{Lookup, Spot},
-    entry::{Body, Entry, LogId},
-    files::FileSet,
-    group_state::{Group, Replica},
-    heads::Known,
-    image::Image,
-    intake::{Intake, Site, Staged},
-    live::Live,
-    shared::{Shared, Task},
-    stored::{Stored, read_entries_by},
+    format::{
+        codec::Name,
+        entry::{Body, Entry, LogId},
+    },
+    read::checkpoint_source::Image,
+    segment::{
+        active::Live,
+        checkpoint_receiver::{Intake, Site, Staged},
+        entries::{Lookup, Spot},
+        entry_reader::{Stored, read_entries_by},
+        file_set::FileSet,
+        head_cache::Known,
+        read_mode::{Access, Missed, cached_first},
+    },
+    state::{
+        apply::{Fetched, Machine, Need, Pause, Placed, fetch},
+        group_state::{Group, Replica},
+        shared::{Shared, Task},
+    },
 };
-pub(crate) use super::{apply::Outcome, group_state::GroupState, shared::Flushed};
 use crate::{
     env::Env,
     error::JournalError,
     id::{EntityId, Seq, ShardId, Term},
-    port::Deletions,
+    journal::Deletions,
     wait::until,
 };
 

@@ -52,58 +52,12 @@
 //! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in `sealed.rs`, the
 //! rule for the end of the log in `scan.rs`.
 
-pub(crate) mod access;
-pub(crate) mod codec;
-pub(crate) mod entry;
-pub(crate) mod frame;
-pub(crate) mod layout;
-
-pub(crate) mod entries;
-pub(crate) mod filter;
-pub(crate) mod footer;
-pub(crate) mod index;
-pub(crate) mod marks;
-pub(crate) mod scan;
-pub(crate) mod sealed;
-
-pub(crate) mod build;
-pub(crate) mod cursor;
-pub(crate) mod live;
-
-mod copies;
-pub(crate) mod damage;
-pub(crate) mod files;
-mod full;
-mod listing;
-pub(crate) mod options;
-mod pace;
-pub(crate) mod policy;
+pub(crate) mod format;
 pub(crate) mod read;
-pub(crate) mod seal;
-mod throttle;
-pub(crate) mod verify;
-
-pub(crate) mod chunk;
-pub(crate) mod image;
-pub(crate) mod intake;
-
-pub(crate) mod dead;
-pub(crate) mod heads;
-
-pub(crate) mod apply;
-pub(crate) mod group_state;
-pub(crate) mod stored;
-
-pub(crate) mod recover;
-
-pub(crate) mod open;
-pub(crate) mod shared;
-pub(crate) mod spares;
-mod stuck;
-
-pub(crate) mod maintain;
+pub(crate) mod segment;
+pub(crate) mod state;
 pub(crate) mod streams;
-pub(crate) mod writer;
+pub(crate) mod write;
 
 pub(crate) mod group_log;
 pub(crate) mod node_log;
@@ -115,4 +69,4 @@ pub mod probe;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use options::{LogConfig, LogUsage};
+pub use state::options::{LogConfig, LogUsage};

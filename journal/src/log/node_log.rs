@@ -6,31 +6,35 @@ use std::sync::{Arc, Mutex, PoisonError, atomic::Ordering};
 use futures_util::{future::join_all, stream};
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use super::maintain::Wish;
+pub(crate) use super::write::maintenance::Wish;
 use super::{
-    access::cached_first,
-    apply::Machine,
-    files::FileSet,
     group_log::GroupLog,
-    group_state::Group,
-    listing::entities_after,
-    live::Live,
-    maintain::{Maintenance, Request},
-    open::{Opened, open},
-    options::{LogConfig, LogUsage},
-    read::{Replay, Tail},
-    recover::{Recovered, note_applied},
-    shared::{Shared, SharedLock, State, Task},
-    spares::Spares,
+    read::{
+        listing::entities_after,
+        replay::{Replay, Tail},
+        verify::verify,
+    },
+    segment::{active::Live, file_set::FileSet, read_mode::cached_first},
+    state::{
+        apply::Machine,
+        group_state::Group,
+        open::{Opened, open},
+        options::{LogConfig, LogUsage},
+        recover::{Recovered, note_applied},
+        shared::{Shared, SharedLock, State, Task},
+    },
     streams::{follow, next_piece},
-    verify::verify,
-    writer::Writer,
+    write::{
+        maintenance::{Maintenance, Request},
+        preallocate::Spares,
+        writer::Writer,
+    },
 };
 use crate::{
     env::Env,
     error::JournalError,
     id::{EntityId, Position, ShardId},
-    port::{Head, RecordChunks, ReplayRange},
+    journal::{Head, RecordChunks, ReplayRange},
     wait::until,
 };
 

@@ -8,20 +8,22 @@ use futures_util::TryStreamExt;
 use tokio::sync::oneshot;
 
 use super::{
-    codec::{encode_batch, encode_delete},
-    entry::{Body, Entry, LogId, OpsBuilder},
-    frame::{HEADER_BYTES, Kind},
+    format::{
+        codec::{encode_batch, encode_delete},
+        entry::{Body, Entry, LogId, OpsBuilder},
+        frame::{HEADER_BYTES, Kind},
+    },
     group_log::{GroupLog, Outcome},
-    image::Image,
-    intake::{Intake, Staged},
     node_log::NodeLog,
-    options::LogConfig,
+    read::checkpoint_source::Image,
+    segment::checkpoint_receiver::{Intake, Staged},
+    state::options::LogConfig,
 };
 use crate::{
     env::Env,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
-    port::{Head, ReplayRange},
+    journal::{Head, ReplayRange},
     record::{AppendBatch, EventRecord},
 };
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{
-    access::Missed,
-    read::{Replay, Tail},
-    shared::Shared,
+    read::replay::{Replay, Tail},
+    segment::read_mode::Missed,
+    state::shared::Shared,
 };
 use crate::{env::Env, error::JournalError, id::ShardId, record::EventRecord};
 

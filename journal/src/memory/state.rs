@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
-    port::{AllDone, AppendDone, Appended, Head, ReplayRange},
+    journal::{AllDone, AppendDone, Appended, Head, ReplayRange},
     record::{AppendBatch, EventRecord},
 };
 

@@ -15,15 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     super::{
-        entry::{Body, Entry},
-        files::Files,
         group_log::GroupLog,
-        intake::Staged,
-        layout::{FileHeader, segment_name},
-        live::Live,
         node_log::{NodeLog, Wish},
-        shared::Shared,
-        writer::Writer,
     },
     append, config,
     disk::{CrashDisk, Keep},
@@ -36,6 +29,15 @@ use crate::{
     env::{Env, Offload},
     error::JournalError,
     id::ShardId,
+    log::{
+        format::{
+            entry::{Body, Entry},
+            layout::{FileHeader, segment_name},
+        },
+        segment::{active::Live, checkpoint_receiver::Staged, file_set::Files},
+        state::shared::Shared,
+        write::writer::Writer,
+    },
 };
 
 fn batch(expected: u64, size: usize) -> Op {

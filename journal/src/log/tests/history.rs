@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 
 use super::{
-    super::{entry::LogId, group_log::GroupLog, node_log::NodeLog},
+    super::{group_log::GroupLog, node_log::NodeLog},
     append,
     disk::{CrashDisk, Keep},
     model::{Applied, Logged, Op, Verdict, entity, logged},
@@ -16,7 +16,8 @@ use super::{
 use crate::{
     error::JournalError,
     id::{Position, ShardId},
-    port::ReplayRange,
+    journal::ReplayRange,
+    log::format::entry::LogId,
 };
 
 const ENTITIES: usize = 3;
@@ -259,7 +260,7 @@ async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64,
         let membership = group.wanted[..applied]
             .iter()
             .rev()
-            .find(|l| matches!(l.entry.body, super::super::entry::Body::Membership(_)));
+            .find(|l| matches!(l.entry.body, crate::log::format::entry::Body::Membership(_)));
         assert_eq!(state.membership.map(|m| m.0), membership.map(|l| l.entry.id), "{what}");
         group.check_applied(&log, applied, what).await;
     }

@@ -6,10 +6,10 @@
 mod cases;
 pub(crate) mod disk;
 mod history;
+mod maintenance;
 mod model;
 #[cfg(feature = "planted")]
 mod planted;
-mod upkeep;
 
 use std::{path::Path, sync::Arc};
 
@@ -18,10 +18,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::disk::CrashDisk;
 use super::{
-    entry::Entry,
+    format::entry::Entry,
     group_log::GroupLog,
     node_log::{NodeLog, Wish},
-    options::LogConfig,
+    state::options::LogConfig,
 };
 use crate::{
     env::{Entropy, Env, Offload},

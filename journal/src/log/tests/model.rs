@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::super::{
-    codec::{encode_batch, encode_delete, encode_together},
-    entry::{Body, Entry, LogId, OpsBuilder},
-    frame::{HEADER_BYTES, Kind},
-    group_log::Outcome,
-};
+use super::super::group_log::Outcome;
 use crate::{
     error::JournalError,
     id::{EntityId, Seq, ShardId, Term, Timestamp},
+    log::format::{
+        codec::{encode_batch, encode_delete, encode_together},
+        entry::{Body, Entry, LogId, OpsBuilder},
+        frame::{HEADER_BYTES, Kind},
+    },
     record::{AppendBatch, NewEvent, Request, RequestId},
 };
 

@@ -1,0 +1,104 @@
+//! Reading all that the log relies on, to find damage before somebody needs what is damaged; and whom
+//! damage concerns.
+
+use std::collections::BTreeSet;
+
+use super::replay::{Extent, read_frames};
+use crate::{
+    error::JournalError,
+    id::{Position, Seq, ShardId},
+    log::segment::{
+        file_set::{FileSet, Source},
+        footer::ShardRow,
+        read_mode::{Access, Missed},
+        scan::verify_frames,
+        sealed::Sealed,
+    },
+};
+
+/// Reads all frames that count, and says how many there are.
+pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
+    let mut frames = 0;
+    for source in set.sources() {
+        frames += match source {
+            Source::Live(live) => verify_frames(&live.path, &*live.file, live.salt, live.end())?,
+            Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => rest(set, source, sealed)?,
+            Source::Sealed(sealed) => {
+                verify_frames(&sealed.path, &*sealed.file, sealed.header.salt, sealed.len)?
+            }
+        };
+    }
+    Ok(frames)
+}
+
+/// The frames of a file of which shards were replaced: those of the other shards. Theirs may be
+/// damaged, and nobody reads them.
+fn rest(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalError> {
+    let counts = |row: &&ShardRow| !set.replaced_after(row.shard, sealed.header.last);
+    let rows: Vec<&ShardRow> = sealed.shards.iter().filter(counts).collect();
+    let mut frames = 0;
+    for row in &rows {
+        frames += order(sealed, row)?;
+    }
+    let shards = u64::from(set.shards().max(1));
+    let counts = |hash: u64| rows.iter().any(|row| u64::from(row.shard.0) == hash % shards);
+    for page in 0..if rows.is_empty() { 0 } else { sealed.trailer.pages } {
+        for (hash, offset) in sealed.page(page, Access::Waiting).map_err(Missed::into_error)? {
+            if counts(hash) {
+                frames += entity(source, sealed, offset)?;
+            }
+        }
+        frames += 1;
+    }
+    Ok(frames)
+}
+
+/// The shards whose events or index in a file cannot be read, those that count there.
+pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId> {
+    let mut damaged = BTreeSet::new();
+    match source {
+        Source::Live(live) => {
+            let mut entities: Vec<_> = live.with(|index| index.entities.keys().cloned().collect());
+            // So that a simulation reads them in the same order each time.
+            entities.sort_unstable();
+            let damage = entities.iter().filter(|entity| {
+                let runs = live.runs(entity, Seq::ZERO, usize::MAX);
+                let extents: Vec<_> = runs.into_iter().map(Extent::from).collect();
+                read_frames(source, &extents, Access::Waiting, |_, _| Some(())).is_err()
+            });
+            damaged.extend(damage.map(|entity| entity.shard(set.shards())));
+        }
+        Source::Sealed(sealed) => {
+            let shards = u64::from(set.shards().max(1));
+            for page in 0..sealed.trailer.pages {
+                let Ok(rows) = sealed.page(page, Access::Waiting) else {
+                    damaged.extend(sealed.shards.iter().map(|row| row.shard));
+                    continue;
+                };
+                let damage = rows.iter().filter(|row| entity(source, sealed, row.1).is_err());
+                damaged.extend(damage.map(|(hash, _)| ShardId((hash % shards) as u16)));
+            }
+        }
+    }
+    damaged.retain(|shard| !set.replaced_after(*shard, source.last_segment()));
+    damaged
+}
+
+fn order(sealed: &Sealed, row: &ShardRow) -> Result<u64, JournalError> {
+    let (mut after, mut parts) = (Position::ZERO, 0);
+    while let Some(last) = sealed.order(row.shard, after)?.last() {
+        (after, parts) = (last.last(), parts + 1);
+    }
+    Ok(parts + u64::from(parts > 0))
+}
+
+fn entity(source: &Source, sealed: &Sealed, offset: u64) -> Result<u64, JournalError> {
+    let (_, index) = sealed.entity_at(offset, Access::Waiting).map_err(Missed::into_error)?;
+    let extents: Vec<_> = index.runs.into_iter().map(Extent::from).collect();
+    let mut frames = 1;
+    let read = read_frames(source, &extents, Access::Waiting, |_, _| {
+        frames += 1;
+        Some(())
+    });
+    read.map(|()| frames).map_err(Missed::into_error)
+}

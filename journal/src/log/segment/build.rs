@@ -1,0 +1,517 @@
+//! Writing a sealed file, front to back in one pass.
+//!
+//! The file's index comes last. What of it does not fit memory meanwhile is *put aside*: written between two
+//! entities, or runs of a large one, where nobody looks for it later, and read again when its turn has come.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    io,
+    ops::Deref,
+};
+
+use super::{
+    footer::{
+        Checkpoint, PAGE_BYTES, PAGE_ROWS, ROW_BYTES, ShardRow, Trailer, decode_order, decode_page,
+        encode_entity, encode_order, encode_order_top, encode_shards, index_header,
+    },
+    index::{EntityIndex, Place, Run, SegmentIndex},
+};
+use crate::{
+    buggify::buggify,
+    disk::DiskFile,
+    id::{EntityId, Position, Seq, ShardId, Term},
+    log::format::{
+        bloom::{self, FILTER_BYTES, page_of},
+        frame::{HEADER_BYTES, Header, Kind, claimed, stamp, verify},
+        layout::{FileHeader, SYNC_BYTES},
+    },
+};
+
+/// How much is gathered before it is written.
+const BUFFER_BYTES: usize = 1 << 20;
+/// A run is read at once, so it has a limit.
+const RUN_BYTES: u32 = 64 << 10;
+/// Batches in a part of a shard's order.
+const ORDER_PLACES: usize = 512;
+/// So many batches and entities are indexed in memory: 24 bytes each, at most.
+const MOST_ROWS: usize = 1 << 20;
+
+/// What a shard comes to in the file, beside its batches.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShardMark {
+    pub last: Position,
+    pub epoch: Term,
+    pub term: Term,
+    pub checkpoint: Option<Checkpoint>,
+}
+
+/// A sealed file under construction.
+pub(crate) struct Builder<F> {
+    file: F,
+    salt: u64,
+    buffer: Vec<u8>,
+    /// Where the buffer's first byte goes.
+    flushed: u64,
+    synced: u64,
+    current: EntityIndex,
+    rows: Vec<(u64, u64)>,
+    deletions: u64,
+    /// The shards' batches; [`SegmentIndex`] is used for its shards alone.
+    order: SegmentIndex,
+    /// How many batches that has in memory.
+    places: usize,
+    /// How many of these and of `rows` there may be.
+    most: usize,
+    /// What was put aside: where whole pages of the directory are, and the shards' batches.
+    pages: Vec<u64>,
+    aside: BTreeMap<ShardId, Vec<Stretch>>,
+}
+
+/// Some of a shard's batches, in its order.
+struct Stretch {
+    /// Those at hand.
+    places: std::vec::IntoIter<Place>,
+    /// Where frames with more of them begin and end.
+    at: u64,
+    end: u64,
+}
+
+/// What a shard's order comes to.
+#[derive(Default)]
+struct Ordered {
+    first: Option<Position>,
+    last: Position,
+    events: u64,
+    /// Where the `OrderTop` frame is; 0 where there is none.
+    top: u64,
+}
+
+impl<F: Deref<Target: DiskFile>> Builder<F> {
+    pub(crate) fn new(file: F, header: FileHeader) -> Self {
+        Self {
+            file,
+            salt: header.salt,
+            buffer: header.to_bytes().to_vec(),
+            flushed: 0,
+            synced: 0,
+            current: EntityIndex::default(),
+            rows: Vec::new(),
+            deletions: 0,
+            order: SegmentIndex::default(),
+            places: 0,
+            most: MOST_ROWS,
+            pages: Vec::new(),
+            aside: BTreeMap::new(),
+        }
+    }
+
+    fn at(&self) -> u64 {
+        self.flushed + self.buffer.len() as u64
+    }
+
+    /// Adds a batch of the current entity: `frame` with its old header and `seqs` its first and
+    /// last sequence number.
+    pub(crate) fn batch(
+        &mut self,
+        header: Header,
+        frame: &[u8],
+        seqs: (u64, u64),
+    ) -> io::Result<()> {
+        // One entity may have more batches than fit memory.
+        self.bound_index()?;
+        let offset = self.at();
+        let place = Place {
+            position: header.position,
+            records: (seqs.1 - seqs.0 + 1) as u32,
+            offset,
+            len: frame.len() as u32,
+        };
+        self.push(Header { flush: 0, ..header }, frame)?;
+        self.order.events += u64::from(place.records);
+        self.order.shard(header.shard, header.term, place.last()).places.push(place);
+        self.places += 1;
+        match self.current.runs.last_mut() {
+            // What was put aside ends a run.
+            Some(run)
+                if run.offset + u64::from(run.len) == offset
+                    && run.len + place.len <= RUN_BYTES =>
+            {
+                run.last_seq = seqs.1;
+                run.len += place.len;
+            }
+            _ => self.current.runs.push(Run {
+                first_seq: seqs.0,
+                last_seq: seqs.1,
+                offset,
+                len: place.len,
+            }),
+        }
+        Ok(())
+    }
+
+    /// Ends the current entity: its batches were added before this. Entities come in the order of
+    /// their hashes and ids.
+    pub(crate) fn entity(
+        &mut self,
+        entity: &EntityId,
+        last_seq: Seq,
+        deleted_to: Option<Seq>,
+    ) -> io::Result<()> {
+        let mut index = std::mem::take(&mut self.current);
+        (index.last_seq, index.deleted_to) = (last_seq, deleted_to);
+        self.rows.push((entity.hash64(), self.at()));
+        self.deletions += u64::from(deleted_to.is_some());
+        let frame = encode_entity(entity, &index);
+        self.push(index_header(Kind::Entity, &frame), &frame)?;
+        self.bound_index()
+    }
+
+    /// Puts the index aside where it has as much as fits memory.
+    fn bound_index(&mut self) -> io::Result<()> {
+        if self.places + self.rows.len() >= self.most || buggify("index_put_aside") {
+            self.put_aside()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the index so far. Within an entity, its next batch begins a new run.
+    fn put_aside(&mut self) -> io::Result<()> {
+        self.places = 0;
+        let mut shards = std::mem::take(&mut self.order.shards);
+        for (shard, index) in &mut shards {
+            let mut places = std::mem::take(&mut index.places);
+            if places.is_empty() {
+                continue;
+            }
+            places.sort_unstable_by_key(|place| place.position);
+            let at = self.at();
+            for part in places.chunks(ORDER_PLACES) {
+                self.part(part)?;
+            }
+            let stretch = Stretch { places: Vec::new().into_iter(), at, end: self.at() };
+            self.aside.entry(*shard).or_default().push(stretch);
+        }
+        self.order.shards = shards;
+        let rest = self.rows.split_off(self.rows.len() / PAGE_ROWS * PAGE_ROWS);
+        let whole = std::mem::replace(&mut self.rows, rest);
+        for page in whole.chunks(PAGE_ROWS) {
+            self.pages.push(self.at());
+            self.page(page)?;
+        }
+        Ok(())
+    }
+
+    /// A frame that is in the file already: one that was put aside, or a page of the directory.
+    fn read_back(&self, at: u64) -> io::Result<Vec<u8>> {
+        let mut frame = vec![0; HEADER_BYTES];
+        self.file.read_exact_at(at, &mut frame)?;
+        let len = claimed(&frame).map_or(HEADER_BYTES, |header| header.frame_bytes());
+        frame.resize(len, 0);
+        self.file.read_exact_at(at, &mut frame)?;
+        if verify(&frame, self.salt, at).is_none() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the index does not verify"));
+        }
+        Ok(frame)
+    }
+
+    /// Writes the index and the rest of the buffer. The caller syncs.
+    pub(crate) fn finish(mut self, marks: &BTreeMap<ShardId, ShardMark>) -> io::Result<()> {
+        let mut trailer = Trailer {
+            entities_end: self.at(),
+            entities: (self.pages.len() * PAGE_ROWS + self.rows.len()) as u64,
+            events: self.order.events,
+            deletions: self.deletions,
+            ..Trailer::default()
+        };
+        let end = vec![0; HEADER_BYTES];
+        self.push(index_header(Kind::End, &end), &end)?;
+        if !self.aside.is_empty() || !self.pages.is_empty() {
+            // It is read again.
+            self.flush()?;
+        }
+        let shards = self.shards(marks)?;
+        trailer.directory = self.at();
+        for at in std::mem::take(&mut self.pages) {
+            trailer.pages += 1;
+            let frame = self.read_back(at)?;
+            self.push(index_header(Kind::Directory, &frame), &frame)?;
+        }
+        let rows = std::mem::take(&mut self.rows);
+        for page in rows.chunks(PAGE_ROWS) {
+            trailer.pages += 1;
+            self.page(page)?;
+        }
+        // A directory of one page is read as fast.
+        if trailer.pages > 1 || buggify("filter_of_few") {
+            trailer.filter = self.filter(trailer.directory, trailer.pages)?;
+        }
+        trailer.shards = self.at();
+        let frame = encode_shards(&shards);
+        self.push(index_header(Kind::Shards, &frame), &frame)?;
+        let frame = trailer.encode();
+        self.push(index_header(Kind::Trailer, &frame), &frame)?;
+        self.flush()
+    }
+
+    fn shards(&mut self, marks: &BTreeMap<ShardId, ShardMark>) -> io::Result<Vec<ShardRow>> {
+        for (shard, mark) in marks {
+            self.order.shard(*shard, mark.epoch, mark.last);
+        }
+        let mut rows = Vec::new();
+        for (shard, mut index) in std::mem::take(&mut self.order.shards) {
+            index.places.sort_unstable_by_key(|place| place.position);
+            let mut stretches = self.aside.remove(&shard).unwrap_or_default();
+            stretches.push(Stretch { places: index.places.into_iter(), at: 0, end: 0 });
+            let ordered = self.order(stretches)?;
+            rows.push(ShardRow {
+                shard,
+                first: ordered.first.unwrap_or_default(),
+                last_batch: ordered.last,
+                last: index.last,
+                epoch: index.epoch,
+                top: ordered.top,
+                term: marks.get(&shard).map_or(index.term, |mark| mark.term),
+                events: ordered.events,
+                checkpoint: marks.get(&shard).and_then(|mark| mark.checkpoint.clone()),
+            });
+        }
+        Ok(rows)
+    }
+
+    /// Writes a shard's order, brought together from these stretches.
+    fn order(&mut self, mut stretches: Vec<Stretch>) -> io::Result<Ordered> {
+        let mut ordered = Ordered::default();
+        let (mut parts, mut part) = (Vec::new(), Vec::new());
+        // What comes next in each: a large shard has hundreds of them.
+        let mut fronts: BinaryHeap<Reverse<(Position, usize)>> = BinaryHeap::new();
+        for (n, stretch) in stretches.iter_mut().enumerate() {
+            fronts.extend(self.front(stretch)?.map(|front| Reverse((front, n))));
+        }
+        while let Some(Reverse((_, n))) = fronts.pop() {
+            let Some(place) = stretches[n].places.next() else { continue };
+            fronts.extend(self.front(&mut stretches[n])?.map(|front| Reverse((front, n))));
+            ordered.first.get_or_insert(place.position);
+            ordered.last = place.last();
+            ordered.events += u64::from(place.records);
+            part.push(place);
+            if part.len() == ORDER_PLACES {
+                parts.push((ordered.last, self.part(&part)?));
+                part.clear();
+            }
+        }
+        if !part.is_empty() {
+            parts.push((ordered.last, self.part(&part)?));
+        }
+        if !parts.is_empty() {
+            ordered.top = self.at();
+            let frame = encode_order_top(&parts);
+            self.push(index_header(Kind::OrderTop, &frame), &frame)?;
+        }
+        Ok(ordered)
+    }
+
+    /// Where a stretch's next batch is in the shard's order.
+    fn front(&self, stretch: &mut Stretch) -> io::Result<Option<Position>> {
+        if stretch.places.as_slice().is_empty() && stretch.at < stretch.end {
+            let frame = self.read_back(stretch.at)?;
+            let places = decode_order(&frame[HEADER_BYTES..]);
+            stretch.places = places.ok_or(io::ErrorKind::InvalidData)?.into_iter();
+            stretch.at += frame.len() as u64;
+        }
+        Ok(stretch.places.as_slice().first().map(|place| place.position))
+    }
+
+    /// Writes a part of a shard's order, and says where it is.
+    fn part(&mut self, places: &[Place]) -> io::Result<u64> {
+        let at = self.at();
+        let frame = encode_order(places);
+        self.push(index_header(Kind::Order, &frame), &frame)?;
+        Ok(at)
+    }
+
+    fn page(&mut self, rows: &[(u64, u64)]) -> io::Result<()> {
+        let mut frame = Vec::with_capacity(HEADER_BYTES + PAGE_ROWS * ROW_BYTES);
+        frame.resize(HEADER_BYTES, 0);
+        for (hash, offset) in rows {
+            frame.extend_from_slice(&hash.to_le_bytes());
+            frame.extend_from_slice(&offset.to_le_bytes());
+        }
+        frame.resize(HEADER_BYTES + PAGE_ROWS * ROW_BYTES, 0);
+        self.push(index_header(Kind::Directory, &frame), &frame)
+    }
+
+    /// Writes the filter, and says where it is. The directory is read again for it: not all of that may
+    /// be in memory.
+    fn filter(&mut self, directory: u64, pages: u64) -> io::Result<u64> {
+        self.flush()?;
+        let (start, mut complete) = (self.at(), 0);
+        let mut page = [0_u8; FILTER_BYTES];
+        for n in 0..pages {
+            let frame = self.read_back(directory + n * PAGE_BYTES as u64)?;
+            let rows = decode_page(&frame[HEADER_BYTES..]).ok_or(io::ErrorKind::InvalidData)?;
+            for (hash, _) in rows {
+                // Hashes come in order: after this one there are no more for the pages before its own.
+                while complete < page_of(hash, pages) {
+                    self.push(index_header(Kind::Directory, &page), &page)?;
+                    page.fill(0);
+                    complete += 1;
+                }
+                bloom::add(&mut page[HEADER_BYTES..], hash);
+            }
+        }
+        for _ in complete..pages {
+            self.push(index_header(Kind::Directory, &page), &page)?;
+            page.fill(0);
+        }
+        Ok(start)
+    }
+
+    /// Stamps a frame for its new place.
+    fn push(&mut self, header: Header, frame: &[u8]) -> io::Result<()> {
+        let (offset, start) = (self.at(), self.buffer.len());
+        self.buffer.extend_from_slice(frame);
+        stamp(&mut self.buffer[start..], self.salt, offset, header);
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.write_at(self.flushed, &self.buffer)?;
+        self.flushed += self.buffer.len() as u64;
+        self.buffer.clear();
+        if self.flushed - self.synced >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.synced = self.flushed;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{ops::Range, path::Path};
+
+    use super::*;
+    use crate::{
+        disk::Disk,
+        log::{
+            format::layout::FileKind,
+            segment::{read_mode::Access, sealed::Sealed},
+            tests::disk::CrashDisk,
+        },
+    };
+
+    const SHARD: ShardId = ShardId(3);
+
+    /// In the order that they have in a file.
+    fn entities(numbers: Range<u64>) -> Vec<EntityId> {
+        let entity = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
+        let mut entities: Vec<_> = numbers.map(entity).collect();
+        entities.sort_unstable_by_key(|entity| (entity.hash64(), entity.clone()));
+        entities
+    }
+
+    /// A file with a batch of each entity, of which so many rows are indexed in memory.
+    fn build(entities: &[EntityId], most: usize) -> Sealed {
+        let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
+        let file = disk.create(path).expect("a file");
+        let kind = FileKind::Sealed;
+        let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
+        let mut builder = Builder { most, ..Builder::new(file.clone(), header) };
+        for (n, entity) in (0..).zip(entities) {
+            // Each position once, in no order.
+            let (position, term) = (Position::new(1 + n * 7919 % 2000, 0), Term(1));
+            let kind = Kind::Batch;
+            let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
+            builder.batch(header, &[0; HEADER_BYTES], (1, 1)).expect("written");
+            builder.entity(entity, Seq(1), None).expect("written");
+        }
+        builder.finish(&BTreeMap::new()).expect("written");
+        Sealed::open(path.to_owned(), file).expect("a sealed file")
+    }
+
+    fn order(sealed: &Sealed) -> Vec<u64> {
+        let (mut after, mut found) = (Position::ZERO, Vec::new());
+        loop {
+            let part = sealed.order(SHARD, after).expect("readable");
+            let Some(last) = part.last() else { return found };
+            after = last.last();
+            found.extend(part.iter().map(|place| place.position.index()));
+        }
+    }
+
+    /// Cause: the whole index of a file was in memory until the file was complete. Consequence: to receive a
+    /// copy of a large shard, or to rewrite that later, took gigabytes. Fix: what is too much waits in the
+    /// file.
+    #[test]
+    fn an_index_that_was_put_aside_is_the_same() {
+        let entities = entities(0..2000);
+        let (small, whole) = (build(&entities, 300), build(&entities, MOST_ROWS));
+        assert!(small.len > whole.len, "something was put aside");
+        assert_eq!(order(&whole), (1..=2000).collect::<Vec<_>>());
+        assert_eq!(order(&small), order(&whole));
+        assert_eq!(small.trailer.entities, 2000);
+        for entity in &entities {
+            let known = small.entity(entity, Access::Waiting).expect("readable");
+            assert_eq!(known.map(|known| known.last_seq), Some(Seq(1)), "{entity}");
+        }
+    }
+
+    /// Files of earlier releases have no filter, and a damaged one hides nothing.
+    #[test]
+    fn without_a_filter_the_directory_is_asked() {
+        let (there, others) = (entities(0..2000), entities(2000..4000));
+        let [whole, mut old, damaged] = [(); 3].map(|()| build(&there, MOST_ROWS));
+        old.trailer.filter = 0;
+        let Trailer { filter, pages, .. } = damaged.trailer;
+        assert!(filter > 0, "there is one");
+        let spoilt = vec![0xff; pages as usize * FILTER_BYTES];
+        damaged.file.write_at(filter, &spoilt).expect("written");
+        for file in [whole, old, damaged] {
+            let knows = |entity: &EntityId| {
+                file.entity(entity, Access::Waiting).expect("readable").is_some()
+            };
+            assert!(there.iter().all(knows));
+            assert!(!others.iter().any(knows));
+        }
+    }
+
+    /// Cause: what was put aside waited for the end of an entity. Consequence: to receive a copy of a shard with one
+    /// entity of 100 million batches took 2.4 GB. Fix: a large entity's are put aside meanwhile.
+    #[test]
+    fn the_batches_of_one_large_entity_are_put_aside() {
+        let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
+        let file = disk.create(path).expect("a file");
+        let kind = FileKind::Sealed;
+        let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
+        let mut builder = Builder { most: 300, ..Builder::new(file.clone(), header) };
+        for n in 1..=2000 {
+            let (kind, position, term) = (Kind::Batch, Position::new(n, 0), Term(1));
+            let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
+            builder.batch(header, &[0; HEADER_BYTES], (n, n)).expect("written");
+            assert!(builder.places <= 300, "{} batches are in memory", builder.places);
+        }
+        let entities = entities(0..1);
+        builder.entity(&entities[0], Seq(2000), None).expect("written");
+        builder.finish(&BTreeMap::new()).expect("written");
+        let sealed = Sealed::open(path.to_owned(), file).expect("a sealed file");
+        assert_eq!(order(&sealed), (1..=2000).collect::<Vec<_>>());
+
+        let known = sealed.entity(&entities[0], Access::Waiting).expect("readable");
+        let mut found = Vec::new();
+        for run in known.expect("it is there").runs {
+            let mut bytes = vec![0; run.len as usize];
+            sealed.file.read_exact_at(run.offset, &mut bytes).expect("readable");
+            for at in (0..bytes.len()).step_by(HEADER_BYTES) {
+                let frame = verify(&bytes[at..], 5, run.offset + at as u64);
+                let (header, _) = frame.expect("a frame");
+                assert_eq!(header.kind, Kind::Batch);
+                found.push(header.position.index());
+            }
+        }
+        assert_eq!(found, (1..=2000).collect::<Vec<_>>());
+    }
+}

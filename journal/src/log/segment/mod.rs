@@ -1,0 +1,17 @@
+//! Active segments and sealed files, with their indexes.
+
+pub(crate) mod active;
+pub(crate) mod build;
+pub(crate) mod checkpoint_receiver;
+pub(crate) mod cursor;
+pub(crate) mod deleted_count;
+pub(crate) mod entries;
+pub(crate) mod entry_reader;
+pub(crate) mod file_set;
+pub(crate) mod footer;
+pub(crate) mod head_cache;
+pub(crate) mod index;
+pub(crate) mod read_mode;
+pub(crate) mod scan;
+pub(crate) mod seal;
+pub(crate) mod sealed;

@@ -1,0 +1,13 @@
+//! The state of an open log: recovery at startup, applying committed entries, and the context that
+//! readers and writers share.
+
+pub(crate) mod apply;
+pub(crate) mod checkpoint_admission;
+pub(crate) mod disk_full_backoff;
+pub(crate) mod group_state;
+pub(crate) mod open;
+pub(crate) mod options;
+pub(crate) mod recover;
+pub(crate) mod shared;
+pub(crate) mod sync_latency;
+pub(crate) mod throttle;

@@ -1,0 +1,218 @@
+//! openraft's network: what a leader sends to one other replica.
+
+use std::{future::Future, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
+use openraft::{
+    EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    errors::{ReplicationClosed, StreamingError, Unreachable},
+    network::{Backoff, RPCOption},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+        StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
+    },
+};
+use tokio::time::Instant;
+
+use super::{
+    checkpoint::{self, Content},
+    lagging::Behind,
+    lease::Lease,
+    peers::{Peers, StreamEvent},
+    pipeline::{Failure, Pipeline, Side, UnderWay, term, unreachable},
+    types::{Group, RaftLogId, RaftVote},
+    votes::Votes,
+    wire::{Answer, Call},
+};
+use crate::{
+    id::ShardId,
+    log::group_log::GroupLog,
+    transport::{Class, Member},
+};
+
+/// Makes the links of a group's replica.
+pub(crate) struct Network {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) log: GroupLog,
+    pub(crate) shard: ShardId,
+    /// No answer for so long means that the other is not there.
+    pub(crate) patience: Duration,
+    /// Hears of what is answered.
+    pub(crate) lease: Arc<Lease>,
+    pub(crate) behind: Arc<Behind>,
+    pub(crate) votes: Arc<Votes>,
+}
+
+impl RaftNetworkFactory<Group> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
+        Link {
+            peers: self.peers.clone(),
+            log: self.log.clone(),
+            shard: self.shard,
+            patience: self.patience,
+            lease: self.lease.clone(),
+            behind: self.behind.clone(),
+            votes: self.votes.clone(),
+            to: Member::from_u64(target),
+            found: None,
+        }
+    }
+}
+
+/// To one other replica of a group.
+pub(crate) struct Link {
+    peers: Arc<Peers>,
+    log: GroupLog,
+    shard: ShardId,
+    patience: Duration,
+    lease: Arc<Lease>,
+    behind: Arc<Behind>,
+    votes: Arc<Votes>,
+    to: Member,
+    /// See [`Side::found`].
+    found: Option<(u64, Option<RaftLogId>)>,
+}
+
+impl Link {
+    async fn ask(&self, call: &Call) -> Result<Answer, Failure> {
+        let asked = self.peers.call(self.to, self.shard, call, self.patience).await;
+        match asked.map_err(unreachable)? {
+            Answer::Refused(why) => Err(unreachable(why)),
+            answer => Ok(answer),
+        }
+    }
+
+    async fn ask_for_vote(&self, call: &Call) -> Result<VoteResponse<Group>, Failure> {
+        match self.ask(call).await? {
+            Answer::Vote(response) => Ok(response),
+            _ => Err(unreachable("an answer to something else")),
+        }
+    }
+}
+
+impl RaftNetworkV2<Group> for Link {
+    type SnapshotData = Content;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Group>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Group>, Failure> {
+        let (mut stream, mut events) = self.peers.open_stream(self.to, self.shard);
+        let (term, since) = (term(&request), Instant::now());
+        let sent = UnderWay { seq: 0, term, since, arrives: since, has_entries: false };
+        stream.send(&request, Class::Control).map_err(unreachable)?;
+        let answer = match tokio::time::timeout(self.patience, events.recv()).await {
+            Ok(Some(StreamEvent::Appended(_, Some(answer)))) => answer,
+            Ok(Some(StreamEvent::Appended(_, None))) => {
+                return Err(unreachable("the follower is busy"));
+            }
+            Ok(_) => return Err(unreachable("the link was lost")),
+            Err(_) => return Err(unreachable("no answer in time")),
+        };
+        sent.answered(&self.lease, self.to, &answer);
+        Ok(match answer {
+            Ok(_) => AppendEntriesResponse::Success,
+            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
+            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+        })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Group>, Failure>>, Failure>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Group>> + OptionalSend + Unpin + 'static,
+    {
+        let (stream, events) = self.peers.open_stream(self.to, self.shard);
+        let side = Side {
+            to: self.to,
+            log: self.log.clone(),
+            lease: self.lease.clone(),
+            behind: self.behind.clone(),
+            votes: self.votes.clone(),
+            patience: self.patience,
+            found: &mut self.found,
+        };
+        let pipeline = Pipeline::new(input, stream, events, side);
+        let answers = futures_util::stream::unfold(pipeline, |mut pipeline| async move {
+            pipeline.next().await.map(|result| (result, pipeline))
+        });
+        async move { Ok(answers.boxed()) }.boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Group>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Group>, Failure> {
+        let call = Call::Vote(request.clone());
+        tokio::select! {
+            biased;
+            vote = self.votes.unasked(self.to, &request) => Ok(vote),
+            answer = self.ask_for_vote(&call) => {
+                answer.inspect(|vote| self.votes.note(self.to, vote))
+            }
+        }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Group>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Group>, Failure> {
+        self.ask_for_vote(&Call::PreVote(request)).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: RaftVote,
+        snapshot: openraft::alias::SnapshotOf<Group, Content>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Group>, StreamingError<Group>> {
+        let sending =
+            checkpoint::send((&self.peers, &self.behind), self.to, self.shard, vote, snapshot);
+        tokio::select! {
+            biased;
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = sending => sent
+                .map(SnapshotResponse::new)
+                .map_err(|error| StreamingError::Unreachable(Unreachable::from_string(error))),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Group>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Group>, Failure> {
+        self.lease.doubt();
+        let call = Call::Transfer {
+            from: *request.from_leader(),
+            to: *request.to_node_id(),
+            last: request.last_log_id().copied(),
+        };
+        self.ask(&call).await.map(|_| Ok(()))
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        // A peer that is back must be served within an election timeout.
+        let delays = [10, 20, 40, 80].into_iter().chain(std::iter::repeat(100));
+        Some(Backoff::new(delays.map(Duration::from_millis)))
+    }
+}
+
+/// What a leader's stream result is, out of openraft's response.
+pub(crate) fn stream_result(
+    response: AppendEntriesResponse<Group>,
+    prev: Option<RaftLogId>,
+    last: Option<RaftLogId>,
+) -> StreamAppendResult<Group> {
+    response.into_stream_result(prev, last)
+}

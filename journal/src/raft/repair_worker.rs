@@ -1,0 +1,128 @@
+//! Damaged files: whoever finds them reports their shard, and one after the other gets new ones.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use ractor::ActorRef;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+
+use super::{
+    log_store::Damage,
+    peers::Peers,
+    registry::Hub,
+    repair,
+    status::Role,
+    supervisor::{Repaired, SupervisorMessage},
+    types::stored_membership,
+};
+use crate::{
+    id::ShardId,
+    log::{group_log::GroupLog, node_log::NodeLog},
+    transport::Member,
+};
+
+/// So long a shard is not repaired again after the last time. Twice as long each time, up to the second;
+/// and from the beginning where the last time is longer ago than that.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+
+/// What the disk does not read counts as damage where that comes again: not earlier than this after the
+/// first time, for the disk may have been away for a moment, and not later than the second.
+const AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+
+/// The last repair of a shard.
+struct Last {
+    ended: Instant,
+    pause: Duration,
+}
+
+/// One node's.
+#[derive(Clone)]
+pub(crate) struct Mender {
+    pub(crate) log: Arc<NodeLog>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) supervisor: ActorRef<SupervisorMessage>,
+}
+
+impl Mender {
+    /// Repairs what is reported, as long as the journal is open. What is found too soon after the last
+    /// repair will be found again: where new files do not help, a shard must not be copied without end.
+    pub(crate) async fn run(self, mut damaged: mpsc::UnboundedReceiver<Damage>) {
+        let mut repairs: BTreeMap<ShardId, Last> = BTreeMap::new();
+        let mut unread = BTreeMap::new();
+        while let Some(damage) = damaged.recv().await {
+            let Damage { shard, found, .. } = damage;
+            let last = repairs.get(&shard);
+            if last.is_some_and(|last| found < last.ended + last.pause)
+                || repair::others(&self.log.group(shard), &self.peers).is_empty()
+                || self.log.check_open().is_err()
+                || (damage.unread && !comes_again(&mut unread, shard, found))
+            {
+                continue;
+            }
+            let again = last.filter(|last| last.ended.elapsed() < PAUSE.1);
+            let pause = again.map_or(PAUSE.0, |last| (last.pause * 2).min(PAUSE.1));
+            tracing::error!(%shard, "files are damaged: replacing them by another replica's");
+            if let Err(error) = self.repair(shard).await {
+                tracing::error!(%shard, error, "damaged files are not replaced");
+            }
+            repairs.insert(shard, Last { ended: Instant::now(), pause });
+            unread.remove(&shard);
+        }
+    }
+
+    /// Has a shard's files replaced. Its replica is down meanwhile, as if its node had failed.
+    pub(crate) async fn repair(&self, shard: ShardId) -> Repaired {
+        self.check_others(shard).await?;
+        let (done, repaired) = oneshot::channel();
+        let _ = self.supervisor.cast(SupervisorMessage::Repair(shard, done));
+        let gone = |_| Err("the journal is shut down".into());
+        repaired.await.unwrap_or_else(gone)
+    }
+
+    /// Whether others can give new files, and can do without this replica. Without either it is better to
+    /// go on with the files that there are.
+    async fn check_others(&self, shard: ShardId) -> Repaired {
+        let log = self.log.group(shard);
+        let others = repair::others(&log, &self.peers);
+        let answers = join_all(others.iter().map(|peer| repair::ask(&log, &self.peers, *peer)));
+        let answers: Vec<_> = others.iter().zip(answers.await).collect();
+        let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| **peer);
+        let up: BTreeSet<Member> = up.collect();
+        let leads = self.hub.replica(shard).is_some_and(|it| it.status().role == Role::Leader);
+        // Of two voters neither can do without the other; but one that follows is of little use as it is.
+        let all = !up.is_empty() && up.len() == others.len() && !leads;
+        if all || is_quorum(&log, &up) {
+            return Ok(());
+        }
+        let silent =
+            answers.iter().filter_map(|(peer, answer)| Some((peer, answer.as_ref().err()?)));
+        let silent: Vec<_> = silent.map(|(peer, error)| format!("{peer}: {error}")).collect();
+        Err(format!("the others are no quorum without this replica {silent:?}"))
+    }
+}
+
+/// Whether the disk did not read a shard's files some time ago either. Notes the first time.
+fn comes_again(first: &mut BTreeMap<ShardId, Instant>, shard: ShardId, now: Instant) -> bool {
+    let known = first.entry(shard).or_insert(now);
+    let since = now.saturating_duration_since(*known);
+    if since > AGAIN.1 {
+        *known = now;
+    }
+    (AGAIN.0..=AGAIN.1).contains(&since)
+}
+
+fn is_quorum(log: &GroupLog, up: &BTreeSet<Member>) -> bool {
+    let Some(stored) = stored_membership(&log.state().membership) else { return false };
+    let is_up = |voter: &&u64| up.contains(&Member::from_u64(**voter));
+    let mut configs = stored.membership().get_joint_config().iter().peekable();
+    configs.peek().is_some()
+        && configs.all(|voters| voters.iter().filter(is_up).count() > voters.len() / 2)
+}
