@@ -7,14 +7,18 @@ use std::{fmt::Debug, time::Duration};
 
 use crate::{
     Event,
-    cluster::event::ClusterEvent,
-    command::{Command, decode_reply, encode_reply},
-    coordinator::{Commit, Coordinator, Look, Resolve},
-    core::image,
-    link::fuzzing,
-    meta::Reserved,
-    settings::EntitySettings,
-    step::{Decide, DoTogether, Prepare},
+    cluster::model::event::ClusterEvent,
+    codec::command::{Command, decode_reply, encode_reply},
+    entity::{
+        settings::EntitySettings,
+        state_machine::image,
+        system_state::Reserved,
+        txn::{
+            Decide, DoTogether, Prepare,
+            coordinator::{Commit, Coordinator, Look, Resolve},
+        },
+    },
+    net::link::fuzzing,
 };
 
 /// What a peer says in the handshake of a link.
@@ -34,7 +38,7 @@ pub fn link_records(data: &[u8]) {
 
 /// Commands on their way between nodes, and their answers.
 pub fn routed_command(data: &[u8]) {
-    crate::route::any_bytes(data);
+    crate::sharding::router::any_bytes(data);
 }
 
 /// What members of a cluster say to each other.
@@ -44,12 +48,12 @@ pub fn cluster_message(data: &[u8]) {
 
 /// Snapshots on their way between nodes.
 pub fn snapshot_message(data: &[u8]) {
-    crate::replica::any_bytes(data);
+    crate::sharding::snapshot_replication::any_bytes(data);
 }
 
 /// Calls to the cluster's leader, and their answers.
 pub fn leader_message(data: &[u8]) {
-    crate::leader::any_bytes(data);
+    crate::services::leader::any_bytes(data);
 }
 
 /// The steps of a transaction, and what answers them. The first byte says which.

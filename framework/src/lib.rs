@@ -161,7 +161,7 @@ extern crate self as duractor;
 #[cfg(feature = "planted")]
 macro_rules! planted {
     ($bug:ident) => {
-        crate::planted::is(crate::planted::Planted::$bug)
+        crate::support::planted::is(crate::support::planted::Planted::$bug)
     };
 }
 #[cfg(not(feature = "planted"))]
@@ -173,103 +173,66 @@ macro_rules! planted {
 
 pub mod cluster;
 pub mod codec;
-pub mod command;
 pub mod config;
-pub mod event;
-mod golden;
-
-mod afar;
-mod agenda;
-mod client;
-mod commands;
-mod context;
-mod coordination;
-mod coordinator;
-mod core;
-mod delivery;
-mod durable_state;
-mod effect;
 mod entity;
-mod entity_ref;
-mod error;
-mod follow;
-mod follow_ups;
-mod frames;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-mod gauges;
-mod history;
-mod hold;
-mod idle;
-mod intent;
-mod keys;
-mod kind;
-mod leader;
-mod ledger;
-mod lifecycle;
-pub mod link;
-pub mod load;
-mod look;
-mod marks;
-mod meta;
+mod net;
 mod node;
-mod outcome;
-mod parts;
-mod pending;
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub mod planted;
-mod post;
-mod projection;
-mod replica;
-mod route;
-mod runs;
-mod schedule;
-mod settings;
-mod shadow;
-mod shard;
-mod shared;
-mod singleton;
-mod slot;
-#[cfg(test)]
-mod stand_in;
-mod step;
-mod stepping;
-mod task;
-mod tenant;
+mod runtime;
+mod services;
+mod sharding;
+mod support;
 #[doc(hidden)]
 pub mod testing;
-mod transact;
 
-pub use codec::{CodecError, Payload, Schema, SchemaError, check_schemas};
-pub use command::{Command, decode_reply, encode_reply};
-pub use event::{Event, Upcast};
-pub use golden::{golden, golden_command, golden_reply, golden_state};
+pub use cluster::model::load;
+#[doc(inline)]
+pub use codec::{command, event};
+pub use net::link;
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub use support::planted;
 
-pub use client::{Client, ClientAsk, ClientRef};
-pub use context::{Context, SideContext};
-pub use coordination::{
-    Barrier, CoordinationError, Guard, HolderInfo, Lock, MAX_PARTIES, MAX_PERMITS, Semaphore,
-    Session, SessionId, SessionOptions,
+pub use codec::{
+    CodecError, Payload, Schema, SchemaError, check_schemas,
+    command::{Command, decode_reply, encode_reply},
+    event::{Event, Upcast},
 };
-pub use durable_state::{DurableState, Replace, Replaced};
-pub use effect::{Effect, Handle, Persist, Unanswered};
-pub use entity::{CommandSet, EventSourced};
-pub use entity_ref::{Ask, AskStale, EntityRef, Stale};
-pub use error::{AskError, NodeError};
-pub use follow_ups::{FollowUps, PendingDelivery, SetReminder};
-pub use history::Recorded;
-pub use intent::SideError;
-pub use leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership};
-pub use ledger::LedgerCounts;
-pub use node::{Node, NodeBuilder};
-pub use outcome::{Outcome, Undelivered};
-pub use projection::{Chunk, Committed, Projection, Resume};
-pub use schedule::{Occurrence, Schedule};
-pub use settings::{EntitySettings, Eviction};
-pub use singleton::Singleton;
-pub use transact::{Done, Ticket, Transaction, TransactionError, Veto};
+pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
+
+pub use entity::{
+    context::{Context, SideContext},
+    delivery_outcome::{Outcome, Undelivered},
+    durable_state::{DurableState, Replace, Replaced},
+    effect::{Effect, Handle, Persist, Unanswered},
+    erased_effect::SideError,
+    error::{AskError, NodeError},
+    event_sourced::{CommandSet, EventSourced},
+    pending_work::{FollowUps, PendingDelivery, SetReminder},
+    settings::{EntitySettings, Eviction},
+};
+pub use node::{
+    Node, NodeBuilder,
+    client::{Client, ClientAsk, ClientRef},
+};
+pub use runtime::{
+    command_counters::LedgerCounts,
+    entity_ref::{Ask, AskStale, EntityRef, Stale},
+    history::Recorded,
+};
+pub use services::{
+    coordination::{
+        Barrier, CoordinationError, Guard, HolderInfo, Lock, MAX_PARTIES, MAX_PERMITS, Semaphore,
+        Session, SessionId, SessionOptions,
+    },
+    leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
+    projection::{Chunk, Committed, Projection, Resume},
+    schedule::{Occurrence, Schedule},
+    singleton::Singleton,
+    transaction::{Done, Ticket, Transaction, TransactionError, Veto},
+};
 
 pub use duractor_derive::{Command, Event, Payload};
 pub use duractor_journal::{
@@ -289,10 +252,7 @@ pub mod prelude {
 /// What the derives' code refers to. Not for use by hand.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::{
-        codec::{Decoder, Encoder, unknown},
-        event::upcast,
-    };
+    pub use crate::codec::{Decoder, Encoder, event::upcast, unknown};
     pub use bytes::Bytes;
     pub use std::{
         convert::From,

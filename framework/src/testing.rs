@@ -7,27 +7,28 @@ use duractor_journal::{EntityId, EventRecord, RequestId, Seq, Timestamp};
 use futures_util::TryStreamExt;
 use serde::Serialize;
 
-use crate::{
-    codec::CodecError,
-    command::Command,
-    context::Context,
-    core::{image, window::Window},
-    effect::{Answer, Effect, Handle},
-    entity::EventSourced,
-    entity_ref::EntityRef,
-    error::AskError,
-    event::Event,
-    look::look,
-    meta::{Call, Meta, Reserved, Wish},
-    node::NodeBuilder,
-    settings::EntitySettings,
-};
 pub use crate::{
-    command::{decode_reply, encode_reply},
-    context::{note_seen, seen},
-    golden::{from_hex, to_hex},
-    marks::{Marks, mark, replace_marks},
-    meta::is_reserved,
+    codec::command::{decode_reply, encode_reply},
+    entity::{
+        context::{note_seen, seen},
+        golden::{from_hex, to_hex},
+        system_state::is_reserved,
+    },
+    support::coverage::{Marks, mark, replace_marks},
+};
+use crate::{
+    codec::{CodecError, command::Command, event::Event},
+    entity::{
+        context::Context,
+        effect::{Answer, Effect, Handle},
+        error::AskError,
+        event_sourced::EventSourced,
+        settings::EntitySettings,
+        state_machine::{image, window::Window},
+        system_state::{Call, Meta, Reserved, Wish},
+    },
+    node::NodeBuilder,
+    runtime::{entity_ref::EntityRef, system_commands::look},
 };
 
 /// Reads the state by a closure that comes to the entity as a command does: after the commands

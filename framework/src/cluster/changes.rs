@@ -3,7 +3,11 @@
 use duractor_journal::{Seq, Timestamp};
 use serde::Serialize;
 
-use super::{error::ClusterError, event::ClusterEvent, handle::Cluster, records::changes};
+use super::{
+    controller::state_store::changes,
+    handle::Cluster,
+    model::{error::ClusterError, event::ClusterEvent},
+};
 
 /// A change of the cluster: see [`Cluster::history`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -16,25 +16,31 @@ use ractor::{Actor, ActorRef};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    balance::Rules,
-    connect::Connect,
-    desk::{Desk, Refused},
-    discovery::{Dialled, Discovery, find_all},
-    error::{ClusterError, Refusal},
-    execute::{HOPS, hand_over},
-    groups::Groups,
-    identity::Identity,
+    controller::{
+        context::{Shared, TICK},
+        execute::{HOPS, hand_over},
+        handoff_hooks::Tenant,
+        manager::{Manager, ManagerMessage},
+        request_handler::{Desk, Refused},
+        state_store::Records,
+    },
+    data_dir::identity::Identity,
     links::watch_certificate,
-    manager::{Manager, ManagerMessage},
-    records::Records,
-    shared::{Shared, TICK},
+    model::{
+        error::{ClusterError, Refusal},
+        state::{ClusterState, Phase},
+    },
+    planner::balance::Rules,
+    protocol::{
+        connect::Connect,
+        discovery::{Dialled, Discovery, find_all},
+        groups::Groups,
+        wire::{Reply, Request},
+    },
     start::{Opened, Parts},
-    state::{ClusterState, Phase},
     status::{ClusterStatus, not_ready, status},
-    tenant::Tenant,
-    wire::{Reply, Request},
 };
-use crate::{config::Config, task::deadline};
+use crate::{config::Config, support::task::deadline};
 
 /// How often a condition is looked at that something waits for.
 const LOOK: Duration = Duration::from_millis(20);

@@ -10,13 +10,13 @@ use duractor_journal::{Env, Member, Timestamp, Transport};
 use futures_util::future::BoxFuture;
 
 use super::{
-    connect::{Alone, Connect},
-    error::ClusterError,
-    shared::Shared,
+    controller::context::Shared,
+    model::error::ClusterError,
+    protocol::connect::{Alone, Connect},
 };
 use crate::{
     config::Config,
-    link::{LinkConfig, Links, Security, TlsFiles},
+    net::link::{LinkConfig, Links, Security, TlsFiles},
 };
 
 /// A certificate is a problem when it expires within so many days.

@@ -35,67 +35,51 @@
 //! | [`status`], `links`, `start`, `force`, `handle`, `operate`, `changes` | the ways in: [`Cluster`] |
 //! | `visit` | a client's side: who the members are, and the links to them |
 
-mod audit;
-pub mod balance;
-mod calls;
 mod changes;
-pub mod checks;
-pub mod connect;
-mod damage;
-mod decide;
-mod desk;
-pub mod discovery;
-pub mod error;
-pub mod event;
-mod execute;
-mod force;
-pub mod forecast;
-mod gate;
-pub mod groups;
-mod guests;
+mod client_connection;
+pub(crate) mod controller;
+pub(crate) mod data_dir;
+mod force_new;
 mod handle;
-mod hello;
-mod identity;
-mod join;
 mod links;
-mod manager;
-pub mod moves;
-mod noted;
-mod operate;
-pub mod overview;
-pub mod placement;
-pub mod plan;
-mod probe;
-pub mod properties;
-mod records;
-mod shared;
-mod sickness;
-pub mod sight;
-mod spread;
+pub(crate) mod model;
+mod operations;
+pub(crate) mod planner;
+pub(crate) mod protocol;
 mod start;
-pub mod state;
 pub mod status;
-mod tenant;
-pub mod view;
-mod visit;
-mod wanted;
-mod wire;
 
 #[cfg(feature = "fuzzing")]
-pub(crate) use self::wire::any_bytes;
+pub(crate) use self::protocol::wire::any_bytes;
+
+pub use model::{error, event, properties, state, view};
+pub use planner::{
+    balance, balance_status, dry_run, moves, placement, plan, reachability, safety_checks,
+};
+pub use protocol::{connect, discovery, groups};
+
+// The former names of four modules.
+#[doc(hidden)]
+pub use planner::{
+    balance_status as overview, dry_run as forecast, reachability as sight, safety_checks as checks,
+};
 
 pub use changes::ClusterChange;
-pub use checks::DrainStatus;
-pub use error::{ClusterError, Refusal};
-pub(crate) use force::SNAPSHOTS;
-pub use forecast::{Forecast, WhatIf};
-pub use groups::Groups;
+pub use client_connection::ClientParts;
+pub(crate) use client_connection::Visit;
+pub(crate) use controller::handoff_hooks::Tenant;
+pub(crate) use force_new::SNAPSHOTS;
 pub use handle::Cluster;
-pub use overview::BalanceStatus;
-pub use properties::{Affinity, DrainMode};
+pub use model::{
+    error::{ClusterError, Refusal},
+    properties::{Affinity, DrainMode},
+    state::{ClusterState, Phase},
+};
+pub use planner::{
+    balance_status::BalanceStatus,
+    dry_run::{Forecast, WhatIf},
+    safety_checks::DrainStatus,
+};
+pub use protocol::groups::Groups;
 pub use start::Parts;
-pub use state::{ClusterState, Phase};
 pub use status::ClusterStatus;
-pub(crate) use tenant::Tenant;
-pub use visit::ClientParts;
-pub(crate) use visit::Visit;

@@ -6,19 +6,23 @@ use std::{collections::BTreeSet, sync::Arc};
 use duractor_journal::{Env, JournalError, LogConfig, Member, Replication, Transport};
 
 use super::{
-    audit,
-    balance::Rules,
-    connect::{Connect, OpenGroups, OpenLog},
-    damage,
-    discovery::{self, Discovery},
-    error::ClusterError,
-    gate::Gate,
-    groups::Groups,
-    identity::{Identity, Stage, first_file, read_log_id, write_log_id},
-    join::Asker,
+    data_dir::{
+        audit,
+        identity::{Identity, Stage, first_file, read_log_id, write_log_id},
+        set_aside,
+    },
     links,
+    model::error::ClusterError,
+    planner::balance::Rules,
+    protocol::{
+        connect::{Connect, OpenGroups, OpenLog},
+        discovery::{self, Discovery},
+        groups::Groups,
+        join::Asker,
+        peer_filter::Gate,
+    },
 };
-use crate::{config::Config, link::ASKING};
+use crate::{config::Config, net::link::ASKING};
 
 /// What a node starts from.
 #[derive(Clone)]
@@ -73,7 +77,7 @@ impl Parts {
     pub(super) async fn form(&self) -> Result<Identity, ClusterError> {
         self.config.check()?;
         let dir = &self.config.node.data_dir;
-        self.blocking(damage::finish).await?;
+        self.blocking(set_aside::finish).await?;
         if let Some(identity) = self.read_identity().await? {
             return Err(ClusterError::AlreadyFormed {
                 dir: dir.clone(),
@@ -96,7 +100,7 @@ impl Parts {
     /// Whose this node's directory is; where it is empty, after joining the cluster.
     pub(super) async fn identify(&self) -> Result<Identity, ClusterError> {
         self.config.check()?;
-        self.blocking(damage::finish).await?;
+        self.blocking(set_aside::finish).await?;
         if let Some(identity) = self.read_identity().await? {
             identity.check(&self.config)?;
             return Ok(identity);
@@ -153,7 +157,7 @@ impl Parts {
         tracing::error!(%damage, "the log is damaged: this node asks to come back with an empty disk");
         let peers = identity.peers.iter().map(|(_, address)| address.clone());
         let next = self.join(peers.collect()).await?;
-        let aside = self.blocking(damage::set_aside).await?;
+        let aside = self.blocking(set_aside::set_aside).await?;
         let what = format!(
             "{} is set aside as {}: {damage}; the node goes on as {}",
             self.config.node.data_dir.display(),

@@ -6,12 +6,13 @@ use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
 use serde::Serialize;
 
 use super::{
-    checks::list,
-    connect::Connect,
-    overview::BalanceStatus,
-    properties::Properties,
-    shared::Shared,
-    state::{ClusterState, Drain, Phase},
+    controller::context::Shared,
+    model::{
+        properties::Properties,
+        state::{ClusterState, Drain, Phase},
+    },
+    planner::{balance_status::BalanceStatus, safety_checks::list},
+    protocol::connect::Connect,
 };
 
 /// How a cluster is, as one node sees it.
@@ -215,7 +216,7 @@ fn corrected(shared: &Shared, mut balance: BalanceStatus) -> BalanceStatus {
 
 fn members(shared: &Shared, state: &ClusterState) -> Vec<MemberStatus> {
     let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
-    let row = |(member, known): (&Member, &super::state::MemberState)| MemberStatus {
+    let row = |(member, known): (&Member, &super::model::state::MemberState)| MemberStatus {
         member: member.to_string(),
         node: member.node.0,
         address: known.address.clone(),

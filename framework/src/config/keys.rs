@@ -1,6 +1,6 @@
 //! The keys of the configuration: what each is for, its default, and what it may be.
 
-use crate::link::FIRST_CLIENT;
+use crate::net::link::FIRST_CLIENT;
 
 /// What a key may hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,29 +15,35 @@ use futures_util::future::{BoxFuture, join};
 
 use super::Node;
 use crate::{
-    afar,
-    agenda::{Agenda, Agendas, keep as keep_agenda, nothing_in},
     cluster::{Cluster, SNAPSHOTS, Tenant},
-    codec::{Schema, SchemaError, check_schemas},
-    command::Command,
-    context::Kinds,
-    coordination::SessionOptions,
-    entity::{CommandSet, EventSourced},
-    error::{AskError, NodeError},
-    event::Event,
-    follow::{AllKinds, Follower},
-    hold::Hold,
-    keys::{self, Keys},
-    leader::Leader,
-    meta::is_reserved,
-    route::{Arrived, Host},
-    shard::{Root, RootMessage, actor_error, start_root, start_shard},
-    shared::{AnyKind, Shard, Shared},
-    slot::Kind,
-    step::DoTogether,
-    task::{AbortOnDrop, in_background},
-    tenant::Entities,
-    transact::local,
+    codec::{Schema, SchemaError, check_schemas, command::Command, event::Event},
+    entity::{
+        context::Kinds,
+        error::{AskError, NodeError},
+        event_sourced::{CommandSet, EventSourced},
+        system_state::is_reserved,
+        txn::DoTogether,
+    },
+    runtime::{
+        handoff::Entities,
+        mailbox::Kind,
+        node_context::{AnyKind, Shard, Shared},
+        ownership_watcher::{AllKinds, Follower},
+        remote_inspect,
+        supervisor::{Root, RootMessage, actor_error, start_root, start_shard},
+        wakeups::{Agenda, Agendas, keep as keep_agenda, nothing_in},
+    },
+    services::{
+        coordination::SessionOptions,
+        leader::Leader,
+        query::keys::{self, Keys},
+        transaction::single_shard,
+    },
+    sharding::{
+        ownership::Hold,
+        router::{Arrived, Host},
+    },
+    support::task::{AbortOnDrop, in_background},
 };
 
 /// How often a node looks for idle entities: this often, or more often where an idle timeout is
@@ -211,14 +217,14 @@ impl Host for Desk {
             return arrived.reply.send(Err(error));
         }
         if arrived.command == DoTogether::NAME {
-            return local::arrived(shared, self.kinds.clone(), arrived);
+            return single_shard::arrived(shared, self.kinds.clone(), arrived);
         }
         if arrived.command == Keys::NAME {
             return keys::arrived(shared, arrived);
         }
         match kinds.iter().find(|kind| kind.name() == arrived.entity.kind()) {
-            Some(kind) if afar::is_known(&arrived.command) => {
-                afar::arrived(shared, kind.clone(), arrived);
+            Some(kind) if remote_inspect::is_known(&arrived.command) => {
+                remote_inspect::arrived(shared, kind.clone(), arrived);
             }
             Some(kind) => kind.clone().arrived(arrived),
             None => {

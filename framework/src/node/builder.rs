@@ -19,19 +19,22 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    coordination::{Barriers, Leases, Locks, Permits, Semaphores, SessionOptions, Warden},
-    coordinator::Coordinator,
-    entity::EventSourced,
-    error::NodeError,
-    leader::{Forward, Handlers, Leader, Setup},
-    meta::is_reserved,
-    projection::Cursors,
-    replica::{Replicas, Voters},
-    route::Router,
-    schedule::Schedules,
-    shared::Shared,
-    singleton::Plan,
-    slot::Kind,
+    entity::{
+        error::NodeError, event_sourced::EventSourced, system_state::is_reserved,
+        txn::coordinator::Coordinator,
+    },
+    runtime::{mailbox::Kind, node_context::Shared},
+    services::{
+        coordination::{Barriers, Leases, Locks, Permits, Semaphores, SessionOptions, Warden},
+        leader::{Forward, Handlers, Leader, Setup},
+        projection::Cursors,
+        schedule::Schedules,
+        singleton::Plan,
+    },
+    sharding::{
+        router::Router,
+        snapshot_replication::{Replicas, Voters},
+    },
 };
 
 impl Node {

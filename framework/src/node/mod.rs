@@ -8,6 +8,7 @@
 
 mod assemble;
 mod builder;
+pub(crate) mod client;
 
 pub use builder::NodeBuilder;
 
@@ -18,26 +19,32 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::Cluster,
-    context::Kinds,
-    coordination::{
-        Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions, Sessions,
+    entity::{
+        context::Kinds,
+        error::{AskError, NodeError},
+        event_sourced::EventSourced,
     },
-    entity::EventSourced,
-    entity_ref::{EntityRef, find_kind},
-    error::{AskError, NodeError},
-    follow::AllKinds,
-    gauges::publish,
-    keys::{PATIENCE, Search},
-    leader::Leader,
-    ledger::LedgerCounts,
-    post,
-    runs::Ending,
-    schedule::{CountAnew, Schedules},
-    shard::{Root, RootMessage, actor_error},
-    shared::Shared,
-    singleton::{Plan, keep_all},
-    task::deadline,
-    transact::Transaction,
+    runtime::{
+        command_counters::LedgerCounts,
+        dispatch,
+        entity_ref::{EntityRef, find_kind},
+        metrics::publish,
+        node_context::Shared,
+        ownership_watcher::AllKinds,
+        supervisor::{Root, RootMessage, actor_error},
+    },
+    services::{
+        coordination::{
+            Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions, Sessions,
+        },
+        leader::Leader,
+        query::keys::{PATIENCE, Search},
+        schedule::{CountAnew, Schedules},
+        singleton::{Plan, keep_all},
+        transaction::Transaction,
+    },
+    sharding::singleton_tracker::Ending,
+    support::task::deadline,
 };
 
 /// A running node. Cheap to clone; all clones are the same node.
@@ -107,7 +114,7 @@ impl Node {
         let mut search = Search::begin(E::KIND, after, max, self.shared.journal.shards())?;
         while let Some((agenda, question)) = search.question()? {
             let tries = (true, deadline(PATIENCE));
-            search.answered(post::ask(&self.shared, &agenda, &question, tries).await?);
+            search.answered(dispatch::ask(&self.shared, &agenda, &question, tries).await?);
         }
         Ok(search.keys)
     }

@@ -15,7 +15,7 @@ const START: Duration = Duration::from_secs(30);
 const STOP: Duration = Duration::from_secs(60);
 /// What servers log unless `RUST_LOG` says otherwise: that a node is killed is no news here. That one stopped
 /// with [`LEFT`] is.
-const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::execute=warn,openraft=off,\
+const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,openraft=off,\
                    ractor_cluster=off";
 /// What a node logs that stops and still leads something that others could have taken.
 const LEFT: &str = "not everything could be handed over in time";

@@ -5,13 +5,13 @@ use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
-    entity::EventSourced,
-    error::NodeError,
-    intent::SideError,
-    leader::Leadership,
-    projection::{self, Projection},
-    schedule::{self, Occurrence, Schedule},
-    singleton::{Plan, Singleton},
+    entity::{erased_effect::SideError, error::NodeError, event_sourced::EventSourced},
+    services::{
+        leader::Leadership,
+        projection::{self, Projection},
+        schedule::{self, Occurrence, Schedule},
+        singleton::{Plan, Singleton},
+    },
 };
 
 impl NodeBuilder {

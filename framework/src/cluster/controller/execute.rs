@@ -1,0 +1,411 @@
+//! Steps carried out: by this node where it leads the group, else by whoever does.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use duractor_journal::{GroupStatus, JournalError, Member, NodeId, Role, ShardId, Transport};
+use tokio::sync::Notify;
+
+use super::{
+    context::Shared,
+    handoff_hooks::{Present, Tenant},
+};
+use crate::cluster::{
+    model::{
+        error::Refusal,
+        view::{CAUGHT_UP, GroupReport, View},
+    },
+    planner::{moves::UnderWay, plan::Step},
+    protocol::wire::{Basis, Message, Order, Reply, Request},
+};
+
+/// After a step that failed, its shard is let be for so long.
+const PAUSE: Duration = Duration::from_secs(1);
+/// For so long singletons may finish before their shard is handed over; or for a quarter of the time that the whole
+/// hand-over has, where that is less: one that never finishes must not keep the shard here.
+const FINISH: Duration = Duration::from_secs(5);
+/// A pause between two attempts to hand over what this node leads, or to drop new replicas.
+const AGAIN: Duration = Duration::from_millis(20);
+/// A hand-over is asked for over at most so many nodes: whoever is to lead, and whoever does.
+pub(crate) const HOPS: u8 = 2;
+
+/// Carries a step out, in the background. What comes of it shows in the groups' reports.
+pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &View) {
+    let (shard, leader, order, handing) = match step {
+        Step::Record(_) => return,
+        Step::Members { shard, leader, voters, learners } => {
+            let (voters, learners) = (voters.into_iter().collect(), learners.into_iter().collect());
+            (shard, leader, Order::Members { voters, learners }, [].into())
+        }
+        Step::Transfer { shard, leader, to } => {
+            (shard, leader, Order::Transfer { to }, [leader, to].into())
+        }
+    };
+    let Some(group) = view.groups.get(&shard) else { return };
+    let basis = Basis::of(group);
+    if !shared.begin(shard, UnderWay { to: receivers(group, &order), handing }) {
+        return;
+    }
+    tracing::info!(%shard, %leader, ?order, "a group is changed");
+    let ours = shared.clone();
+    shared.spawn(async move {
+        let wait = Duration::from_millis(ours.config.timing.operation_timeout_ms);
+        let done = if leader == ours.me {
+            run(&ours, shard, order, Some(basis)).await
+        } else {
+            let basis = Some(basis);
+            let request = Request::Order { revision, shard, order, basis, hops: None };
+            ours.calls.ask(leader, request, wait).await.map(|_| ())
+        };
+        let failure = done.err().map(|refusal| refusal.to_string());
+        let failed = failure.is_some();
+        ours.incident(&shard.to_string(), failure);
+        if failed {
+            tokio::time::sleep(PAUSE).await;
+        }
+        ours.end(shard, failed);
+    });
+}
+
+/// Who gets a replica, a vote or the leadership by an order.
+fn receivers(group: &GroupReport, order: &Order) -> BTreeSet<Member> {
+    match order {
+        Order::Transfer { to } => [*to].into(),
+        Order::Members { voters, learners } => {
+            let voters = voters.iter().filter(|member| !group.voters.contains(member));
+            let learners = learners.iter().filter(|member| !group.has(**member));
+            voters.chain(learners).copied().collect()
+        }
+    }
+}
+
+/// Another node orders a change of a group that is led here. Answered when it is done.
+pub(crate) fn order(
+    shared: &Arc<Shared>,
+    (from, id): (Member, u64),
+    revision: u64,
+    shard: ShardId,
+    (order, basis): (Order, Option<Basis>),
+) {
+    let known = shared.state().revision;
+    let refusal = if revision < known {
+        Some(format!("the order follows from revision {revision}, and {known} is known here"))
+    } else if shared.groups.group(shard).role != Role::Leader {
+        Some(format!("this node does not lead {shard}"))
+    } else {
+        None
+    };
+    if let Some(reason) = refusal {
+        let reply = Reply::Refused { refusal: Refusal::NotNow { reason } };
+        shared.calls.tell(from, &Message::Answer { id, reply });
+        return;
+    }
+    let ours = shared.clone();
+    answer_after(shared, (from, id), async move { run(&ours, shard, order, basis).await });
+}
+
+/// An operator on another node wants a hand-over. Answered when it is done.
+pub(crate) fn order_hand_over(
+    shared: &Arc<Shared>,
+    asked: (Member, u64),
+    (shard, to): (ShardId, NodeId),
+    hops: u8,
+) {
+    let ours = shared.clone();
+    answer_after(shared, asked, async move { hand_over(&ours, shard, to, hops).await });
+}
+
+fn answer_after(
+    shared: &Arc<Shared>,
+    (from, id): (Member, u64),
+    work: impl Future<Output = Result<(), Refusal>> + Send + 'static,
+) {
+    let ours = shared.clone();
+    shared.spawn(async move {
+        let reply = match work.await {
+            Ok(()) => Reply::Done,
+            Err(refusal) => Reply::Refused { refusal },
+        };
+        ours.calls.tell(from, &Message::Answer { id, reply });
+    });
+}
+
+/// Changes a group that is led here, if it is as it was when that was decided. A repeat of what is done
+/// already does nothing.
+async fn run(
+    shared: &Shared,
+    shard: ShardId,
+    order: Order,
+    basis: Option<Basis>,
+) -> Result<(), Refusal> {
+    let Some(called_off) = shared.execute(shard) else {
+        return Err(Refusal::NotNow { reason: format!("{shard} is being changed already") });
+    };
+    let _ends = Executing { shared, shard };
+    let group = shared.groups.group(shard);
+    let stale = basis.filter(|_| !planted!(StaleView));
+    match stale.map_or(Ok(()), |basis| basis.check(&group)) {
+        Ok(()) => attempt(shared, group, order, &called_off).await.map_err(|error| {
+            let reason = error.to_string();
+            Refusal::Unfinished { reason }
+        }),
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// A group that is being changed: until this is dropped, as whoever asked for it may stop waiting.
+struct Executing<'a> {
+    shared: &'a Shared,
+    shard: ShardId,
+}
+
+impl Drop for Executing<'_> {
+    fn drop(&mut self) {
+        self.shared.executed(self.shard);
+    }
+}
+
+/// Calls off the change of a group that is led here, as long as nothing of it counts. The replicas that were
+/// begun for it are dropped, or go on and wait for their votes.
+pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
+    shared.call_off(shard);
+    // Whoever follows shard 0 without a vote does so in any case.
+    if keep || shard == ShardId(0) {
+        return;
+    }
+    let ours = shared.clone();
+    shared.spawn(async move {
+        // What counts already is finished.
+        while ours.is_executing(shard) {
+            tokio::time::sleep(AGAIN).await;
+        }
+        let group = ours.groups.group(shard);
+        if group.role == Role::Leader && !group.changing && !group.learners.is_empty() {
+            let (voters, learners) = (group.voters.into_iter().collect(), Vec::new());
+            let dropped = run(&ours, shard, Order::Members { voters, learners }, None).await;
+            tracing::info!(%shard, ?dropped, "new replicas are dropped");
+        }
+    });
+}
+
+/// Hands a group to another of its voters, if that one could serve it at once. Where another node leads it,
+/// that one is asked, over at most so many nodes.
+pub(crate) async fn hand_over(
+    shared: &Shared,
+    shard: ShardId,
+    to: NodeId,
+    hops: u8,
+) -> Result<(), Refusal> {
+    if shard.0 >= shared.groups.shards() {
+        return Err(Refusal::UnknownShard { shard });
+    }
+    let group = shared.groups.group(shard);
+    if group.role != Role::Leader {
+        return ask_for_hand_over(shared, &group, to, hops).await;
+    }
+    let voter = group.voters.iter().copied().find(|voter| voter.node == to);
+    let to = voter.ok_or(Refusal::NoVote { node: to, shard })?;
+    check_successor(shared, &group, to)?;
+    run(shared, shard, Order::Transfer { to }, None).await
+}
+
+/// Asks the leader of a group for a hand-over. A node without a replica does not know who that is, and asks
+/// who is to be the next: that one has a replica, or no vote.
+async fn ask_for_hand_over(
+    shared: &Shared,
+    group: &GroupStatus,
+    to: NodeId,
+    hops: u8,
+) -> Result<(), Refusal> {
+    let shard = group.shard;
+    let next = shared.state().newest(to).ok_or(Refusal::UnknownNode { node: to })?;
+    let knows = group.leader.unwrap_or(next);
+    if knows == shared.me && group.role == Role::Outside {
+        return Err(Refusal::NoVote { node: to, shard });
+    }
+    if knows == shared.me || hops == 0 {
+        return Err(Refusal::NotNow { reason: format!("it is not known who leads {shard}") });
+    }
+    let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
+    // It follows from no revision, so none is too old for it.
+    let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
+    let wait = Duration::from_millis(shared.config.timing.operation_timeout_ms);
+    shared.calls.ask(knows, request, wait).await.map(drop)
+}
+
+/// Whether a voter could lead a group at once, as far as this node, which leads it, knows.
+fn check_successor(shared: &Shared, group: &GroupStatus, to: Member) -> Result<(), Refusal> {
+    let node = to.node;
+    if to == shared.me {
+        return Ok(());
+    }
+    if !shared.gate.is_admitted(to) || shared.is_stopping(to) {
+        return Err(Refusal::Unreachable { node });
+    }
+    if shared.state().drained(to).is_some() {
+        return Err(Refusal::Drained { node });
+    }
+    let last = group.last_index.unwrap_or(0);
+    let has = group.replicated.get(&to).copied().flatten().unwrap_or(0);
+    let entries = last.saturating_sub(has);
+    let lags = entries > CAUGHT_UP;
+    if lags { Err(Refusal::Lags { node, shard: group.shard, entries }) } else { Ok(()) }
+}
+
+/// Hands everything over that this node leads, as far as others can take it: first what no singleton holds
+/// up, and shard 0 last, as whoever leads it decides where the others go. It ends `within` a time after the
+/// singletons have finished.
+pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
+    let mut given: BTreeMap<Member, usize> = BTreeMap::new();
+    let is_finishing = |shard| match shared.tenancy.present() {
+        Present::Tenant(tenant) => tenant.is_finishing(shard),
+        Present::Nobody | Present::NotNow => false,
+    };
+    let work = async {
+        loop {
+            // Two that stop at once are not to hand their shards to each other.
+            for peer in shared.gate.peers() {
+                shared.calls.tell(peer, &shared.report());
+            }
+            let mut led: Vec<ShardId> = shared.led().iter().map(|group| group.shard).collect();
+            led.retain(|shard| shared.groups.group(*shard).voters.len() > 1);
+            led.sort_by_key(|shard| (shard.0 == 0, *shard));
+            let (mut hope, mut waits) = (false, false);
+            for shard in led {
+                if is_finishing(shard) || (shard.0 == 0 && waits) {
+                    (hope, waits) = (true, true);
+                    continue;
+                }
+                let group = shared.groups.group(shard);
+                let others = group.voters.iter().copied().filter(|other| *other != shared.me);
+                let stays = |other| shared.gate.is_admitted(other) && !shared.is_stopping(other);
+                hope |= others.clone().any(stays);
+                let fit = others.filter(|other| check_successor(shared, &group, *other).is_ok());
+                let least = |other: &Member| (given.get(other).copied().unwrap_or(0), *other);
+                let Some(to) = fit.min_by_key(least) else { continue };
+                // New replicas go on from whoever leads next.
+                if shared.call_off(shard) {
+                    continue;
+                }
+                let handed = run(shared, shard, Order::Transfer { to }, None).await;
+                tracing::info!(%shard, %to, ?handed, "handed over before the node stops");
+                *given.entry(to).or_default() += 1;
+            }
+            if !hope {
+                return;
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    };
+    let over = async {
+        while shared.led().iter().any(|group| is_finishing(group.shard)) {
+            tokio::time::sleep(AGAIN).await;
+        }
+        tokio::time::sleep(within).await;
+    };
+    tokio::select! {
+        biased;
+        () = work => {}
+        () = over => tracing::warn!("not everything could be handed over in time"),
+    }
+}
+
+async fn attempt(
+    shared: &Shared,
+    group: GroupStatus,
+    order: Order,
+    called_off: &Notify,
+) -> Result<(), JournalError> {
+    let shard = group.shard;
+    let limit = Duration::from_millis(shared.config.timing.operation_timeout_ms);
+    let tenant = match (shared.tenancy.present(), &order) {
+        (Present::Tenant(tenant), _) => Some(tenant),
+        // Also while a node starts, which may take long: nothing runs there that would have to stop, and
+        // nobody serves what it leads.
+        (Present::Nobody, _) | (Present::NotNow, Order::Transfer { .. }) => None,
+        (Present::NotNow, Order::Members { .. }) => {
+            let reason = "the entities of its leader's node are not up".into();
+            return Err(JournalError::Membership { shard, reason });
+        }
+    };
+    let work = async {
+        match order {
+            Order::Members { voters, learners } => {
+                let (voters, learners) =
+                    (voters.into_iter().collect(), learners.into_iter().collect());
+                if group.voters == voters && group.learners == learners && !group.changing {
+                    return Ok(());
+                }
+                change_members(shared, tenant, &group, (voters, learners), called_off).await
+            }
+            Order::Transfer { to } => {
+                transfer(shared, tenant, (shard, to), FINISH.min(limit / 4)).await
+            }
+        }
+    };
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
+        let reason = format!("it took longer than {} ms", limit.as_millis());
+        Err(JournalError::Membership { shard, reason })
+    })
+}
+
+/// Replicas first, which take their time, then what belongs to the group beside its log, and then the
+/// vote. Until then it can be called off.
+async fn change_members(
+    shared: &Shared,
+    tenant: Option<Arc<dyn Tenant>>,
+    group: &GroupStatus,
+    (voters, learners): (BTreeSet<Member>, BTreeSet<Member>),
+    called_off: &Notify,
+) -> Result<(), JournalError> {
+    let shard = group.shard;
+    if group.voters == voters {
+        if let Some(tenant) = tenant {
+            tenant.nobody_comes(shard);
+        }
+        return shared.groups.change_members(shard, voters, learners).await;
+    }
+    let joining: BTreeSet<_> = voters.difference(&group.voters).copied().collect();
+    let replicas: BTreeSet<_> = group.learners.union(&joining).copied().collect();
+    if replicas != group.learners {
+        shared.groups.change_members(shard, group.voters.clone(), replicas).await?;
+    }
+    let refused = |reason| JournalError::Membership { shard, reason };
+    let prepare = async {
+        shared.groups.catch_up(shard, joining.clone()).await?;
+        let Some(tenant) = tenant else { return Ok(None) };
+        let prepared = tenant.prepare(shard, group.term, voters.clone(), joining);
+        let prepared = prepared.await.map_err(refused)?;
+        // Another leader deletes events that the new voters were not asked about.
+        let same = shared.groups.group(shard).term == group.term;
+        if same {
+            Ok(Some(prepared))
+        } else {
+            Err(refused("its leadership changed meanwhile".into()))
+        }
+    };
+    let prepared = tokio::select! {
+        biased;
+        // Somebody asked for it: that is no problem to tell of, nor one to rest after.
+        () = called_off.notified() => return Ok(()),
+        prepared = prepare => prepared,
+    }?;
+    let changed = shared.groups.change_members(shard, voters, learners).await;
+    drop(prepared);
+    changed
+}
+
+/// What runs here stops before the other node is elected, so that nothing ever runs twice.
+async fn transfer(
+    shared: &Shared,
+    tenant: Option<Arc<dyn Tenant>>,
+    (shard, to): (ShardId, Member),
+    finish: Duration,
+) -> Result<(), JournalError> {
+    let Some(tenant) = tenant else { return shared.groups.transfer_leadership(shard, to).await };
+    let _kept = tenant.hand_over(shard, to, finish).await;
+    shared.groups.transfer_leadership(shard, to).await
+}

@@ -1,0 +1,13 @@
+//! The control loop that runs on every member. On the leader of shard 0 it also records changes to
+//! the cluster's state and executes the planner's steps.
+
+pub(crate) mod clients;
+pub(crate) mod context;
+pub(crate) mod decide;
+pub(crate) mod execute;
+pub(crate) mod handoff_hooks;
+pub(crate) mod handshake;
+pub(crate) mod manager;
+pub(crate) mod probe;
+pub(crate) mod request_handler;
+pub(crate) mod state_store;

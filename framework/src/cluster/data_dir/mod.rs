@@ -1,0 +1,5 @@
+//! A node's data directory: its identity, its audit log, and setting it aside after corruption.
+
+pub(crate) mod audit;
+pub(crate) mod identity;
+pub(crate) mod set_aside;

@@ -1,0 +1,8 @@
+//! The cluster's data model: its events, the state that they produce, and errors.
+
+pub mod error;
+pub mod event;
+pub mod load;
+pub mod properties;
+pub mod state;
+pub mod view;

@@ -1,0 +1,10 @@
+//! Communication between members: messages, RPCs, discovery and joining, and the traits that the
+//! journal and the transport must implement.
+
+pub mod connect;
+pub mod discovery;
+pub mod groups;
+pub(crate) mod join;
+pub(crate) mod peer_filter;
+pub(crate) mod rpc;
+pub(crate) mod wire;

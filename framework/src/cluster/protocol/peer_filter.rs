@@ -1,0 +1,411 @@
+//! The gate: journal groups and entities hear only of peers that belong to this very cluster.
+//!
+//! A link proves a cluster's name and a node's number. It does not prove that the node's disk is the
+//! one that the cluster knows: it may be of another cluster of that name, or of a member that was
+//! removed. So peers tell each other who they are on [`Channel::Cluster`], which the gate lets
+//! through, and everything else passes only in a session that was admitted. What comes before that is
+//! kept for a moment: a peer that has let this node in sends at once, and its frames may overtake the word
+//! on [`Channel::Cluster`] by which it is let in here. A client that is admitted gets through to entities
+//! alone, and is no peer.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, Weak},
+};
+
+use bytes::Bytes;
+use duractor_journal::{
+    Member, Transport,
+    transport::{Channel, Class, Event, Receiver, SendError},
+};
+
+use crate::net::link::is_client;
+
+/// So much is kept of what a peer sends on a channel before it is admitted, in bytes and in frames.
+const EARLY: (usize, usize) = (1 << 20, 1_024);
+
+/// A transport that is closed to peers that were not admitted.
+pub(crate) struct Gate {
+    inner: Arc<dyn Transport>,
+    /// The session in which a peer was admitted.
+    admitted: RwLock<BTreeMap<Member, u64>>,
+    filters: Mutex<BTreeMap<Channel, Arc<Filter>>>,
+    me: Weak<Gate>,
+}
+
+/// Stands before a channel's receiver.
+struct Filter {
+    channel: Channel,
+    gate: Weak<Gate>,
+    receiver: Arc<dyn Receiver>,
+    /// Sessions that are up below. Locked while the receiver is told of `Up` and `Down`, and of what came
+    /// before, so that nothing overtakes anything.
+    sessions: RwLock<BTreeMap<Member, (u64, Standing)>>,
+}
+
+/// How a session that is up stands with a receiver.
+enum Standing {
+    /// Not admitted yet. With what came already.
+    Early(Vec<Event>),
+    /// The receiver knows it.
+    In,
+    /// Expelled.
+    Out,
+}
+
+impl Gate {
+    pub(crate) fn new(inner: Arc<dyn Transport>) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            inner,
+            admitted: RwLock::default(),
+            filters: Mutex::default(),
+            me: me.clone(),
+        })
+    }
+
+    /// Lets a peer's session through.
+    pub(crate) fn admit(&self, peer: Member, session: u64) {
+        self.admitted.write().unwrap_or_else(PoisonError::into_inner).insert(peer, session);
+        for filter in self.filters().iter().filter(|filter| may_use(peer, filter.channel)) {
+            filter.open(peer, session);
+        }
+    }
+
+    /// Lets a peer through no more.
+    pub(crate) fn expel(&self, peer: Member) {
+        self.admitted.write().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        for filter in self.filters() {
+            filter.close(peer);
+        }
+    }
+
+    /// Whether a peer's session is let through.
+    pub(crate) fn is_admitted(&self, peer: Member) -> bool {
+        self.admitted.read().unwrap_or_else(PoisonError::into_inner).contains_key(&peer)
+    }
+
+    fn admits(&self, peer: Member, session: u64, channel: Channel) -> bool {
+        let admitted = self.admitted.read().unwrap_or_else(PoisonError::into_inner);
+        admitted.get(&peer) == Some(&session) && may_use(peer, channel)
+    }
+
+    fn filters(&self) -> Vec<Arc<Filter>> {
+        self.lock().values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Channel, Arc<Filter>>> {
+        self.filters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a peer that is admitted gets through to.
+fn may_use(peer: Member, channel: Channel) -> bool {
+    !is_client(peer) || channel == Channel::Entities
+}
+
+impl Transport for Gate {
+    fn me(&self) -> Member {
+        self.inner.me()
+    }
+
+    fn max_frame_bytes(&self) -> usize {
+        self.inner.max_frame_bytes()
+    }
+
+    fn send(
+        &self,
+        to: Member,
+        channel: Channel,
+        class: Class,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
+        if channel != Channel::Cluster && !(self.is_admitted(to) && may_use(to, channel)) {
+            return Err(SendError::NotConnected);
+        }
+        self.inner.send(to, channel, class, frame)
+    }
+
+    fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
+        if channel == Channel::Cluster {
+            return self.inner.listen(channel, receiver);
+        }
+        let (gate, sessions) = (self.me.clone(), RwLock::default());
+        let filter = Arc::new(Filter { channel, gate, receiver, sessions });
+        self.lock().insert(channel, filter.clone());
+        self.inner.listen(channel, filter);
+    }
+
+    fn reach(&self, address: &str) {
+        self.inner.reach(address);
+    }
+
+    fn forget(&self, address: &str) {
+        self.inner.forget(address);
+    }
+
+    fn peers(&self) -> Vec<Member> {
+        let mut peers = self.inner.peers();
+        peers.retain(|peer| self.is_admitted(*peer) && !is_client(*peer));
+        peers
+    }
+
+    fn phi(&self, peer: Member) -> Option<f64> {
+        self.inner.phi(peer)
+    }
+}
+
+impl Filter {
+    fn open(&self, peer: Member, session: u64) {
+        let mut sessions = self.write();
+        let Some((up, standing)) = sessions.get_mut(&peer) else { return };
+        if *up != session || matches!(standing, Standing::In) {
+            return;
+        }
+        self.receiver.event(Event::Up { peer, session });
+        if let Standing::Early(frames) = std::mem::replace(standing, Standing::In) {
+            frames.into_iter().for_each(|frame| self.receiver.event(frame));
+        }
+    }
+
+    fn close(&self, peer: Member) {
+        if let Some((session, standing)) = self.write().get_mut(&peer)
+            && let Standing::In = std::mem::replace(standing, Standing::Out)
+        {
+            self.receiver.event(Event::Down { peer, session: *session });
+        }
+    }
+
+    /// Whether a frame is to be passed on now. If not, it is kept where its sender may be admitted yet.
+    fn passes(&self, from: Member, session: u64, frame: &[u8]) -> bool {
+        let is_in = |entry: Option<&(u64, Standing)>| {
+            entry.is_some_and(|(up, standing)| *up == session && matches!(standing, Standing::In))
+        };
+        if is_in(self.sessions.read().unwrap_or_else(PoisonError::into_inner).get(&from)) {
+            return true;
+        }
+        let mut sessions = self.write();
+        if let Some((up, Standing::Early(frames))) = sessions.get_mut(&from)
+            && *up == session
+        {
+            let bytes = frame.len() + frames.iter().map(bytes_of).sum::<usize>();
+            if bytes <= EARLY.0 && frames.len() < EARLY.1 && may_use(from, self.channel) {
+                // A copy: the frame is a piece of a buffer that may be much larger.
+                let frame = Bytes::copy_from_slice(frame);
+                frames.push(Event::Frame { from, session, frame });
+            }
+        }
+        is_in(sessions.get(&from))
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Member, (u64, Standing)>> {
+        self.sessions.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn bytes_of(event: &Event) -> usize {
+    if let Event::Frame { frame, .. } = event { frame.len() } else { 0 }
+}
+
+impl Receiver for Filter {
+    fn event(&self, event: Event) {
+        match event {
+            Event::Frame { from, session, ref frame } => {
+                if self.passes(from, session, frame) {
+                    self.receiver.event(event);
+                }
+            }
+            Event::Up { peer, session } => {
+                self.close(peer);
+                self.write().insert(peer, (session, Standing::Early(Vec::new())));
+                if self.gate.upgrade().is_some_and(|gate| gate.admits(peer, session, self.channel))
+                {
+                    self.open(peer, session);
+                }
+            }
+            Event::Down { peer, session } => {
+                let mut sessions = self.write();
+                if sessions.get(&peer).is_some_and(|(up, _)| *up == session)
+                    && let Some((_, Standing::In)) = sessions.remove(&peer)
+                {
+                    self.receiver.event(event);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::mock_transport::{PEER, StandIn, Wire};
+
+    /// Hands events on as it is told to.
+    #[derive(Default)]
+    struct Below(Mutex<Option<Arc<dyn Receiver>>>);
+
+    impl Below {
+        fn event(&self, event: Event) {
+            let receiver = self.0.lock().unwrap().clone();
+            receiver.expect("somebody listens").event(event);
+        }
+    }
+
+    impl StandIn for Below {
+        fn listen(&self, receiver: Arc<dyn Receiver>) {
+            *self.0.lock().unwrap() = Some(receiver);
+        }
+    }
+
+    #[derive(Default)]
+    struct Heard(Mutex<Vec<Event>>);
+
+    impl Receiver for Heard {
+        fn event(&self, event: Event) {
+            self.0.lock().unwrap().push(event);
+        }
+    }
+
+    impl Heard {
+        fn take(&self) -> Vec<Event> {
+            std::mem::take(&mut self.0.lock().unwrap())
+        }
+    }
+
+    fn setup() -> (Arc<Wire<Below>>, Arc<Gate>, Arc<Heard>) {
+        let below = Wire::new(Below::default());
+        let gate = Gate::new(below.clone());
+        let heard = Arc::new(Heard::default());
+        gate.listen(Channel::Journal, heard.clone());
+        (below, gate, heard)
+    }
+
+    fn up(session: u64) -> Event {
+        Event::Up { peer: PEER, session }
+    }
+
+    fn down(session: u64) -> Event {
+        Event::Down { peer: PEER, session }
+    }
+
+    fn frame(session: u64) -> Event {
+        Event::Frame { from: PEER, session, frame: Bytes::from_static(b"x") }
+    }
+
+    #[test]
+    fn nothing_passes_before_the_peer_is_admitted() {
+        let (below, gate, heard) = setup();
+        let send = |channel| gate.send(PEER, channel, Class::Data, Bytes::new());
+        below.event(up(7));
+        below.event(frame(7));
+        assert_eq!(heard.take(), []);
+        assert_eq!(gate.peers(), []);
+        assert_eq!(send(Channel::Journal), Err(SendError::NotConnected));
+        assert_eq!(send(Channel::Cluster), Ok(()), "how else should it be admitted");
+        gate.admit(PEER, 7);
+        assert_eq!(heard.take(), [up(7), frame(7)], "what came early is not lost");
+        gate.admit(PEER, 7);
+        below.event(frame(7));
+        assert_eq!(heard.take(), [frame(7)]);
+        assert_eq!((gate.peers(), send(Channel::Journal)), (vec![PEER], Ok(())));
+        below.event(down(7));
+        assert_eq!(heard.take(), [down(7)]);
+    }
+
+    /// Cause: a peer that has let this node in sends at once, on another connection than the word by which
+    /// it is let in here, and the gate dropped what came first. Consequence: commands that were sent in
+    /// the first moment of a link were lost, and their callers waited for their whole time. Fix: it is
+    /// kept until the peer is admitted; so much of it as a stranger may send, too.
+    #[test]
+    fn what_comes_before_the_admission_is_kept_within_bounds() {
+        let (below, gate, heard) = setup();
+        let sized = |bytes| {
+            let frame = Bytes::from(vec![0; bytes]);
+            Event::Frame { from: PEER, session: 7, frame }
+        };
+        below.event(up(7));
+        below.event(sized(EARLY.0));
+        below.event(sized(1));
+        gate.admit(PEER, 7);
+        assert_eq!(heard.take(), [up(7), sized(EARLY.0)]);
+        below.event(up(8));
+        (0..=EARLY.1).for_each(|_| below.event(frame(8)));
+        gate.admit(PEER, 8);
+        assert_eq!(heard.take().len(), 2 + EARLY.1, "down, up, and frames");
+        // Nothing of a session that was over before it was admitted, nor of one that was expelled.
+        below.event(up(9));
+        below.event(frame(9));
+        below.event(down(9));
+        below.event(up(10));
+        gate.admit(PEER, 10);
+        gate.expel(PEER);
+        below.event(frame(10));
+        gate.admit(PEER, 10);
+        assert_eq!(heard.take(), [down(8), up(10), down(10), up(10)]);
+    }
+
+    #[test]
+    fn a_session_is_admitted_not_a_peer() {
+        let (below, gate, heard) = setup();
+        below.event(up(7));
+        gate.admit(PEER, 7);
+        below.event(down(7));
+        // The cluster's channel has not heard of the end yet.
+        below.event(up(8));
+        below.event(frame(8));
+        assert_eq!(heard.take(), [up(7), down(7)]);
+        gate.admit(PEER, 8);
+        assert_eq!(heard.take(), [up(8), frame(8)]);
+        // One that is late is of no account.
+        below.event(down(7));
+        assert_eq!(heard.take(), []);
+    }
+
+    #[test]
+    fn admission_may_come_before_the_channel_hears_of_the_session() {
+        let (below, gate, heard) = setup();
+        gate.admit(PEER, 7);
+        below.event(up(7));
+        assert_eq!(heard.take(), [up(7)]);
+    }
+
+    /// The planted bug of this module: to let a client through like a member. It could vote.
+    #[test]
+    fn a_client_gets_through_to_entities_alone() {
+        let client = Member::new(crate::net::link::FIRST_CLIENT + 1, 1);
+        for (channel, passes) in [
+            (Channel::Journal, false),
+            (Channel::Snapshots, false),
+            (Channel::Leader, false),
+            (Channel::Entities, true),
+        ] {
+            let below = Wire::new(Below::default());
+            let gate = Gate::new(below.clone());
+            let heard = Arc::new(Heard::default());
+            gate.listen(channel, heard.clone());
+            below.event(Event::Up { peer: client, session: 7 });
+            gate.admit(client, 7);
+            let frame = Bytes::from_static(b"x");
+            below.event(Event::Frame { from: client, session: 7, frame });
+            assert_eq!(!heard.take().is_empty(), passes, "{channel:?}");
+            assert_eq!(gate.send(client, channel, Class::Data, Bytes::new()).is_ok(), passes);
+            // Admitted before the channel hears of it, too.
+            below.event(Event::Down { peer: client, session: 7 });
+            heard.take();
+            gate.admit(client, 8);
+            below.event(Event::Up { peer: client, session: 8 });
+            assert_eq!(!heard.take().is_empty(), passes, "{channel:?}");
+        }
+    }
+
+    #[test]
+    fn who_is_expelled_is_down() {
+        let (below, gate, heard) = setup();
+        below.event(up(7));
+        gate.admit(PEER, 7);
+        gate.expel(PEER);
+        below.event(frame(7));
+        assert_eq!(heard.take(), [up(7), down(7)]);
+        below.event(down(7));
+        assert_eq!((heard.take(), gate.peers()), (vec![], vec![]));
+    }
+}

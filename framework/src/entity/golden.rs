@@ -1,0 +1,326 @@
+//! Golden bytes: tests that what is stored can still be read, and is still written the same.
+
+use std::{collections::BTreeSet, fmt::Write as _};
+
+use serde::Serialize;
+
+use crate::{
+    codec::{CodecError, command::Command, event::Event},
+    entity::event_sourced::EventSourced,
+};
+
+/// Checks events against their stored bytes; for your tests.
+///
+/// A row is: the events that the bytes decode to, the name, the version, and the payload in
+/// hexadecimal. There must be a row for each name in each version that can be decoded, retired
+/// ones too. A row of a current version is checked both ways, an old one by decoding alone. Rows
+/// are never changed once released: only added.
+///
+/// To add a row, leave the bytes empty: the failure says what they are.
+///
+/// ```
+/// use duractor::{Event, Payload, Upcast, golden};
+///
+/// #[derive(Event)]
+/// enum Changed {
+///     #[event(version = 2, upcast(1 = AddedV1))]
+///     Added { by: i64, note: String },
+/// }
+/// # #[derive(Payload)] struct AddedV1 { by: i64 }
+/// # impl Upcast for AddedV1 {
+/// #     type Next = Changed;
+/// #     fn upcast(self) -> impl IntoIterator<Item = Changed> {
+/// #         [Changed::Added { by: self.by, note: String::new() }]
+/// #     }
+/// # }
+///
+/// golden(&[
+///     (&[Changed::Added { by: 2, note: "ok".into() }], "Added", 2, "04026f6b"),
+///     (&[Changed::Added { by: 2, note: "".into() }], "Added", 1, "04"),
+/// ]);
+/// ```
+///
+/// # Panics
+/// Where a row does not hold or is missing; the text lists all of them, and says what to do.
+#[track_caller]
+pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
+    let mut failures = String::new();
+    for &(events, name, version, hex) in rows {
+        if let Err(failure) = check_row(events, name, version, hex) {
+            let _ = write!(failures, "\n{name:?} version {version}: {failure}");
+        }
+    }
+    let covered: BTreeSet<_> = rows.iter().map(|&(_, name, version, _)| (name, version)).collect();
+    for schema in E::schemas() {
+        for version in 1..=schema.version {
+            let known = || is_known(E::decode(schema.name, version, &[]));
+            if !covered.contains(&(schema.name, version)) && known() {
+                let _ = write!(failures, "\n{:?} version {version}: {NO_ROW}", schema.name);
+            }
+        }
+    }
+    assert!(failures.is_empty(), "golden bytes of events:{failures}");
+}
+
+/// Checks one command against its bytes on the wire; for your tests. There must be a row for each
+/// version that can be decoded, with the command that its bytes decode to.
+///
+/// ```
+/// # use duractor::{Command, golden_command};
+/// # #[derive(Command)] #[command(reply = ())] struct Add { by: i64 }
+/// golden_command(&[(&Add { by: 2 }, 1, "04")]);
+/// ```
+///
+/// # Panics
+/// As [`golden()`].
+#[track_caller]
+pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
+    let mut failures = String::new();
+    for &(command, version, hex) in rows {
+        if let Err(failure) = check_command(command, version, hex) {
+            let _ = write!(failures, "\n{:?} version {version}: {failure}", C::NAME);
+        }
+    }
+    for version in 1..=C::VERSION {
+        let covered = rows.iter().any(|&(_, covered, _)| covered == version);
+        if !covered && is_known(C::decode(version, &[])) {
+            let _ = write!(failures, "\n{:?} version {version}: {NO_ROW}", C::NAME);
+        }
+    }
+    assert!(failures.is_empty(), "golden bytes of a command:{failures}");
+}
+
+/// Checks replies to a command against their bytes; for your tests. Replies are kept, and read by callers of other
+/// releases, by the order of fields and variants: this finds what would silently be read as another reply.
+///
+/// A row is: the reply, the command's [`REPLY_VERSION`](Command::REPLY_VERSION), its bytes in hexadecimal.
+///
+/// ```
+/// # use duractor::{Command, golden_reply};
+/// # #[derive(Command)] #[command(reply = Result<u32, String>)] struct Sell { pieces: u32 }
+/// golden_reply::<Sell>(&[(&Ok(2), 1, "0002"), (&Err("no".into()), 1, "01026e6f")]);
+/// ```
+///
+/// # Panics
+/// As [`golden()`].
+#[track_caller]
+pub fn golden_reply<C: Command>(rows: &[(&C::Reply, u16, &str)]) {
+    let mut failures = String::new();
+    for &(reply, version, hex) in rows {
+        if let Err(failure) = check_reply::<C>(reply, version, hex) {
+            let _ = write!(failures, "\nversion {version}: {failure}");
+        }
+    }
+    assert!(failures.is_empty(), "golden bytes of replies to {:?}:{failures}", C::NAME);
+}
+
+/// Checks states of an entity against their bytes in snapshots; for your tests. Snapshots are read by the
+/// order of the state's fields, so this finds what would silently be read as another state.
+///
+/// A row is: the state, its [`state_version`](crate::EntitySettings::state_version), and its bytes in
+/// hexadecimal. There must be one for the current version, which is checked both ways. One of an older
+/// version goes through [`upgrade_state`](EventSourced::upgrade_state); none is needed where that gives
+/// `None`.
+///
+/// ```
+/// # use duractor::{golden_state, prelude::*};
+/// # #[derive(Event)] enum Changed { Added { by: i64 } }
+/// # #[derive(Command)] #[command(reply = i64)] struct Get;
+/// # struct Counter;
+/// # impl EventSourced for Counter {
+/// #     const KIND: &'static str = "counter";
+/// #     type State = (i64, u32);
+/// #     type Event = Changed;
+/// #     type Commands = (Get,);
+/// #     fn apply(_: &mut (i64, u32), _: &Changed) {}
+/// # }
+/// # impl Handle<Get> for Counter {
+/// #     fn handle(&self, state: &(i64, u32), _: Get, _: &Context) -> Effect<Self, i64> {
+/// #         Effect::reply(state.0)
+/// #     }
+/// # }
+/// golden_state(&Counter, &[(&(2, 7), 1, "0407")]);
+/// ```
+///
+/// # Panics
+/// As [`golden()`].
+#[track_caller]
+pub fn golden_state<E: EventSourced>(entity: &E, rows: &[(&E::State, u16, &str)]) {
+    let newest = entity.settings().state_version;
+    let mut failures = String::new();
+    for &(state, version, hex) in rows {
+        if let Err(failure) = check_state(entity, newest, (state, version, hex)) {
+            let _ = write!(failures, "\nversion {version}: {failure}");
+        }
+    }
+    if !rows.iter().any(|&(_, covered, _)| covered == newest) {
+        let _ = write!(failures, "\nversion {newest}: {NO_ROW}");
+    }
+    assert!(failures.is_empty(), "golden bytes of the state of {:?}:{failures}", E::KIND);
+}
+
+const NO_ROW: &str = "has no row. Add one, with \"\" for the bytes of a current version; this test \
+                      then says what they are.";
+const NOT_YET_RELEASED: &str = "If this was never released, put the new bytes into the row.";
+
+fn check_row<E: Event>(events: &[E], name: &str, version: u16, hex: &str) -> Result<(), String> {
+    if let [event] = events
+        && (event.schema().name, event.schema().version) == (name, version)
+    {
+        check_bytes(&event.encode().map_err(|error| error.to_string())?, version, hex)?;
+    } else if let Some(current) =
+        E::schemas().iter().find(|current| current.name == name && current.version < version)
+    {
+        return Err(format!("the newest version is {}. Was it lowered?", current.version));
+    }
+    let decoded = E::decode(name, version, &from_hex(hex)?).map_err(cannot_read)?;
+    let (found, expected) = (encodings(&decoded)?, encodings(events)?);
+    if found == expected {
+        return Ok(());
+    }
+    Err(format!(
+        "the bytes decode to {found}, and the row says {expected}. Correct the upcast; or the row, \
+         if it is new."
+    ))
+}
+
+fn check_command<C: Command>(command: &C, version: u16, hex: &str) -> Result<(), String> {
+    let bytes = command.encode().map_err(|error| error.to_string())?;
+    if version == C::VERSION {
+        check_bytes(&bytes, version, hex)?;
+    }
+    let decoded = C::decode(version, &from_hex(hex)?).map_err(cannot_read)?;
+    let found = decoded.encode().map_err(|error| error.to_string())?;
+    if found == bytes {
+        return Ok(());
+    }
+    let (found, expected) = (to_hex(&found), to_hex(&bytes));
+    Err(format!("the bytes decode to {found}, and the row says {expected}. Correct the upcast."))
+}
+
+fn check_reply<C: Command>(reply: &C::Reply, version: u16, hex: &str) -> Result<(), String> {
+    let newest = C::REPLY_VERSION;
+    if version != newest {
+        return Err(format!("replies are of version {newest} now: put one of those in its place."));
+    }
+    let found = state_hex(reply)?;
+    if found == hex {
+        return Ok(());
+    }
+    if hex.is_empty() {
+        return Err(format!("its bytes are \"{found}\": put them into the row."));
+    }
+    Err(format!(
+        "it is sent as \"{found}\" now, and was as \"{hex}\". Undo the change, as another order of \
+         fields or variants; or raise `version`, and set `reply_version` to the same. {NOT_YET_RELEASED}"
+    ))
+}
+
+fn check_state<E: EventSourced>(
+    entity: &E,
+    newest: u16,
+    (state, version, hex): (&E::State, u16, &str),
+) -> Result<(), String> {
+    let expected = state_hex(state)?;
+    if version > newest {
+        return Err(format!("the newest version is {newest}. Was it lowered?"));
+    }
+    if version == newest && hex != expected {
+        if hex.is_empty() {
+            return Err(format!("its bytes are \"{expected}\": put them into the row."));
+        }
+        return Err(format!(
+            "it is stored as \"{expected}\" now, and was as \"{hex}\". Undo the change, as another \
+             order of fields; or set `state_version({})`, read version {version} in \
+             `upgrade_state`, and add a row for the new version. {NOT_YET_RELEASED}",
+            version + 1
+        ));
+    }
+    let bytes = from_hex(hex)?;
+    let read: E::State = if version == newest {
+        postcard::from_bytes(&bytes).map_err(|error| error.to_string())?
+    } else {
+        entity.upgrade_state(version, &bytes).ok_or("`upgrade_state` does not take it")?
+    };
+    let found = state_hex(&read)?;
+    if found == expected {
+        return Ok(());
+    }
+    Err(format!(
+        "the bytes are read as \"{found}\", and the row says \"{expected}\". Correct \
+         `upgrade_state`; or the row, if it is new."
+    ))
+}
+
+/// A state as snapshots hold it, or a reply as it is sent.
+fn state_hex<S: Serialize>(state: &S) -> Result<String, String> {
+    postcard::to_allocvec(state).map(|bytes| to_hex(&bytes)).map_err(|error| error.to_string())
+}
+
+fn check_bytes(bytes: &[u8], version: u16, hex: &str) -> Result<(), String> {
+    let found = to_hex(bytes);
+    if found == hex {
+        return Ok(());
+    }
+    if hex.is_empty() {
+        return Err(format!("its bytes are \"{found}\": put them into the row."));
+    }
+    let next = version + 1;
+    Err(format!(
+        "it is stored as \"{found}\" now, and was as \"{hex}\". Undo the change; or set `version = \
+         {next}`, write `since = {next}` on the fields that are new, and add a row for the new \
+         version. If something else changed, keep the old fields as a `#[derive(Payload)]` struct, \
+         and name it in `upcast({version} = ...)`. {NOT_YET_RELEASED}"
+    ))
+}
+
+fn cannot_read(error: CodecError) -> String {
+    let advice = match error {
+        CodecError::UnknownName { .. } => {
+            "A renamed event needs `name = \"...\"`; a removed one needs `retired(...)`."
+        }
+        CodecError::UnknownVersion { .. } => "An old version needs its type in `upcast(...)`.",
+        _ => "The old version's type is not what was stored: it must have just those fields.",
+    };
+    format!("stored events are not readable any more: {error}. {advice} {NOT_YET_RELEASED}")
+}
+
+/// A version below the newest is known unless `oldest` says that it is gone.
+fn is_known<T>(decoded_from_nothing: Result<T, CodecError>) -> bool {
+    !matches!(decoded_from_nothing, Err(CodecError::UnknownVersion { .. }))
+}
+
+/// Events as text, to compare and to show: they need not be `Debug` or `PartialEq`.
+fn encodings<E: Event>(events: &[E]) -> Result<String, String> {
+    let mut text = String::from("[");
+    for event in events {
+        let bytes = event.encode().map_err(|error| error.to_string())?;
+        let separator = if text.len() > 1 { ", " } else { "" };
+        let _ = write!(text, "{separator}{}: \"{}\"", event.schema(), to_hex(&bytes));
+    }
+    Ok(text + "]")
+}
+
+/// As digits, two a byte.
+#[must_use]
+pub fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// The bytes of [`to_hex`].
+///
+/// # Errors
+/// Where it is no such text.
+pub fn from_hex(hex: &str) -> Result<Vec<u8>, String> {
+    let wrong = || format!("\"{hex}\" is no hexadecimal text");
+    if !hex.len().is_multiple_of(2) || !hex.is_ascii() {
+        return Err(wrong());
+    }
+    (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).map_err(|_| wrong()))
+        .collect()
+}

@@ -1,0 +1,21 @@
+//! Layer 3: the programming model and its state machine.
+//!
+//! This layer defines what an application implements and what a handler returns. It has no network
+//! access and no actors; `runtime` drives it.
+
+pub(crate) mod command_set;
+pub(crate) mod context;
+pub(crate) mod delivery_outcome;
+pub(crate) mod durable_state;
+pub(crate) mod effect;
+pub(crate) mod effect_builder;
+pub(crate) mod envelope;
+pub(crate) mod erased_effect;
+pub(crate) mod error;
+pub(crate) mod event_sourced;
+pub(crate) mod golden;
+pub(crate) mod pending_work;
+pub(crate) mod settings;
+pub(crate) mod state_machine;
+pub(crate) mod system_state;
+pub(crate) mod txn;

@@ -1,0 +1,342 @@
+use super::*;
+use crate::entity::golden;
+
+fn id(key: &str) -> EntityId {
+    EntityId::new("k", key).unwrap()
+}
+
+fn call() -> Call {
+    Call { command: "C".into(), version: 2, payload: Bytes::from_static(b"p") }
+}
+
+fn then() -> Then {
+    Then { command: "T".into(), version: 1 }
+}
+
+fn stored() -> StoredEvent {
+    let (name, tags) = ("e".to_owned(), vec!["eu".to_owned()]);
+    StoredEvent { name, schema_version: 2, tags, payload: Bytes::from_static(b"p") }
+}
+
+fn held() -> Held {
+    Held {
+        number: 7,
+        id: "t".into(),
+        attempt: 300,
+        patience_ms: 5,
+        events: vec![stored()],
+        reply: Bytes::from_static(b"r"),
+    }
+}
+
+fn settings() -> EntitySettings {
+    EntitySettings::default()
+}
+
+fn deliver(number: u64, to: &str) -> Reserved {
+    Reserved::Deliver { number, to: id(to), call: call(), then: None }
+}
+
+#[test]
+fn events_keep_their_bytes() {
+    golden::<Reserved>(&[
+        (
+            &[Reserved::Deliver { number: 7, to: id("1"), call: call(), then: Some(then()) }],
+            "duractor.deliver",
+            1,
+            "01430201700701015401016b0131",
+        ),
+        (&[Reserved::Delivered { number: 7 }], "duractor.delivered", 1, "07"),
+        (
+            &[Reserved::Undelivered { number: 7, reason: "r".into() }],
+            "duractor.undelivered",
+            1,
+            "070172",
+        ),
+        (
+            &[Reserved::Received {
+                from: id("1"),
+                number: 7,
+                reply: Some(Bytes::from_static(b"r")),
+            }],
+            "duractor.received",
+            1,
+            "016b013107010172",
+        ),
+        (
+            &[Reserved::Remind {
+                name: "n".into(),
+                id: 7,
+                due: Timestamp(300),
+                every_ms: 5,
+                call: call(),
+            }],
+            "duractor.remind",
+            1,
+            "0143020170ac020507016e",
+        ),
+        (
+            &[Reserved::ReminderCancelled { name: "n".into() }],
+            "duractor.reminder-cancelled",
+            1,
+            "016e",
+        ),
+        (&[Reserved::Reminded { id: 7, given_up: None }], "duractor.reminded", 1, "0007"),
+        (
+            &[Reserved::Prepared {
+                number: 7,
+                id: "t".into(),
+                attempt: 300,
+                patience_ms: 5,
+                events: vec![stored()],
+                reply: Bytes::from_static(b"r"),
+            }],
+            "duractor.prepared",
+            1,
+            "ac0201016502010265750170017407050172",
+        ),
+        (&[Reserved::Decided { number: 7, committed: true }], "duractor.decided", 1, "0107"),
+    ]);
+}
+
+#[test]
+fn sections_keep_their_bytes() {
+    let pending = || Pending { to: id("1"), call: call(), then: None, since: Timestamp(3) };
+    let letter = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
+    let last = Last { number: 7, at: Timestamp(3), reply: None };
+    let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
+    golden::<Section>(&[
+        (
+            &[Section::Outbox {
+                last: 9,
+                pending: vec![(7, pending())],
+                dead: 1,
+                letters: vec![letter],
+            }],
+            "outbox",
+            1,
+            "01090108016b01310143020170000301720107016b013101430201700003",
+        ),
+        (
+            &[Section::Inbox { senders: vec![(id("1"), last)], forgotten: Timestamp(4) }],
+            "inbox",
+            1,
+            "0401016b0131070300",
+        ),
+        (
+            &[Section::Reminders { last: 9, reminders: vec![("n".into(), reminder)] }],
+            "reminders",
+            1,
+            "0901016e07ac02000143020170",
+        ),
+        (
+            &[Section::Prepared { last: 7, held: Some(held()) }],
+            "prepared",
+            1,
+            "01070174ac020501016502010265750170017207",
+        ),
+    ]);
+}
+
+fn full() -> Meta {
+    let mut meta = Meta::default();
+    let events = [
+        deliver(1, "a"),
+        deliver(2, "b"),
+        deliver(3, "a"),
+        Reserved::Delivered { number: 2 },
+        Reserved::Undelivered { number: 1, reason: "no".into() },
+        Reserved::Received { from: id("s"), number: 5, reply: None },
+        Reserved::Remind { name: "n".into(), id: 1, due: Timestamp(50), every_ms: 0, call: call() },
+    ];
+    for event in events {
+        meta.apply(event, Timestamp(10), &settings());
+    }
+    meta
+}
+
+#[test]
+fn a_snapshot_gives_the_same_meta_back() {
+    let meta = full();
+    let packed = meta.pack().unwrap();
+    let back = Meta::unpack(packed.clone()).unwrap();
+    assert_eq!(format!("{back:?}"), format!("{meta:?}"));
+    let newer = (String::from("from-the-future"), 1, Bytes::new());
+    assert!(Meta::unpack([packed, vec![newer]].concat()).is_err(), "never skipped");
+}
+
+#[test]
+fn deliveries_come_first_and_then_the_first_reminder() {
+    let mut meta = full();
+    assert_eq!(meta.due(), Some(Timestamp(0)));
+    meta.apply(Reserved::Delivered { number: 3 }, Timestamp(11), &settings());
+    assert_eq!(meta.due(), Some(Timestamp(50)));
+    assert_eq!(meta.outbox().unwrap().dead(), 1);
+    meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(51), &settings());
+    assert_eq!(meta.due(), None);
+}
+
+#[test]
+fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
+    let mut meta = Meta::default();
+    let remind = |id| Reserved::Remind {
+        name: "n".into(),
+        id,
+        due: Timestamp(100),
+        every_ms: 10,
+        call: call(),
+    };
+    meta.apply(remind(1), Timestamp(0), &settings());
+    meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(135), &settings());
+    assert_eq!(meta.due(), Some(Timestamp(140)));
+    // Its second time is another one: an old repeat is none of it.
+    let old = meta.judge(&Origin::Reminder { id: 1, given_up: None }, Timestamp(140), &settings());
+    assert_eq!(old, Judgement::Repeat(None));
+    assert_eq!(
+        meta.judge(&Origin::Reminder { id: 2, given_up: None }, Timestamp(140), &settings()),
+        Judgement::New
+    );
+}
+
+#[test]
+fn a_repeat_of_a_delivery_is_seen() {
+    let meta = full();
+    let judge = |from: &str, number| {
+        let origin =
+            Origin::Delivery { from: id(from), number, since: Timestamp(9), wants_reply: false };
+        meta.judge(&origin, Timestamp(11), &settings())
+    };
+    assert_eq!([judge("s", 4), judge("s", 5)], [Judgement::Repeat(None), Judgement::Repeat(None)]);
+    assert_eq!([judge("s", 6), judge("t", 1)], [Judgement::New, Judgement::New]);
+}
+
+/// Where senders are forgotten, what they may have sent is refused, and not carried out again.
+#[test]
+fn a_delivery_of_a_sender_that_was_forgotten_is_not_taken_for_new() {
+    let minutes = |n: u64| n * 60 * 1000;
+    let settings = settings().senders(1);
+    let number = |decided: u64| outbox::floor(Timestamp(decided)) + 1;
+    let receive = |meta: &mut Meta, from: &str, decided: u64, at: u64| {
+        let received = Reserved::Received { from: id(from), number: number(decided), reply: None };
+        meta.apply(received, Timestamp(at), &settings);
+    };
+    let judge = |meta: &Meta, from: &str, decided: u64, now: u64| {
+        let (number, since) = (number(decided), Timestamp(decided));
+        let origin = Origin::Delivery { from: id(from), number, since, wants_reply: false };
+        meta.judge(&origin, Timestamp(now), &settings)
+    };
+    let (at, later, last) = (minutes(6000), minutes(6121), minutes(6242));
+    let mut meta = Meta::default();
+    receive(&mut meta, "a", at, at);
+    assert_eq!(judge(&meta, "b", at + 1, at + minutes(119)), Judgement::Full);
+    assert_eq!(judge(&meta, "b", at + 1, later), Judgement::New, "it has waited for room");
+    receive(&mut meta, "b", at + 1, later);
+    assert_eq!(judge(&meta, "a", at, last), Judgement::TooLate);
+    assert_eq!(judge(&meta, "a", at + 1, last), Judgement::New);
+    // One whose clock was far ahead does not make others look late.
+    let mut meta = Meta::default();
+    receive(&mut meta, "a", at + minutes(6000), at);
+    receive(&mut meta, "b", later, later);
+    assert_eq!(judge(&meta, "c", last, last), Judgement::New);
+}
+
+#[test]
+fn bounds_are_kept() {
+    let settings = settings().outbox(1).reminders(1);
+    let meta = Meta::default();
+    let wish = || Wish::Deliver { to: id("a"), call: call(), then: None };
+    let remind = |name: &str| Wish::Remind {
+        name: name.into(),
+        when: When::After(5),
+        every_ms: 0,
+        call: call(),
+    };
+    let grant = |wishes| meta.grant(wishes, None, Timestamp(0), &settings).map_err(|_| ());
+    assert_eq!(grant(vec![wish()]), Ok(vec![deliver(1, "a")]));
+    assert!(grant(vec![wish(), wish()]).is_err());
+    assert!(grant(vec![remind("a"), remind("b")]).is_err());
+    let cancel = || Wish::CancelReminder { name: "a".into() };
+    assert_eq!(grant(vec![cancel()]), Ok(vec![]), "there is nothing to cancel");
+    let moved = grant(vec![remind("a"), cancel(), remind("b")]).unwrap();
+    assert_eq!(moved.len(), 3);
+}
+
+/// Cause: what a command completes was counted when its own wishes were. Consequence: at the limit, the next step
+/// of a process was refused until it was given up, and so was a reminder that sets the next one. Fix: it makes room.
+#[test]
+fn what_a_command_completes_makes_room() {
+    let settings = settings().outbox(1).reminders(1);
+    let remind = |name: &str, id, every_ms| Reserved::Remind {
+        name: name.into(),
+        id,
+        due: Timestamp(5),
+        every_ms,
+        call: call(),
+    };
+    let mut meta = Meta::default();
+    meta.apply(deliver(1, "a"), Timestamp(10), &settings);
+    meta.apply(remind("a", 1, 0), Timestamp(10), &settings);
+    let outcome = |number| Origin::Outcome { number, given_up: None };
+    let reminder = |id| Origin::Reminder { id, given_up: None };
+    let next = || vec![Wish::Deliver { to: id("b"), call: call(), then: None }];
+    let later = |names: &[&str]| {
+        let wish = |name: &&str| Wish::Remind {
+            name: (*name).into(),
+            when: When::After(5),
+            every_ms: 0,
+            call: call(),
+        };
+        names.iter().map(wish).collect::<Vec<_>>()
+    };
+    let grant = |meta: &Meta, wishes, origin: Origin| {
+        meta.grant(wishes, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
+    };
+    assert_eq!(grant(&meta, next(), outcome(1)), Ok(vec![deliver(2, "b")]));
+    assert!(grant(&meta, next(), outcome(9)).is_err(), "it is no delivery of this entity");
+    assert!(grant(&meta, next(), reminder(1)).is_err());
+    assert_eq!(grant(&meta, later(&["b"]), reminder(1)), Ok(vec![remind("b", 2, 0)]));
+    assert!(grant(&meta, later(&["a", "b"]), reminder(1)).is_err(), "its name is taken again");
+    meta.apply(remind("a", 2, 7), Timestamp(10), &settings);
+    assert!(grant(&meta, later(&["b"]), reminder(2)).is_err(), "it comes again itself");
+}
+
+/// Cause: deliveries were counted from 1. Consequence: where an entity's stream was lost and it began anew,
+/// receivers took what it delivered for repeats, and carried none of it out. Fix: numbers rise with time,
+/// too.
+#[test]
+fn an_entity_that_begins_anew_gives_other_numbers() {
+    let given = |count: usize, at: u64| {
+        let deliver = || Wish::Deliver { to: id("r"), call: call(), then: None };
+        let remind =
+            || Wish::Remind { name: "n".into(), when: When::After(5), every_ms: 0, call: call() };
+        let wishes = (0..count).flat_map(|_| [deliver(), remind()]).collect();
+        let mut meta = Meta::default();
+        let Ok(events) = meta.grant(wishes, None, Timestamp(at), &settings()) else { panic!() };
+        events.into_iter().for_each(|event| meta.apply(event, Timestamp(at), &settings()));
+        meta.given()
+    };
+    let (before, anew) = (given(412, 1_000), given(1, 2_000));
+    assert!(anew.reminder > before.reminder);
+    let mut receiver = Meta::default();
+    let received = Reserved::Received { from: id("s"), number: before.delivery, reply: None };
+    receiver.apply(received, Timestamp(1_000), &settings());
+    let (number, since) = (anew.delivery, Timestamp(2_000));
+    let delivery = Origin::Delivery { from: id("s"), number, since, wants_reply: false };
+    assert_eq!(receiver.judge(&delivery, since, &settings()), Judgement::New);
+}
+
+#[test]
+fn what_is_prepared_is_there_until_it_is_decided() {
+    let Held { number, id, attempt, patience_ms, events, reply } = held();
+    let mut meta = full();
+    let prepared = Reserved::Prepared { number, id, attempt, patience_ms, events, reply };
+    meta.apply(prepared, Timestamp(3), &settings());
+    let back = Meta::unpack(meta.pack().unwrap()).unwrap();
+    assert_eq!(back.held(), Some(&held()));
+    meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());
+    assert!(meta.held().is_some(), "another one was decided");
+    meta.apply(Reserved::Decided { number: 7, committed: true }, Timestamp(4), &settings());
+    assert_eq!((meta.held(), meta.last_held()), (None, 7));
+    let back = Meta::unpack(meta.pack().unwrap()).unwrap();
+    assert_eq!((back.held(), back.last_held()), (None, 7), "no number is given twice");
+}

@@ -1,0 +1,128 @@
+//! What peers and strangers send, for fuzzers: any bytes. See `crate::fuzzing`.
+
+use std::{
+    io::Cursor,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use bytes::{Bytes, BytesMut};
+use duractor_journal::{
+    Member, NodeId,
+    env::Entropy,
+    transport::{Channel, Event, Receiver},
+};
+use futures_util::FutureExt;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{join, sink};
+
+use super::{
+    config::{LinkConfig, Security},
+    connection::Secured,
+    handshake::{Met, accept, dial},
+    lane::next_record,
+    peer::{Link, Phase},
+    peer_identity::Certified,
+    receivers::Receivers,
+    wire::{Purpose, Speaker},
+};
+
+/// Draws the same always, so that a recorded handshake fits.
+struct Same;
+
+impl Entropy for Same {
+    fn next_u64(&self) -> u64 {
+        0x0101_0101_0101_0101
+    }
+}
+
+/// The first byte says who dialled and what the certificate says, the rest is what the peer sends.
+pub(crate) fn handshake(data: &[u8]) {
+    let Some((how, said)) = data.split_first() else { return };
+    let member = Member::new(1, 1);
+    let me = Speaker { cluster: "shop".into(), member, boot: 7, gateway: 3 };
+    let certified = match how >> 1 {
+        1 => Some(Certified::node("shop", NodeId(2))),
+        2 => Some(Certified::client("shop", "web")),
+        _ => None,
+    };
+    let wire = Box::new(join(Cursor::new(said.to_vec()), sink()));
+    let secured = Secured { wire, insecure: certified.is_none(), certified: certified.clone() };
+    let met = if how & 1 == 0 {
+        accept(secured, &me, &Same, &|_: &Met| Ok(())).now_or_never()
+    } else {
+        dial(secured, &me, Purpose::Session, &Same, &|_: &Met| Ok(((), Vec::new()))).now_or_never()
+    };
+    let met = met.expect("all that the peer says is there");
+    if let Ok((_, Met { peer, .. }, ())) = met {
+        assert_ne!(peer.node, member.node);
+        assert!(certified.is_none_or(|name| name.may_be(peer)), "{peer} has another's certificate");
+    }
+}
+
+/// A certificate.
+pub(crate) fn certificate(data: &[u8]) {
+    let _ = Certified::of(Some(&[CertificateDer::from(data)]));
+}
+
+/// Counts what it is given.
+#[derive(Default)]
+struct Taken(Mutex<usize>);
+
+impl Receiver for Taken {
+    fn event(&self, event: Event) {
+        if let Event::Frame { frame, .. } = event {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) += frame.len();
+        }
+    }
+}
+
+/// Records, as a lane has them and as a parcel of the session has them. The first byte says how many
+/// bytes come at a time.
+pub(crate) fn records(data: &[u8]) {
+    let Some((step, records)) = data.split_first() else { return };
+    let limit = 64 << 20;
+    let in_steps = lane(records.chunks(usize::from(*step) + 1), limit);
+    assert_eq!(in_steps, lane([records].into_iter(), limit));
+
+    let receivers = Arc::new(Receivers::default());
+    let taken = Arc::new(Taken::default());
+    receivers.set(Channel::Journal, taken.clone());
+    let link = link(receivers);
+    *link.phase() = Phase::Up;
+    link.parcel(records.to_vec().into());
+    let taken = *taken.0.lock().unwrap_or_else(PoisonError::into_inner);
+    assert!(taken <= records.len(), "{taken} bytes came out of {}", records.len());
+}
+
+/// The records that come out of these pieces: kind, channel and bytes of each. `Err`: nonsense came.
+fn lane<'a>(pieces: impl Iterator<Item = &'a [u8]>, limit: usize) -> (Vec<(String, Bytes)>, bool) {
+    let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
+    for piece in pieces {
+        buffer.extend_from_slice(piece);
+        loop {
+            match next_record(&mut buffer, limit) {
+                Ok(Some((head, bytes))) => found.push((format!("{head:?}"), bytes)),
+                Ok(None) => break,
+                Err(_) => return (found, false),
+            }
+        }
+    }
+    (found, true)
+}
+
+fn link(receivers: Arc<Receivers>) -> Arc<Link> {
+    let me = Member::new(1, 1);
+    let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let config = LinkConfig::new(me, "shop", address, Security::Insecure);
+    let met = Met {
+        peer: Member::new(2, 1),
+        boot: 0,
+        gateway: 0,
+        purpose: Purpose::Session,
+        token: [0; 16],
+        cookie: String::new(),
+        lost: Vec::new(),
+        name: None,
+    };
+    Link::new(&met, 1, false, &config, receivers)
+}

@@ -1,0 +1,164 @@
+//! The session's connection, as ractor_cluster takes it: watched, cut off when the link is closed, and read
+//! at a pace where the peer is a client.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, BufReader, ReadBuf, ReadHalf, WriteHalf},
+    time::{Instant, Sleep, sleep_until},
+};
+
+use super::{
+    connection::{Gate, Wire},
+    peer::Link,
+    peer_identity::is_client,
+};
+
+/// What a reader holds in memory: one read of the system's fills it.
+const READ_BUFFER: usize = 64 << 10;
+
+/// So many bytes of a client's session are read in a second, and in one message. It says that it lives, and
+/// what it has taken: 70 bytes for half a megabyte. All sessions end in one gateway, and behind what a client
+/// sends as fast as it can, votes and heartbeats of members would wait.
+pub(crate) const CLIENT_BYTES: u64 = 256 << 10;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The session's connection, as ractor_cluster takes it.
+pub(crate) struct SessionStream {
+    pub(crate) wire: Wire,
+    pub(crate) link: Arc<Link>,
+}
+
+impl ClusterBidiStream for SessionStream {
+    fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
+        let (read, write) = tokio::io::split(self.wire);
+        let link = Arc::downgrade(&self.link);
+        let gate = self.link.gate.clone();
+        let pace = is_client(self.link.peer).then(Pace::new);
+        let read = SessionRead {
+            inner: BufReader::with_capacity(READ_BUFFER, read),
+            gate: gate.clone(),
+            link: link.clone(),
+            pace,
+        };
+        (Box::new(read), Box::new(SessionWrite { inner: write, gate, link }))
+    }
+
+    fn peer_label(&self) -> Option<String> {
+        Some(self.link.peer.to_string())
+    }
+}
+
+/// Has a reader wait where a client sends more than it may. It has a second's worth at once.
+struct Pace {
+    /// When all that was read would have come, had it come evenly.
+    due: Instant,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Pace {
+    fn new() -> Self {
+        Self { due: Instant::now(), pause: None }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
+    fn count(&mut self, bytes: usize) {
+        let now = Instant::now();
+        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / CLIENT_BYTES);
+        self.due = self.due.max(now) + takes;
+        if self.due > now + SECOND {
+            self.pause = Some(Box::pin(sleep_until(self.due - SECOND)));
+        }
+    }
+}
+
+struct SessionRead {
+    inner: BufReader<ReadHalf<Wire>>,
+    gate: Arc<Gate>,
+    link: Weak<Link>,
+    /// Of a client.
+    pace: Option<Pace>,
+}
+
+impl AsyncRead for SessionRead {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.gate.closed_to_reader(context) {
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(pace) = &mut self.pace {
+            ready!(pace.poll(context));
+        }
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut self.inner).poll_read(context, buffer);
+        if polled.is_ready()
+            && let Some(link) = self.link.upgrade()
+        {
+            link.pulse.heard();
+        }
+        if let Some(pace) = &mut self.pace {
+            pace.count(buffer.filled().len() - before);
+        }
+        polled
+    }
+}
+
+struct SessionWrite {
+    inner: WriteHalf<Wire>,
+    gate: Arc<Gate>,
+    link: Weak<Link>,
+}
+
+impl SessionWrite {
+    /// An error where the connection is cut off.
+    fn check(&self, context: &Context<'_>) -> io::Result<()> {
+        if self.gate.closed_to_writer(context) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        Ok(())
+    }
+}
+
+impl AsyncWrite for SessionWrite {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.check(context)?;
+        Pin::new(&mut self.inner).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check(context)?;
+        let polled = Pin::new(&mut self.inner).poll_flush(context);
+        // The session's writer flushes when it has written all that it had: time for the next parcel.
+        if polled.is_ready()
+            && let Some(link) = self.link.upgrade()
+        {
+            link.flushed();
+        }
+        polled
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
+}

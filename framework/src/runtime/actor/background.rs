@@ -1,0 +1,360 @@
+//! What an entity does without being called: its deliveries go out, its reminders come due.
+//!
+//! Beside: [`persisting`](super::persisting), which leaves here the batches whose entity is not on the
+//! agenda yet. Each piece of work is a task of the incarnation's and ends with it; the next incarnation
+//! begins it anew, from what is committed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    mem,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use duractor_journal::{JournalError, ShardId, Timestamp};
+use tokio::sync::oneshot;
+
+use super::{
+    Halt, Incarnation,
+    work::{Turns, deliver, remind, work_of},
+};
+use crate::{
+    entity::{
+        error::AskError,
+        event_sourced::EventSourced,
+        state_machine::Draft,
+        system_state::{Errand, Given, Origin},
+    },
+    runtime::mailbox::{Done, Notice, Slot},
+    sharding::ownership::Hold,
+    support::task::{AbortOnDrop, spawn},
+};
+
+/// So many reminders of one entity are handled at once.
+const AT_ONCE: usize = 16;
+/// An entity that ended with work to do comes back after so long.
+const COME_BACK: Duration = Duration::from_millis(200);
+/// One that left with work for another release is looked at again after so long.
+const LOOK_AGAIN: Duration = Duration::from_secs(600);
+
+/// One that left while its work rested is woken after so long.
+const REST: Duration = Duration::from_secs(10);
+
+/// An incarnation's work. Takes no memory until there is some.
+#[derive(Default)]
+pub(super) struct Errands {
+    inner: Option<Box<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// The entity is on the agenda for this time, or earlier.
+    entered: Option<Timestamp>,
+    /// It is being entered for this one.
+    entering: Option<Timestamp>,
+    /// Batches that wait for that.
+    held: VecDeque<Draft>,
+    /// Up to here deliveries and reminders are committed. Others may never be, and the next incarnation may
+    /// give their numbers again.
+    committed: Given,
+    running: BTreeMap<Errand, AbortOnDrop>,
+    /// What is left for another release.
+    left: BTreeSet<Errand>,
+    turns: Arc<Turns>,
+}
+
+impl Errands {
+    /// Whether a batch need not wait for the agenda.
+    pub(super) fn may_write(&self, due: Option<Timestamp>) -> bool {
+        #[cfg(feature = "planted")]
+        if crate::support::planted::is(crate::support::planted::Planted::AgendaSkipped) {
+            return true;
+        }
+        match &self.inner {
+            None => due.is_none(),
+            Some(inner) => inner.held.is_empty() && inner.covers(due),
+        }
+    }
+
+    /// Whether something goes on.
+    pub(super) fn is_busy(&self) -> bool {
+        let busy = |inner: &Inner| !inner.running.is_empty() || !inner.held.is_empty();
+        self.inner.as_deref().is_some_and(busy)
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.inner = None;
+    }
+
+    /// The entity may not be on the agenda any more: the next batch that needs it enters it.
+    pub(super) fn enter_anew(&mut self) {
+        if let Some(inner) = &mut self.inner {
+            inner.entered = None;
+        }
+    }
+}
+
+impl Inner {
+    fn covers(&self, due: Option<Timestamp>) -> bool {
+        due.is_none_or(|due| self.entered.is_some_and(|entered| entered <= due))
+    }
+}
+
+/// The agenda.
+impl<E: EventSourced> Incarnation<E> {
+    /// Keeps a batch until the entity is on the agenda for its time.
+    pub(super) fn hold_back(&mut self, draft: Draft) {
+        self.errands.inner.get_or_insert_default().held.push_back(draft);
+        self.enter();
+    }
+
+    fn enter(&mut self) {
+        let Some(inner) = &mut self.errands.inner else { return };
+        let Some(due) = inner.held.iter().filter_map(|draft| draft.due).min() else { return };
+        let Some(diary) = self.slot.kind.shared.diary.get() else { return };
+        if inner.entering.is_some() {
+            return;
+        }
+        inner.entering = Some(due);
+        let (slot, generation) = (self.slot.clone(), self.generation);
+        let done = move |result| slot.notice(generation, Notice::Entered(result));
+        diary.enter(&self.slot.id, self.slot.shard, Some(due), false, Box::new(done));
+    }
+
+    /// The entity is on the agenda, or could not be entered.
+    pub(super) fn entered(&mut self, result: Result<(), AskError>) {
+        let Some(inner) = &mut self.errands.inner else { return };
+        let due = inner.entering.take();
+        if let Err(error) = result {
+            return self.refuse_held(&refusal(self.slot.shard, error));
+        }
+        inner.entered = [inner.entered, due].into_iter().flatten().min();
+        while let Some(inner) = &mut self.errands.inner
+            && inner.held.front().is_some_and(|draft| inner.covers(draft.due))
+            && let Some(draft) = inner.held.pop_front()
+        {
+            self.write(draft);
+        }
+        self.enter();
+    }
+
+    fn refuse_held(&mut self, error: &JournalError) {
+        let (Some(inner), Some(core)) = (&mut self.errands.inner, &mut self.core) else { return };
+        for draft in mem::take(&mut inner.held) {
+            core.resolve(draft.last, Err(error.clone()));
+        }
+    }
+
+    /// The shard is not this node's any more. Nothing more is begun, and what waits for the agenda is not
+    /// written: the agenda is on the same shard, and waits for the next owner.
+    pub(super) fn stop_errands(&mut self) {
+        if let Some(inner) = &mut self.errands.inner {
+            inner.running.clear();
+        }
+        if let Some(error) = self.slot.hold().map(Hold::not_owner) {
+            self.refuse_held(&error);
+            self.release();
+        }
+    }
+
+    /// Whether all that it does without being called failed for some time, and waits.
+    pub(super) fn only_rests(&self) -> bool {
+        let resting = self.slot.resting.load(Relaxed);
+        let rests = |inner: &Inner| inner.held.is_empty() && inner.running.len() <= resting;
+        self.errands.is_busy() && self.errands.inner.as_deref().is_some_and(rests)
+    }
+
+    /// The incarnation leaves memory with everything committed. With `forget` it was asked to stay
+    /// away.
+    pub(super) fn leave_agenda(&mut self, forget: bool) {
+        let Some(core) = &self.core else { return };
+        let forget = forget && self.slot.kind.settings().remember;
+        let due = core.meta().due();
+        let used = core.meta().given() != Given::default();
+        let known = used || self.errands.inner.as_ref().is_some_and(|it| it.entered.is_some());
+        let (id, shard) = (&self.slot.id, self.slot.shard);
+        let Some(diary) = self.slot.kind.shared.diary.get() else { return };
+        let has_left = self.errands.inner.as_ref().is_some_and(|it| !it.left.is_empty());
+        // Work that it was asked to leave in the middle of brings it back at once.
+        if self.only_rests() && !forget {
+            diary.later(id, shard, REST);
+        } else if has_left && !self.errands.is_busy() {
+            diary.later(id, shard, LOOK_AGAIN);
+        } else if forget || (known && due != Some(Timestamp(0))) {
+            diary.leave(id, shard, due, forget);
+        } else if known {
+            diary.again(id, shard, Duration::ZERO);
+        }
+    }
+
+    /// The incarnation ends before its time: where there may be work, the entity comes back.
+    pub(super) fn come_back(&self) {
+        let Some(core) = &self.core else { return };
+        let remembered = self.slot.kind.settings().remember;
+        // That there is none may rest on what was never committed, as that the last reminder was handled.
+        if !remembered && core.meta().is_empty() {
+            return;
+        }
+        self.wake_again();
+    }
+
+    /// It has something to do, and is woken once more.
+    pub(super) fn wake_again(&self) {
+        if let Some(diary) = self.slot.kind.shared.diary.get() {
+            diary.again(&self.slot.id, self.slot.shard, COME_BACK);
+        }
+    }
+}
+
+/// Sees to it that an entity comes back after a restart or a move.
+pub(super) async fn remember<E: EventSourced>(slot: &Slot<E>) -> Result<(), Halt> {
+    let Some(diary) = slot.kind.shared.diary.get() else { return Ok(()) };
+    let (tell, told) = oneshot::channel();
+    let done = move |result| {
+        // Nobody waits where the actor was killed.
+        let _ = tell.send(result);
+    };
+    diary.enter(&slot.id, slot.shard, None, true, Box::new(done));
+    match told.await.unwrap_or(Err(AskError::ShuttingDown)) {
+        Ok(()) => Ok(()),
+        Err(AskError::NotOwner { .. }) => Err(Halt::Deposed),
+        Err(error) => Err(Halt::Retry(format!("it could not be put on the agenda: {error}"))),
+    }
+}
+
+/// The work.
+impl<E: EventSourced> Incarnation<E> {
+    /// Everything up to here is committed: begins what is to be done now.
+    pub(super) fn follow_up(&mut self, committed: Given) {
+        let Some(core) = &self.core else { return };
+        let shared = &self.slot.kind.shared;
+        let quiet = shared.diary.get().is_none() || shared.refusal().is_some();
+        if core.meta().is_empty() || quiet {
+            return;
+        }
+        let known = &mut self.errands.inner.get_or_insert_default().committed;
+        known.delivery = known.delivery.max(committed.delivery);
+        known.reminder = known.reminder.max(committed.reminder);
+        let now = self.slot.kind.shared.env.clock.now();
+        self.begin_deliveries();
+        self.begin_reminders(now);
+        self.plan(now);
+    }
+
+    /// It was recovered: all that it has is committed.
+    pub(super) fn take_up(&mut self) {
+        let given = self.core.as_ref().map(|core| core.meta().given());
+        self.follow_up(given.unwrap_or_default());
+    }
+
+    /// It was woken: its time has come, or this node took the shard.
+    pub(super) fn woken(&mut self) {
+        let Some(core) = &mut self.core else { return };
+        if core.meta().due().is_none() {
+            let settled = core.pipeline().is_empty() && !self.errands.is_busy();
+            if settled && !self.slot.kind.settings().remember {
+                self.errands.enter_anew();
+                if let Some(diary) = self.slot.kind.shared.diary.get() {
+                    diary.leave(&self.slot.id, self.slot.shard, None, false);
+                }
+            }
+            return;
+        }
+        self.follow_up(Given::default());
+    }
+
+    /// A piece of work ended.
+    pub(super) fn errand_done(&mut self, errand: Errand, done: Done) {
+        if let Some(inner) = &mut self.errands.inner {
+            inner.running.remove(&errand);
+            if done == Done::Left {
+                inner.left.insert(errand);
+            }
+        }
+        self.follow_up(Given::default());
+    }
+
+    /// One delivery to each receiver at a time, so that each gets them in their order.
+    fn begin_deliveries(&mut self) {
+        let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
+        let Some(outbox) = core.meta().outbox() else { return };
+        let is_delivery = |errand: &&Errand| matches!(errand, Errand::To(_));
+        if inner.running.keys().filter(is_delivery).count() >= outbox.pending().len() {
+            return;
+        }
+        for (number, pending) in outbox.pending().range(..=inner.committed.delivery) {
+            let errand = Errand::To(pending.to.clone());
+            if inner.left.contains(&errand) {
+                continue;
+            }
+            if let Entry::Vacant(free) = inner.running.entry(errand.clone()) {
+                let (slot, turns) = (self.slot.clone(), inner.turns.clone());
+                let work = deliver(slot, turns, *number, pending.clone());
+                free.insert(begin(&self.slot, self.generation, errand, work));
+            }
+        }
+    }
+
+    fn begin_reminders(&mut self, now: Timestamp) {
+        let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
+        let Some(reminders) = core.meta().reminders() else { return };
+        let is_reminder = |errand: &&Errand| matches!(errand, Errand::Reminder(_));
+        let mut free = AT_ONCE.saturating_sub(inner.running.keys().filter(is_reminder).count());
+        let committed = inner.committed.reminder;
+        for (name, reminder) in reminders.by_name().iter().filter(|(_, it)| it.id <= committed) {
+            let errand = Errand::Reminder(reminder.id);
+            let is_begun = inner.running.contains_key(&errand) || inner.left.contains(&errand);
+            let is_due = reminder.due <= now && !is_begun;
+            if is_due && free > 0 {
+                free -= 1;
+                let (slot, call) = (self.slot.clone(), reminder.call.clone());
+                let work = remind(slot, reminder.id, name.clone(), call);
+                let task = begin(&self.slot, self.generation, errand.clone(), work);
+                inner.running.insert(errand, task);
+            }
+        }
+    }
+
+    /// Says when the next reminder is due.
+    fn plan(&self, now: Timestamp) {
+        let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
+        let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
+        if let Some(next) = due.filter(|due| *due > now).min()
+            && let Some(diary) = self.slot.kind.shared.diary.get()
+        {
+            diary.plan(&self.slot.id, self.slot.shard, next);
+        }
+    }
+
+    /// The entity failed on a piece of work: counted, so that it is not tried for ever.
+    pub(super) fn crashed_on(&self, origin: Option<&Origin>) {
+        if let (Some(work), Some(diary)) =
+            (origin.and_then(work_of), self.slot.kind.shared.diary.get())
+        {
+            diary.crashed(&self.slot.id, self.slot.shard, work);
+        }
+    }
+}
+
+fn refusal(shard: ShardId, error: AskError) -> JournalError {
+    match error {
+        AskError::NotOwner { shard, leader } => JournalError::NotLeader { shard, leader },
+        error => {
+            let reason = format!("the entity could not be put on the shard's agenda: {error}");
+            JournalError::Unavailable { shard, reason }
+        }
+    }
+}
+
+fn begin<E: EventSourced>(
+    slot: &Arc<Slot<E>>,
+    generation: u32,
+    errand: Errand,
+    work: impl Future<Output = Done> + Send + 'static,
+) -> AbortOnDrop {
+    let slot = slot.clone();
+    AbortOnDrop::new(&spawn(Box::pin(async move {
+        let done = work.await;
+        slot.notice(generation, Notice::Errand(errand, done));
+    })))
+}

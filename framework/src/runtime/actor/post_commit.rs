@@ -1,0 +1,252 @@
+//! What follows a commit: side effects, timers and snapshots.
+//!
+//! Called from [`persisting`](super::persisting). Tasks that are started here count as work of the
+//! entity, so that it stays in memory and the node's shutdown waits for them.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{Seq, Term};
+use duractor_snapshot::{Retention, Saved, Snapshot, SnapshotError};
+use futures_util::FutureExt;
+use tracing::Instrument;
+
+use super::{End, Incarnation};
+use crate::{
+    entity::{
+        context::SideContext,
+        erased_effect::{After, BoxEnvelope, Side, TimerChange, panic_text},
+        error::AskError,
+        event_sourced::EventSourced,
+        state_machine::image,
+    },
+    runtime::mailbox::{Note, Refused, Slot},
+    support::task::{AbortOnDrop, spawn},
+};
+
+/// After so long a timer's command is offered again, where the entity or the node had no room for it.
+const BUSY: Duration = Duration::from_millis(100);
+
+/// A state of more bytes is not decoded on the runtime's threads.
+const LARGE: usize = 64 << 10;
+
+/// A timer that is running.
+pub(super) struct Timer<E: EventSourced> {
+    /// Tells it from one of the same name that was cancelled.
+    number: u64,
+    name: String,
+    command: BoxEnvelope<E>,
+    _task: AbortOnDrop,
+}
+
+/// Counts as work of the entity while it lives.
+struct Task<E: EventSourced>(Arc<Slot<E>>);
+
+impl<E: EventSourced> Task<E> {
+    fn begin(slot: &Arc<Slot<E>>) -> Self {
+        slot.begin_task();
+        Self(slot.clone())
+    }
+}
+
+impl<E: EventSourced> Drop for Task<E> {
+    fn drop(&mut self) {
+        self.0.end_task();
+    }
+}
+
+impl<E: EventSourced> Incarnation<E> {
+    /// Does what a command asked for beside events and answer.
+    pub(super) fn after(&mut self, after: After<E>, revision: Seq) {
+        if let Some(committed) = after.kept {
+            self.follow_up(committed);
+        }
+        for (span, side) in after.sides {
+            span.in_scope(|| self.side(side, revision));
+        }
+        for change in after.timers {
+            match change {
+                TimerChange::Cancel { name } => self.cancel_timer(&name),
+                TimerChange::Set { name, after, command } => self.set_timer(name, after, command),
+            }
+        }
+    }
+
+    fn side(&self, side: Side, revision: Seq) {
+        let Some(kinds) = self.slot.kind.shared.kinds.get() else { return };
+        let context = SideContext { entity: self.slot.id.clone(), revision, kinds: kinds.clone() };
+        let log = |context: &SideContext, error: &dyn std::fmt::Display| {
+            let (entity, revision) = (&context.entity, context.revision);
+            tracing::warn!(%entity, %revision, %error, "a side effect failed");
+        };
+        match side {
+            Side::Call(call) => {
+                if let Err(error) = call(&context) {
+                    log(&context, &error);
+                }
+            }
+            Side::Task(make) => {
+                let counted = Task::begin(&self.slot);
+                let work = async move {
+                    let run = async { make(context.clone()).await };
+                    let ran = tokio::select! {
+                        biased;
+                        () = counted.0.kind.shared.killed() => return,
+                        ran = AssertUnwindSafe(run).catch_unwind() => ran,
+                    };
+                    match ran {
+                        Ok(Ok(())) => {}
+                        Ok(Err(error)) => log(&context, &error),
+                        Err(panic) => log(&context, &panic_text(panic.as_ref())),
+                    }
+                    drop(counted);
+                };
+                spawn(Box::pin(work.in_current_span()));
+            }
+        }
+    }
+
+    fn cancel_timer(&mut self, name: &str) {
+        self.timers.retain(|timer| timer.name != name);
+    }
+
+    fn set_timer(&mut self, name: String, after: Duration, command: BoxEnvelope<E>) {
+        self.cancel_timer(&name);
+        let (slot, generation, number) = (self.slot.clone(), self.generation, self.next_timer);
+        self.next_timer += 1;
+        let fire = async move {
+            tokio::time::sleep(after).await;
+            slot.tell(generation, Note::Timer(number));
+        };
+        let task = AbortOnDrop::new(&spawn(Box::pin(fire)));
+        self.timers.push(Timer { number, name, command, _task: task });
+    }
+
+    /// Puts a timer's command into the mailbox.
+    pub(super) fn timer_fired(&mut self, number: u64) {
+        // It may have been cancelled in the meantime.
+        let Some(at) = self.timers.iter().position(|timer| timer.number == number) else { return };
+        let Timer { name, command, .. } = self.timers.remove(at);
+        match self.slot.kind.offer(&self.slot.id, command) {
+            // Nobody else would set it again.
+            Err(Refused { error: AskError::Busy { .. } | AskError::NodeBusy { .. }, envelope }) => {
+                return self.set_timer(name, BUSY, envelope);
+            }
+            Err(Refused { error, .. }) => {
+                tracing::warn!(entity = %self.slot.id, name, %error, "a timer's command was refused");
+            }
+            Ok(()) => {}
+        }
+        if let Some(core) = &mut self.core {
+            core.timer_is_gone(&name);
+        }
+    }
+
+    /// Saves a snapshot, and what follows from that: see [`spread`].
+    pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
+        let Some(core) = &mut self.core else { return };
+        core.snapshot_saved(true);
+        let shared = self.slot.kind.shared.clone();
+        let settings = self.slot.kind.settings();
+        let snapshot = Snapshot {
+            entity: self.slot.id.clone(),
+            seq,
+            timestamp: shared.env.clock.now(),
+            schema_version: settings.state_version,
+            state,
+        };
+        let retention = Retention::newest(settings.keep_snapshots);
+        let (counted, generation) = (Task::begin(&self.slot), self.generation);
+        let epoch = self.tenure.epoch;
+        spawn(Box::pin(async move {
+            let slot = &counted.0;
+            let (of, image) = (slot.clone(), snapshot.clone());
+            let check = move || {
+                let checked = catch_unwind(AssertUnwindSafe(|| check::<E>(&of, &image)));
+                checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
+            };
+            let checked = match snapshot.state.len() > LARGE {
+                true => shared.env.offload(check).await.unwrap_or(Err("the node ends".into())),
+                false => check(),
+            };
+            if let Err(reason) = checked {
+                tracing::error!(entity = %slot.id, reason, "the state would not decode again: no snapshot");
+                slot.tell(generation, Note::Saved);
+                return;
+            }
+            match shared.snapshots.save(vec![snapshot.clone()], retention).await {
+                Ok(saved) => {
+                    tracing::debug!(entity = %slot.id, %seq, "snapshot saved");
+                    if let Some(saved) = saved.first() {
+                        spread(slot, snapshot, *saved, epoch).await;
+                    }
+                }
+                // Nor will the next one be, unless the state becomes smaller.
+                Err(error @ SnapshotError::TooLarge { .. }) => {
+                    tracing::error!(entity = %slot.id, %seq, %error, "the state is too large for a snapshot: recoveries take longer and longer");
+                }
+                Err(error) => tracing::warn!(entity = %slot.id, %seq, %error, "no snapshot saved"),
+            }
+            slot.tell(generation, Note::Saved);
+            drop(counted);
+        }));
+    }
+
+    /// The next snapshot may be taken.
+    pub(super) fn snapshot_saved(&mut self) {
+        let Some(core) = &mut self.core else { return };
+        core.snapshot_saved(false);
+        // Where a command failed, the state may be half-changed.
+        if matches!(self.end, End::No | End::Passivate) {
+            self.save_owed();
+        }
+    }
+
+    /// Saves the snapshot that the entity wanted while another was being saved, once its events are
+    /// committed.
+    pub(super) fn save_owed(&mut self) {
+        if let Some(core) = &mut self.core {
+            core.take_owed();
+            self.release();
+        }
+    }
+}
+
+/// Whether a snapshot can be used: older ones and events may be deleted because of it.
+fn check<E: EventSourced>(slot: &Slot<E>, snapshot: &Snapshot) -> Result<(), String> {
+    let rules = &slot.kind.rules;
+    let version = snapshot.schema_version;
+    image::check::<E>(&rules.entity, &rules.settings, version, &snapshot.state)
+}
+
+/// Sends a snapshot that was saved to the other replicas, and deletes the events that no snapshot
+/// needs.
+async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Saved, epoch: Term) {
+    let settings = slot.kind.settings();
+    let (to, sharing) = match &slot.kind.shared.replicas {
+        None => (saved.oldest, None),
+        Some(replicas) => {
+            let shared = replicas.share(slot.shard, snapshot, settings.keep_snapshots, saved).await;
+            let Some((to, sharing)) = shared else {
+                tracing::debug!(entity = %slot.id, "no quorum has the snapshot yet");
+                return;
+            };
+            (to, Some(sharing))
+        }
+    };
+    if settings.delete_events {
+        delete_events(slot, to, epoch).await;
+    }
+    drop(sharing);
+}
+
+async fn delete_events<E: EventSourced>(slot: &Slot<E>, to: Seq, epoch: Term) {
+    match slot.kind.shared.journal.delete_to(&slot.id, to, epoch).await {
+        Ok(()) => tracing::debug!(entity = %slot.id, %to, "events deleted"),
+        Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "events not deleted"),
+    }
+}

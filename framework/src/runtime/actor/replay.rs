@@ -1,0 +1,141 @@
+//! The events after the snapshot, through the same `apply` that new events go through.
+//!
+//! Before: [`snapshot`](super::snapshot). Next: [`running`](super::running), or quarantine: what
+//! cannot be read is never skipped, and missing events are never passed over.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use duractor_journal::{EventRecord, JournalError, ReplayRange, Seq};
+use futures_util::StreamExt;
+
+use super::Halt;
+use crate::{
+    codec::event::Event,
+    entity::{
+        erased_effect::panic_text,
+        error::has_stopped,
+        event_sourced::EventSourced,
+        settings::EntitySettings,
+        state_machine::{Core, window::Answered},
+        system_state::{Reserved, is_reserved},
+    },
+    runtime::mailbox::Slot,
+};
+
+/// Brings a state up to the newest event. With `may_lag` this node's replica may be behind the snapshot, as
+/// snapshots are shared as soon as their events are committed: then that state is the newest here.
+pub(super) async fn replay<E: EventSourced>(
+    slot: &Slot<E>,
+    mut core: Box<Core<E>>,
+    may_lag: bool,
+) -> Result<Box<Core<E>>, Halt> {
+    let journal = &slot.kind.shared.journal;
+    let base = core.seq();
+    let mut chunks = journal.replay(&slot.id, ReplayRange::from(base.next()));
+    while let Some(chunk) = chunks.next().await {
+        for record in chunk.map_err(halt)? {
+            if core.seq() == base && record.seq > base.next() {
+                let reason =
+                    format!("event {} is missing: the next one is {}", base.next(), record.seq);
+                return Err(Halt::Missing { least: Seq(record.seq.0 - 1), reason, unread: false });
+            }
+            take(&mut core, record, slot.kind.settings())?;
+        }
+    }
+    if core.seq() == base {
+        // Nothing after the snapshot: is it the end, or is what follows deleted?
+        let head = journal.head(&slot.id).await.map_err(halt)?;
+        // Beside a replica that follows, events may have come since.
+        let is_whole = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
+        if !is_whole {
+            let reason = format!(
+                "it has events up to {}, those up to {} are deleted, and the newest usable \
+                 snapshot is at {base}",
+                head.last_seq, head.deleted_to
+            );
+            return Err(Halt::Missing { least: head.deleted_to, reason, unread: false });
+        }
+    }
+    Ok(core)
+}
+
+/// Takes in one record, which must be the next.
+fn take<E: EventSourced>(
+    core: &mut Core<E>,
+    record: EventRecord,
+    settings: &EntitySettings,
+) -> Result<(), Halt> {
+    let seq = record.seq;
+    if seq != core.seq().next() {
+        let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
+        return Err(Halt::Quarantine(reason));
+    }
+    let event = &record.event;
+    let taken = catch_unwind(AssertUnwindSafe(|| {
+        if is_reserved(&event.name) {
+            let events = Reserved::decode(&event.name, event.schema_version, &event.payload)?;
+            core.replay_reserved(events, seq, record.timestamp, settings);
+            return Ok(());
+        }
+        let events = E::Event::decode(&event.name, event.schema_version, &event.payload)?;
+        core.replay(&events, seq);
+        Ok(())
+    }));
+    let reason = match taken {
+        Ok(Ok(())) => {
+            if let Some(request) = record.request {
+                let (id, at) = (request.id, record.timestamp);
+                // A copy: the reply is a part of all that was read at once, which would stay in memory with it.
+                let reply = Bytes::copy_from_slice(&request.reply);
+                core.replay_request(Answered { id, seq, at, reply }, settings);
+            }
+            return Ok(());
+        }
+        Ok(Err::<(), crate::CodecError>(error)) => error.to_string(),
+        Err(panic) => format!("`apply` panicked: {}", panic_text(panic.as_ref())),
+    };
+    Err(Halt::Quarantine(format!("event {seq}: {reason}")))
+}
+
+/// What a failed read means.
+fn halt(error: JournalError) -> Halt {
+    match error {
+        JournalError::Corrupt(_) => Halt::Quarantine(error.to_string()),
+        error if has_stopped(&error) => Halt::NodeFailed(error.to_string()),
+        error => Halt::Retry(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::{EntityId, NewEvent, Position, Request, RequestId, Term, Timestamp};
+
+    use super::*;
+    use crate::entity::{
+        state_machine::{tests::Sum, window::Window},
+        system_state::Meta,
+    };
+
+    /// Cause: the reply that is remembered for a request was a part of the buffer that the log was read into.
+    /// Consequence: after a restart each entity kept most of what was read for it, megabytes in place of a few
+    /// bytes. Fix: the reply is copied.
+    #[test]
+    fn a_remembered_reply_does_not_keep_what_was_read_with_it() {
+        let read = Bytes::from(vec![1; 1 << 20]);
+        let entity = EntityId::new("sum", "a").unwrap();
+        let kept = (Window::default(), Meta::default());
+        let mut core = Core::<Sum>::new(entity.clone(), 0, Seq::ZERO, kept);
+        let record = EventRecord {
+            entity,
+            seq: Seq(1),
+            position: Position::ZERO,
+            epoch: Term(1),
+            timestamp: Timestamp(0),
+            request: Some(Request { id: RequestId::new("r").unwrap(), reply: read.slice(..2) }),
+            event: NewEvent::new("added", 1, read.slice(2..3)),
+        };
+        assert!(take(&mut core, record, &EntitySettings::default()).is_ok());
+        assert!(read.is_unique());
+    }
+}

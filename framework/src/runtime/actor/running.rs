@@ -1,0 +1,108 @@
+//! Handling commands, one after the other, as long as there is room for what they write.
+//!
+//! Before: [`replay`](super::replay). Beside: [`persisting`](super::persisting), which takes what is
+//! to be written and brings back what became of it. Next: [`stopping`](super::stopping).
+
+use std::time::Duration;
+
+use duractor_journal::{RequestId, Timestamp};
+use ractor::{ActorProcessingErr, ActorRef};
+use tokio::time::Instant;
+
+use super::{End, Incarnation};
+use crate::{
+    entity::{
+        erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced,
+        state_machine::Decision,
+    },
+    runtime::mailbox::{Note, Work},
+};
+
+/// Steps at one go, and for how long another one is begun; then others get their turn.
+const BURST: usize = 64;
+const TURN: Duration = Duration::from_millis(1);
+
+impl<E: EventSourced> Incarnation<E> {
+    /// Does what the slot has to do. True where there may be more.
+    pub(super) fn run(&mut self, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr> {
+        let shared = self.slot.kind.shared.clone();
+        let (now, wall) = (Instant::now(), shared.env.clock.now());
+        self.enter_shard();
+        for _ in 0..BURST {
+            if self.core.is_none() {
+                return Ok(false);
+            }
+            self.check_tenure();
+            match self.slot.next(self.room()) {
+                Work::Notices(notices) => self.resolve(notices),
+                Work::Command(envelope) => {
+                    if envelope.is_use() {
+                        self.slot.usage.touch(shared.millis(now));
+                    }
+                    let wake = envelope.is_wake();
+                    self.command(envelope, now, wall);
+                    if wake {
+                        // It counts as under way itself until it is answered.
+                        self.release();
+                        self.woken();
+                    }
+                }
+                // Looked at once more, as the slot wakes nobody who is awake.
+                Work::Nothing if self.check_tenure() => {}
+                Work::Nothing => {
+                    self.confirm_reads();
+                    return self.rest(myself).map(|()| false);
+                }
+            }
+            self.release();
+            // Handlers may be slow, and `now` says whose time is over.
+            if now.elapsed() >= TURN {
+                break;
+            }
+        }
+        self.confirm_reads();
+        // The slot still counts as awake: nobody else sends this.
+        myself.cast(Note::Wake)?;
+        Ok(true)
+    }
+
+    fn command(&mut self, envelope: BoxEnvelope<E>, now: Instant, wall: Timestamp) {
+        let Some(core) = &mut self.core else { return };
+        let expired = || AskError::Expired { entity: self.slot.id.clone() };
+        for stashed in core.take_expired(now) {
+            self.slot.refuse(stashed, expired());
+        }
+        if envelope.options().is_expired(now) {
+            return self.slot.refuse(envelope, expired());
+        }
+        core.short_of(self.slot.kind.shared.journal.shortage(self.slot.shard));
+        // Whatever is logged meanwhile names the command. Where nobody wants that, nothing is formatted.
+        let span = tracing::debug_span!(
+            target: "duractor::command",
+            "command",
+            entity = %self.slot.id,
+            command = envelope.name(),
+            request = envelope.options().request_id.as_ref().map(RequestId::as_str),
+        );
+        let (decision, unstashed) = span.in_scope(|| {
+            tracing::debug!(target: "duractor::command", "handling");
+            core.command(&self.slot.kind.rules, wall, envelope)
+        });
+        self.slot.put_back(unstashed.into_iter());
+        let is_step = core.is_held() || self.watch.is_some();
+        match decision {
+            Decision::Held => {}
+            Decision::Submit(draft) => self.submit(draft),
+            Decision::Considered(offer) => self.offer(offer),
+            Decision::Crashed(envelope, reason) => {
+                self.crashed_on(envelope.options().origin.as_deref());
+                let entity = self.slot.id.clone();
+                self.end = End::Crash(reason.clone());
+                self.slot.refuse(envelope, AskError::Crashed { entity, reason });
+            }
+        }
+        if is_step {
+            self.watch(false);
+        }
+    }
+}

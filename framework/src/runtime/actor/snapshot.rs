@@ -1,0 +1,65 @@
+//! The newest snapshot that can be used, or a fresh state.
+//!
+//! Before: [`permit`](super::permit). Next: [`replay`](super::replay), which also finds out whether
+//! events are missing because a snapshot is.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use duractor_journal::Seq;
+use duractor_snapshot::{Criteria, Snapshot, SnapshotError};
+
+use crate::{
+    entity::{
+        erased_effect::panic_text,
+        event_sourced::EventSourced,
+        state_machine::{Core, image, window::Window},
+        system_state::Meta,
+    },
+    runtime::mailbox::Slot,
+};
+
+/// Loads it. A snapshot that cannot be used is logged and passed over. Says, too, whether there may be
+/// others, as the store could not read its file: it opens that again.
+pub(super) async fn load<E: EventSourced>(slot: &Slot<E>) -> (Box<Core<E>>, bool) {
+    let mut newest = Some(Seq::MAX);
+    loop {
+        let found = read(slot, newest).await;
+        let may_have_others = found.is_err();
+        let Ok(Some(snapshot)) = found else {
+            let (state, kept) = (E::State::default(), (Window::default(), Meta::default()));
+            return (Box::new(Core::new(slot.id.clone(), state, Seq::ZERO, kept)), may_have_others);
+        };
+        let reason = match decode(slot, &snapshot) {
+            Ok(core) => return (core, false),
+            Err(reason) => reason,
+        };
+        tracing::warn!(entity = %slot.id, seq = %snapshot.seq, reason, "a snapshot is of no use");
+        newest = snapshot.seq.0.checked_sub(1).map(Seq);
+    }
+}
+
+/// The state in a snapshot, or why it is of no use.
+pub(super) fn decode<E: EventSourced>(
+    slot: &Slot<E>,
+    snapshot: &Snapshot,
+) -> Result<Box<Core<E>>, String> {
+    let rules = &slot.kind.rules;
+    let decoded = catch_unwind(AssertUnwindSafe(|| {
+        let (version, state) = (snapshot.schema_version, &snapshot.state);
+        image::decode::<E>(&rules.entity, &rules.settings, version, state)
+    }));
+    let (state, window, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
+    Ok(Box::new(Core::new(slot.id.clone(), state, snapshot.seq, (window, meta))))
+}
+
+/// The newest snapshot up to this one, where there is one that verifies.
+async fn read<E: EventSourced>(
+    slot: &Slot<E>,
+    newest: Option<Seq>,
+) -> Result<Option<Snapshot>, SnapshotError> {
+    let Some(newest) = newest else { return Ok(None) };
+    let loaded = slot.kind.shared.snapshots.load(&slot.id, Criteria::up_to(newest)).await;
+    loaded.inspect_err(|error| {
+        tracing::warn!(entity = %slot.id, %error, "no snapshot could be read");
+    })
+}

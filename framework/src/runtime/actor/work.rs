@@ -1,0 +1,289 @@
+//! The pieces of work themselves: a delivery on its way, a reminder that is due.
+//!
+//! Before: [`errands`](super::errands), which begins them. Each goes on until what came of it is
+//! committed, and is dropped with its incarnation.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::JournalError;
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::sleep,
+};
+
+use crate::{
+    entity::{
+        command_set::{Raw, door},
+        delivery_outcome,
+        envelope::Away,
+        erased_effect::{BoxEnvelope, Options},
+        error::{AskError, is_unreadable},
+        event_sourced::EventSourced,
+        system_state::{Call, Origin, outbox::Pending},
+    },
+    net::framing::short,
+    runtime::{
+        dispatch::carry,
+        mailbox::{Done, Slot},
+        system_commands::note,
+    },
+    support::task::deadline,
+};
+
+/// The first wait before something is tried again; it doubles up to the second.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// One try to deliver waits no longer, however long callers do: it keeps its turn meanwhile.
+const TRY: Duration = Duration::from_secs(5);
+
+/// What tells a piece of work from others of the entity.
+pub(super) fn work_of(origin: &Origin) -> Option<(u8, u64)> {
+    match origin {
+        Origin::Delivery { .. } => None,
+        Origin::Outcome { number, .. } => Some((0, *number)),
+        Origin::Reminder { id, .. } => Some((1, *id)),
+    }
+}
+
+/// The waits between tries.
+struct Pause(Duration);
+
+/// An entity whose work waits for so long may leave memory meanwhile.
+const LONG: Duration = Duration::from_secs(1);
+
+impl Pause {
+    /// `resting`: the entity may leave while this is long.
+    async fn wait(&mut self, resting: Option<&AtomicUsize>) {
+        let _rest = resting.filter(|_| self.0 >= LONG).map(Rest::begin);
+        sleep(self.0).await;
+        self.0 = (self.0 * 2).min(RETRY_MAX);
+    }
+}
+
+/// Counts as resting while it lives.
+struct Rest<'a>(&'a AtomicUsize);
+
+impl<'a> Rest<'a> {
+    fn begin(resting: &'a AtomicUsize) -> Self {
+        resting.fetch_add(1, Relaxed);
+        Self(resting)
+    }
+}
+
+impl Drop for Rest<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// So many deliveries of one entity are tried at once: for the first time, and again. So those that cannot
+/// be reached hold up nobody else but by their first try.
+const AT_ONCE: usize = 16;
+
+/// Whose turn it is.
+pub(super) struct Turns {
+    first: Semaphore,
+    again: Semaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { first: Semaphore::new(AT_ONCE), again: Semaphore::new(AT_ONCE) }
+    }
+}
+
+impl Turns {
+    fn of(&self, is_first: bool) -> &Semaphore {
+        if is_first { &self.first } else { &self.again }
+    }
+}
+
+/// Gives a delivery to its receiver, and notes that it is done, or what came of it.
+pub(super) async fn deliver<E: EventSourced>(
+    slot: Arc<Slot<E>>,
+    turns: Arc<Turns>,
+    number: u64,
+    pending: Pending,
+) -> Done {
+    let settings = slot.kind.settings();
+    let (mut refused, mut pause, mut is_first) = (0, Pause(RETRY_MIN), true);
+    let outcome = loop {
+        let origin = Origin::Delivery {
+            from: slot.id.clone(),
+            number,
+            since: pending.since,
+            wants_reply: pending.then.is_some(),
+        };
+        // Never closed. Given back before the pause.
+        let turn = turns.of(is_first).acquire().await;
+        let (shared, within) = (&slot.kind.shared, (true, deadline(settings.ask_timeout.min(TRY))));
+        let carried = carry(shared, &pending.to, &pending.call, Some(origin), within).await;
+        drop(turn);
+        is_first = false;
+        let error = match carried {
+            Ok(reply) => break Ok(reply),
+            Err(error) => error,
+        };
+        if slot.kind.shared.refusal().is_some() {
+            return Done::Ended;
+        }
+        let is_final = matches!(error, AskError::Forgotten { .. });
+        // Another node's release may know the command, or this one's soon.
+        let waits = is_unreadable(&error) && slot.kind.shared.mixed.load(Relaxed);
+        refused += u32::from(is_refusal(&error) && !waits);
+        let (entity, to, command) = (&slot.id, &pending.to, &pending.call.command);
+        if is_final || refused >= settings.delivery_attempts {
+            tracing::error!(%entity, %to, command, number, %error, "a delivery is given up");
+            break Err(short(&error));
+        }
+        tracing::warn!(%entity, %to, command, number, %error, "not delivered yet");
+        // How often it was refused is known here alone.
+        pause.wait((refused == 0).then_some(&slot.resting)).await;
+    };
+    record(&slot, number, &pending, outcome).await
+}
+
+/// Whether trying again is unlikely to help: the receiver was there and did not take it. Until somebody has
+/// mended what is damaged, it is waited for.
+fn is_refusal(error: &AskError) -> bool {
+    let is_damaged =
+        matches!(error, AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)));
+    !is_damaged && !error.may_pass()
+}
+
+async fn record<E: EventSourced>(
+    slot: &Arc<Slot<E>>,
+    number: u64,
+    pending: &Pending,
+    outcome: Result<Bytes, String>,
+) -> Done {
+    let given_up = outcome.as_ref().err().cloned();
+    let origin = Origin::Outcome { number, given_up };
+    let Some(then) = &pending.then else { return noted(slot, origin).await };
+    let payload = match delivery_outcome::payload(&pending.to, number, outcome) {
+        Ok(payload) => payload,
+        Err(error) => return give_up(slot, origin, &error.to_string()).await,
+    };
+    let call = Call { command: then.command.clone(), version: then.version, payload };
+    handle(slot, origin, call).await
+}
+
+pub(super) async fn remind<E: EventSourced>(
+    slot: Arc<Slot<E>>,
+    id: u64,
+    name: String,
+    call: Call,
+) -> Done {
+    tracing::debug!(entity = %slot.id, name, "a reminder is due");
+    handle(&slot, Origin::Reminder { id, given_up: None }, call).await
+}
+
+/// Has the entity handle a command of its own, until it did or it is clear that it cannot.
+async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call) -> Done {
+    let limit = slot.kind.settings().delivery_attempts;
+    let diary = slot.kind.shared.diary.get();
+    let crashes = work_of(&origin)
+        .zip(diary)
+        .map_or(0, |(work, diary)| diary.crashes(&slot.id, slot.shard, work));
+    if crashes >= limit {
+        return give_up(slot, origin, "its handler fails each time").await;
+    }
+    let (mut refused, mut pause) = (0, Pause(RETRY_MIN));
+    while let Err(error) = offer(slot, &origin, &call).await {
+        if slot.kind.shared.refusal().is_some() {
+            return Done::Ended;
+        }
+        let (entity, command) = (&slot.id, &call.command);
+        if is_unreadable(&error) {
+            tracing::error!(%entity, command, %error, "left for another release");
+            return Done::Left;
+        }
+        refused += u32::from(is_refusal(&error));
+        if refused >= limit {
+            return give_up(slot, origin, &short(&error)).await;
+        }
+        tracing::warn!(%entity, command, %error, "not handled yet");
+        // An outcome's reply may be here alone.
+        let rests = refused == 0 && matches!(origin, Origin::Reminder { .. });
+        pause.wait(rests.then_some(&slot.resting)).await;
+    }
+    Done::Ended
+}
+
+async fn offer<E: EventSourced>(
+    slot: &Arc<Slot<E>>,
+    origin: &Origin,
+    call: &Call,
+) -> Result<(), AskError> {
+    let Call { command, version, payload } = call.clone();
+    let (kind, id) = (&slot.kind, &slot.id);
+    let Some(door) = door::<E>(&command) else {
+        return Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command });
+    };
+    let (tell, told) = oneshot::channel();
+    let reply = Away::new(id.clone(), move |answer: Result<Bytes, AskError>| {
+        // Nobody waits where the incarnation has ended.
+        let _ = tell.send(answer.map(drop));
+    });
+    let options = Options { origin: Some(Box::new(origin.clone())), ..Options::default() };
+    // Where it cannot be read, `told` says so.
+    if let Some(envelope) = door(Raw { version, payload, options, reply }) {
+        kind.offer(id, envelope)?;
+    }
+    told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+}
+
+async fn give_up<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, reason: &str) -> Done {
+    tracing::error!(entity = %slot.id, ?origin, reason, "given up");
+    let given_up = Some(reason.to_owned());
+    let origin = match origin {
+        Origin::Outcome { number, .. } => Origin::Outcome { number, given_up },
+        Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
+        delivery @ Origin::Delivery { .. } => delivery,
+    };
+    noted(slot, origin).await
+}
+
+/// Writes that it is done.
+async fn noted<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin) -> Done {
+    let mut pause = Pause(RETRY_MIN);
+    loop {
+        let (tell, told) = oneshot::channel();
+        let envelope: BoxEnvelope<E> = note(origin.clone(), tell);
+        let result = match slot.kind.offer(&slot.id, envelope) {
+            Ok(()) => told.await.unwrap_or(Err(AskError::ShuttingDown)),
+            Err(refused) => Err(refused.into()),
+        };
+        match result {
+            Ok(()) => return Done::Ended,
+            Err(_) if slot.kind.shared.refusal().is_some() => return Done::Ended,
+            Err(error) => tracing::debug!(entity = %slot.id, %error, "not noted yet"),
+        }
+        pause.wait(None).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::EntityId;
+
+    use super::*;
+
+    /// Cause: a full disk counted as a refusal. Consequence: deliveries and reminders were given up for good
+    /// after some minutes. Fix: a journal that takes nothing for now is waited for.
+    #[test]
+    fn a_full_disk_is_no_refusal() {
+        let full = JournalError::DiskFull { message: "f".into() };
+        assert!(!is_refusal(&AskError::Journal(full)));
+        assert!(!is_refusal(&AskError::Journal(JournalError::corrupt("file", 3, "w"))));
+        let (entity, reason) = (EntityId::new("order", "17").expect("valid"), "r".to_owned());
+        assert!(is_refusal(&AskError::Journal(JournalError::InvalidBatch { entity, reason })));
+    }
+}

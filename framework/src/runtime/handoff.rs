@@ -1,0 +1,142 @@
+//! What the cluster asks of a node's entities before it changes a group that this node leads.
+
+use std::{
+    any::Any,
+    collections::BTreeSet,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duractor_journal::{Member, ShardId, Term};
+use futures_util::future::{BoxFuture, join};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    cluster::Tenant,
+    runtime::node_context::{AnyKind, Shard, Shared, Told},
+    sharding::{router::MAX_READY, singleton_tracker::Ending},
+};
+
+/// After a hand-over the journal says who leads within this time.
+const SAID: Duration = Duration::from_millis(20);
+
+/// A node's entities, as the cluster sees them.
+pub(crate) struct Entities {
+    shared: Weak<Shared>,
+    kinds: Weak<Vec<Arc<dyn AnyKind>>>,
+    /// How many hand-overs there were.
+    hand_overs: AtomicU64,
+}
+
+impl Entities {
+    pub(crate) fn new(shared: &Arc<Shared>, kinds: &Arc<Vec<Arc<dyn AnyKind>>>) -> Self {
+        let (shared, kinds) = (Arc::downgrade(shared), Arc::downgrade(kinds));
+        Self { shared, kinds, hand_overs: AtomicU64::new(0) }
+    }
+
+    /// The node, unless it is shutting down.
+    fn shared(&self) -> Option<Arc<Shared>> {
+        self.shared.upgrade().filter(|shared| shared.refusal().is_none())
+    }
+
+    /// Has the next owner read the entities that are used most, so that they start soon there.
+    async fn make_ready(&self, shared: &Shared, shard: ShardId, to: Member) {
+        let (Some(router), Some(kinds)) = (&shared.router, self.kinds.upgrade()) else { return };
+        let millis = shared.millis(Instant::now());
+        let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_READY));
+        let mut hottest: Vec<_> = hottest.flatten().collect();
+        hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
+        let hottest: Vec<_> = hottest.into_iter().take(MAX_READY).map(|(_, id)| id).collect();
+        if !hottest.is_empty() {
+            router.ready(to, &hottest).await;
+        }
+    }
+}
+
+impl Tenant for Entities {
+    fn prepare(
+        self: Arc<Self>,
+        shard: ShardId,
+        term: Term,
+        voters: BTreeSet<Member>,
+        joining: BTreeSet<Member>,
+    ) -> BoxFuture<'static, Result<Box<dyn Any + Send>, String>> {
+        Box::pin(async move {
+            let replicas = self.shared().and_then(|shared| shared.replicas.clone());
+            let Some(replicas) = replicas else {
+                return Err("the node is shutting down".to_owned());
+            };
+            let prepared = replicas.prepare(shard, term, &voters, &joining).await?;
+            Ok(Box::new(prepared) as Box<dyn Any + Send>)
+        })
+    }
+
+    fn nobody_comes(&self, shard: ShardId) {
+        if let Some(replicas) = self.shared().and_then(|shared| shared.replicas.clone()) {
+            replicas.nobody_comes(shard);
+        }
+    }
+
+    fn hand_over(
+        self: Arc<Self>,
+        shard: ShardId,
+        to: Member,
+        finish: Duration,
+    ) -> BoxFuture<'static, Box<dyn Any + Send>> {
+        Box::pin(async move {
+            // Also while the node shuts down: singletons may be using the time that they have.
+            let Some(shared) = self.shared.upgrade() else { return Box::new(()) as _ };
+            let Some(Shard { runs, .. }) = shared.shard(shard) else { return Box::new(()) as _ };
+            let ending = runs.end(finish);
+            let ready = self.make_ready(&shared, shard, to);
+            let ((), finished) = join(ready, ending.finished()).await;
+            if !finished {
+                tracing::warn!(%shard, "singletons did not finish in time, and are dropped");
+            }
+            let number = self.hand_overs.fetch_add(1, Relaxed);
+            let (done, stopped) = oneshot::channel();
+            shared.tell_follower(Told::HandOver { number, shard, to, done });
+            let goes_on = HandOver { shared: self.shared.clone(), number, shard, _ending: ending };
+            // A node that is down runs nothing.
+            let _ = stopped.await;
+            Box::new(goes_on) as _
+        })
+    }
+
+    fn is_finishing(&self, shard: ShardId) -> bool {
+        let shared = self.shared.upgrade();
+        shared.is_some_and(|it| it.shard(shard).is_some_and(|shard| shard.runs.are_finishing()))
+    }
+
+    fn set_mixed(&self, mixed: bool) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.mixed.store(mixed, Relaxed);
+        }
+    }
+}
+
+/// A hand-over that goes on until this is dropped.
+struct HandOver {
+    shared: Weak<Shared>,
+    number: u64,
+    shard: ShardId,
+    _ending: Ending,
+}
+
+impl Drop for HandOver {
+    fn drop(&mut self) {
+        let (Some(shared), number, shard) = (self.shared.upgrade(), self.number, self.shard) else {
+            return;
+        };
+        tokio::spawn(async move {
+            sleep(SAID).await;
+            shared.tell_follower(Told::HandedOver { number, shard });
+        });
+    }
+}

@@ -1,0 +1,51 @@
+//! What a node counts, for whatever recorder of the `metrics` crate the application has installed.
+//!
+//! Told once in a while and at the end, not as it happens: commands pay nothing for it.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use duractor_journal::ShardId;
+use metrics::{Label, counter, gauge};
+
+use crate::{
+    entity::erased_effect::panic_text,
+    runtime::node_context::{AnyKind, Shared},
+};
+
+/// Tells the recorder where things stand.
+pub(crate) fn publish<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
+    // It is the application's: a panic on the node's actor would end every entity without a word.
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| tell(shared, kinds))) {
+        tracing::error!(reason = panic_text(panic.as_ref()), "the recorder of metrics panicked");
+    }
+}
+
+fn tell<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
+    let node = shared.router.as_ref().map(|router| Label::new("node", router.me().to_string()));
+    let labels: Vec<Label> = node.into_iter().collect();
+    let counts = shared.ledger.counts();
+    counter!("duractor_commands_accepted_total", labels.clone()).absolute(counts.accepted);
+    counter!("duractor_commands_replied_total", labels.clone()).absolute(counts.replied);
+    counter!("duractor_commands_rejected_total", labels.clone()).absolute(counts.rejected);
+    counter!("duractor_commands_dead_lettered_total", labels.clone())
+        .absolute(counts.dead_lettered);
+    gauge!("duractor_commands_open", labels.clone()).set(counts.open() as f64);
+    // It is short for all shards alike.
+    let shortage = shared.journal.shortage(ShardId(0));
+    let full = shortage.is_some_and(|shortage| shortage.is_of_room());
+    gauge!("duractor_disk_full", labels.clone()).set(f64::from(full));
+    // Entities are not named: there is no end of them.
+    let mut hottest = 0;
+    for load in shared.load.shards() {
+        let mut labels = labels.clone();
+        labels.push(Label::new("shard", load.shard.0.to_string()));
+        gauge!("duractor_shard_commands_per_second", labels).set(load.commands_per_s as f64);
+        hottest = load.entities.iter().map(|(_, per_s)| *per_s).fold(hottest, u64::max);
+    }
+    gauge!("duractor_hottest_entity_commands_per_second", labels.clone()).set(hottest as f64);
+    for kind in kinds {
+        let mut labels = labels.clone();
+        labels.push(Label::new("kind", kind.name()));
+        gauge!("duractor_entities_active", labels).set(kind.active() as f64);
+    }
+}

@@ -1,0 +1,23 @@
+//! Layer 8: running entities.
+//!
+//! A command waits in a `mailbox` until the entity's `actor` handles it. Each shard's `supervisor`
+//! spawns and passivates these actors, and the `ownership_watcher` stops them when the node loses
+//! the shard.
+
+pub(crate) mod actor;
+pub(crate) mod command_counters;
+pub(crate) mod dispatch;
+pub(crate) mod entity_ref;
+pub(crate) mod handoff;
+pub(crate) mod history;
+pub(crate) mod idle_tracker;
+pub(crate) mod mailbox;
+pub(crate) mod metrics;
+pub(crate) mod node_context;
+pub(crate) mod ownership_watcher;
+pub(crate) mod registry;
+pub(crate) mod remote_inspect;
+pub(crate) mod replica_cache;
+pub(crate) mod supervisor;
+pub(crate) mod system_commands;
+pub(crate) mod wakeups;

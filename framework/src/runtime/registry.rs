@@ -1,0 +1,334 @@
+//! All entities of one kind on a node: finding them, and keeping few enough of them in memory.
+
+use std::sync::{
+    Arc,
+    atomic::Ordering::{Relaxed, SeqCst},
+};
+
+use bytes::Bytes;
+use duractor_journal::{EntityId, Member, ShardId};
+use futures_util::future::BoxFuture;
+
+use tokio::sync::oneshot;
+
+use crate::{
+    codec::command::Command,
+    entity::{
+        command_set::{Raw, door},
+        envelope::Away,
+        erased_effect::{BoxEnvelope, Options, Step, Tell},
+        error::{AskError, is_unreadable},
+        event_sourced::EventSourced,
+        pending_work::FollowUps,
+        settings::Eviction,
+        system_state::{Judgement, Meta, Origin, is_reserved},
+        txn::{Decide, DoTogether, Part, Prepare, RawStep, envelope::Stepping},
+    },
+    runtime::{
+        idle_tracker::Idle,
+        mailbox::{Kind, Refused, Slot},
+        node_context::AnyKind,
+        replica_cache::Shadowed,
+        system_commands::{look_at_meta, wake},
+    },
+    sharding::router::Arrived,
+    support::task::{gradually, spawn},
+};
+
+impl<E: EventSourced> Kind<E> {
+    /// Puts a command into its entity's mailbox.
+    pub(crate) fn offer(
+        self: &Arc<Self>,
+        id: &EntityId,
+        mut envelope: BoxEnvelope<E>,
+    ) -> Result<(), Refused<E>> {
+        loop {
+            if let Err(error) = self.shared.check_open() {
+                return Err(Refused { error, envelope });
+            }
+            match self.slot(id).push(envelope)? {
+                None => return Ok(()),
+                // The slot was just given up: its place in the directory is free, or soon will be.
+                Some(again) => envelope = again,
+            }
+        }
+    }
+
+    /// Whether this node runs the shard's entities, or is about to.
+    pub(crate) fn owns(&self, shard: ShardId) -> bool {
+        self.shared.shard(shard).is_some_and(|shard| shard.hold.check().is_ok())
+    }
+
+    /// Who leads the shard, as far as this node's replica of it knows.
+    pub(crate) fn believed(&self, shard: ShardId) -> Option<Member> {
+        self.shared.shard(shard).and_then(|shard| shard.hold.believed())
+    }
+
+    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Slot<E>> {
+        // Cloned out of the directory at once: nobody locks a slot while holding a directory lock.
+        if let Some(slot) = self.slots.get(id) {
+            return slot.clone();
+        }
+        self.slots.entry(id.clone()).or_insert_with(|| Slot::new(id, self)).clone()
+    }
+
+    /// The slot, if the entity has one.
+    pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Slot<E>>> {
+        self.slots.get(id).map(|slot| slot.clone())
+    }
+
+    /// How many entities are in memory.
+    pub(crate) fn active(&self) -> usize {
+        self.active.load(Relaxed)
+    }
+
+    /// An incarnation is ready: it can be made to leave from now on.
+    pub(crate) fn activated(&self, slot: &Arc<Slot<E>>, now: u64) {
+        slot.usage.touch(now);
+        self.idle().insert(now, slot.clone());
+        if self.excess() > 0 {
+            self.evict_one(now);
+        }
+    }
+
+    /// Those of the slots that are wanted, in the order of their ids.
+    fn all(&self, wanted: impl Fn(&Slot<E>) -> bool) -> Vec<Arc<Slot<E>>> {
+        let wanted = self.slots.iter().filter(|slot| wanted(slot));
+        let mut ids: Vec<EntityId> = wanted.map(|slot| slot.id.clone()).collect();
+        // Ids and not slots: a sort of those would be compiled for each kind.
+        ids.sort_unstable();
+        ids.iter().filter_map(|id| self.find(id)).collect()
+    }
+
+    /// How many entities more than the limit are in memory. Those that are remembered do not leave for it.
+    fn excess(&self) -> usize {
+        let settings = self.settings();
+        let limit = if settings.remember { usize::MAX } else { settings.active_limit };
+        self.active.load(Relaxed).saturating_sub(limit)
+    }
+
+    /// Asks one entity to leave, as there are too many.
+    fn evict_one(&self, now: u64) {
+        let leaver = match self.settings().eviction {
+            Eviction::LeastRecentlyUsed => self.idle().longest(u64::MAX, now),
+            Eviction::LeastFrequentlyUsed => self.idle().coldest(now),
+        };
+        if let Some(slot) = leaver {
+            slot.ask_to_leave();
+        }
+    }
+
+    /// Asks the entity that was idle longest, if it was since `limit`, to leave. False where there is
+    /// none.
+    fn evict(&self, limit: u64, now: u64) -> bool {
+        let longest = self.idle().longest(limit, now);
+        longest.inspect(|slot| slot.ask_to_leave()).is_some()
+    }
+}
+
+/// Reads a step of a transaction that travelled as a command.
+fn read_step(
+    entity: &EntityId,
+    command: &str,
+    version: u16,
+    payload: &[u8],
+) -> Result<RawStep, AskError> {
+    match command {
+        Prepare::NAME => {
+            let prepare = Prepare::decode(version, payload).map_err(AskError::Codec)?;
+            let Prepare { tx, command, version, payload, patience_ms } = prepare;
+            let part = Part { entity: entity.clone(), command, version, payload };
+            Ok(RawStep::Prepare { part, tx, patience_ms })
+        }
+        Decide::NAME => {
+            let decide = Decide::decode(version, payload).map_err(AskError::Codec)?;
+            let Decide { tx, number, commit } = decide;
+            Ok(RawStep::Decide { tx, number, commit })
+        }
+        _ => Err(AskError::UnknownCommand {
+            kind: entity.kind().to_owned(),
+            command: command.to_owned(),
+        }),
+    }
+}
+
+/// Reads the command of a part of a transaction. Its answer goes into the transaction's.
+fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelope<E>, AskError> {
+    let Part { entity, command, version, payload } = part;
+    let Some(door) = door::<E>(&command) else {
+        return Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command });
+    };
+    let (tell, mut said) = oneshot::channel();
+    let reply = Away::new(entity.clone(), move |answer| {
+        // Read below, where the command does not decode; otherwise nobody asks.
+        let _ = tell.send(answer);
+    });
+    door(Raw { version, payload, options: options.clone(), reply }).ok_or_else(|| {
+        let said = said.try_recv().ok().and_then(Result::err);
+        said.unwrap_or(AskError::Lost { entity })
+    })
+}
+
+/// How a delivery's sender hears of the answer. What this release cannot read may have been carried out under
+/// another one: then the sender hears what was answered, and does not take it for refused.
+fn unless_repeated<E: EventSourced>(
+    kind: &Arc<Kind<E>>,
+    entity: &EntityId,
+    origin: Origin,
+    reply: Away,
+) -> Away {
+    let (kind, id) = (kind.clone(), entity.clone());
+    Away::new(entity.clone(), move |answer: Result<Bytes, AskError>| match answer {
+        Err(error) if is_unreadable(&error) => {
+            spawn(Box::pin(async move {
+                let before = answered_before(&kind, &id, origin).await;
+                reply.send(before.and_then(|reply| reply.ok_or(error)));
+            }));
+        }
+        answer => reply.send(answer),
+    })
+}
+
+/// What a delivery was answered that was carried out before. `None`: it was not.
+async fn answered_before<E: EventSourced>(
+    kind: &Arc<Kind<E>>,
+    id: &EntityId,
+    origin: Origin,
+) -> Result<Option<Bytes>, AskError> {
+    let (rules, now) = (kind.clone(), kind.shared.env.clock.now());
+    let judge = move |meta: &Meta| meta.judge(&origin, now, rules.settings());
+    match look_at_meta(kind, id, judge).await? {
+        Judgement::Repeat(reply) => Ok(Some(reply.unwrap_or_default())),
+        Judgement::TooLate => Err(AskError::Forgotten { entity: id.clone() }),
+        Judgement::New | Judgement::Full => Ok(None),
+    }
+}
+
+impl<E: EventSourced> AnyKind for Kind<E> {
+    fn name(&self) -> &'static str {
+        E::KIND
+    }
+
+    fn active(&self) -> usize {
+        Kind::active(self)
+    }
+
+    fn arrived(self: Arc<Self>, arrived: Arrived) {
+        let Arrived { entity, command, version, payload, options, reply } = arrived;
+        if is_reserved(&command) {
+            return match read_step(&entity, &command, version, &payload) {
+                Ok(step) => self.step(entity, step, options, reply),
+                Err(error) => reply.send(Err(error)),
+            };
+        }
+        let reply = match options.origin.as_deref().cloned() {
+            Some(origin) => unless_repeated(&self, &entity, origin, reply),
+            None => reply,
+        };
+        let Some(door) = door::<E>(&command) else {
+            let kind = E::KIND.to_owned();
+            return reply.send(Err(AskError::UnknownCommand { kind, command }));
+        };
+        let Some(envelope) = door(Raw { version, payload, options, reply }) else { return };
+        if let Err(Refused { error, mut envelope }) = self.offer(&entity, envelope) {
+            envelope.refuse(error);
+            envelope.send();
+        }
+    }
+
+    fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
+        let heat = |slot: Arc<Slot<E>>| (slot.usage.heat(now), slot.id.clone());
+        let mut found: Vec<_> =
+            self.all(|slot| slot.shard == shard).into_iter().map(heat).collect();
+        found.sort_by_key(|hot| std::cmp::Reverse(hot.0));
+        found.truncate(n);
+        found
+    }
+
+    fn make_ready(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()> {
+        // In no directory: the entity does not start by this.
+        Slot::new(&id, &self).refresh()
+    }
+
+    fn wake(self: Arc<Self>, id: &EntityId, tell: Tell) {
+        if let Err(Refused { error, mut envelope }) = self.offer(id, wake(tell)) {
+            envelope.refuse(error);
+            envelope.send();
+        }
+    }
+
+    fn follow_ups(
+        self: Arc<Self>,
+        id: EntityId,
+    ) -> BoxFuture<'static, Result<FollowUps, AskError>> {
+        Box::pin(async move { look_at_meta(&self, &id, FollowUps::of).await })
+    }
+
+    fn release(&self, id: &EntityId) -> bool {
+        self.find(id).is_some_and(|slot| slot.release())
+    }
+
+    fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: Away) {
+        let (name, step) = match step {
+            RawStep::Decide { tx, number, commit } => {
+                (Decide::NAME, Step::Decide { tx, number, commit })
+            }
+            RawStep::Consider { part, ready } => match read_part::<E>(part, &options) {
+                Ok(command) => (DoTogether::NAME, Step::Consider { command, ready }),
+                Err(error) => return reply.send(Err(error)),
+            },
+            RawStep::Prepare { part, tx, patience_ms } => match read_part::<E>(part, &options) {
+                Ok(command) => (Prepare::NAME, Step::Prepare { tx, command, patience_ms }),
+                Err(error) => return reply.send(Err(error)),
+            },
+        };
+        let stepping = Stepping::boxed(step, name, options, Some(reply));
+        if let Err(Refused { error, mut envelope }) = self.offer(&entity, stepping) {
+            envelope.refuse(error);
+            envelope.send();
+        }
+    }
+
+    fn sweep(&self, now: u64) {
+        self.shadows.sweep(now);
+        // At least 1, so that an entity that is put back under `now` is not found again at once.
+        let timeout = (self.settings().idle_timeout.as_millis() as u64).max(1);
+        if let Some(limit) = now.checked_sub(timeout) {
+            while self.evict(limit, now) {}
+        }
+        for _ in 0..self.excess() {
+            self.evict_one(now);
+        }
+    }
+
+    /// Makes every entity finish, or refuse what it has not begun, and leave memory.
+    fn close_all(&self, refuse: bool) {
+        for slot in self.all(|_| true) {
+            slot.close(refuse);
+        }
+    }
+
+    fn forget_all(&self) {
+        // Dropped outside of the locks: so are the commands that wait in them, and their callers hear of it.
+        let _slots = self.all(|_| true);
+        self.slots.clear();
+        *self.idle() = Idle::new();
+    }
+
+    fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
+        let works = |slot: &Slot<E>| slot.working.load(SeqCst) || slot.is_busy();
+        for slot in self.all(|slot| slot.shard == shard && works(slot)) {
+            slot.evict(refuse);
+        }
+    }
+
+    fn evict(&self, shard: ShardId, refuse: Option<&AskError>) {
+        for slot in self.all(|slot| slot.shard == shard) {
+            slot.evict(refuse);
+        }
+    }
+
+    fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()> {
+        Box::pin(gradually(self.all(|slot| slot.shard == shard), |slot| slot.evict(None)))
+    }
+}

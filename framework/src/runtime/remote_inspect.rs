@@ -1,0 +1,199 @@
+//! What operators and callers ask of an entity from any node: its history where this node has no replica,
+//! what it has yet to do, the end of its quarantine. It travels to the node that runs the entity as users'
+//! commands do, under names that users cannot give.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duractor_journal::{
+    EntityId, EventRecord, NewEvent, Position, ReplayRange, Request, RequestId, Seq, Term,
+    Timestamp,
+};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{
+    Command,
+    codec::command::encode_reply,
+    entity::{error::AskError, pending_work::FollowUps},
+    runtime::{
+        dispatch,
+        history::Records,
+        node_context::{AnyKind, Shared},
+    },
+    sharding::router::Arrived,
+};
+
+/// The next piece of the entity's records; nothing where there are no more.
+#[derive(Command)]
+#[command(reply = Vec<Line>, name = "duractor.history")]
+struct History {
+    from: u64,
+}
+
+/// What of a record a history needs. Nodes of different releases talk to each other: its fields stay.
+#[derive(Serialize, Deserialize)]
+struct Line {
+    seq: u64,
+    position: u64,
+    timestamp: u64,
+    request_id: Option<RequestId>,
+    event: String,
+    version: u16,
+    payload: Bytes,
+}
+
+/// What the entity has yet to do.
+#[derive(Command)]
+#[command(reply = FollowUps, name = "duractor.follow-ups")]
+struct Outstanding {}
+
+/// Ends the entity's quarantine. False where there is none.
+#[derive(Command)]
+#[command(reply = bool, name = "duractor.release")]
+struct Release {}
+
+/// The entity's records from the node that runs it, without tags and metadata.
+pub(crate) fn records(
+    shared: &Arc<Shared>,
+    entity: &EntityId,
+    from: Seq,
+    until: Instant,
+) -> Records {
+    let (shared, entity) = (shared.clone(), entity.clone());
+    let next = move |from: Seq| {
+        let (shared, entity) = (shared.clone(), entity.clone());
+        async move {
+            let asked = History { from: from.0 };
+            let lines = dispatch::ask(&shared, &entity, &asked, (true, until)).await?;
+            let records: Vec<_> = lines.into_iter().map(|line| line.record(&entity)).collect();
+            let next = records.last().map(|last| last.seq.next());
+            Ok::<_, AskError>(next.map(|next| (records, next)))
+        }
+    };
+    stream::try_unfold(from, next).boxed()
+}
+
+/// What an entity has yet to do, wherever it runs.
+pub(crate) async fn follow_ups(
+    shared: &Arc<Shared>,
+    entity: &EntityId,
+    until: Instant,
+) -> Result<FollowUps, AskError> {
+    dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
+}
+
+/// Ends an entity's quarantine, wherever it runs. False where there is none.
+pub(crate) async fn release(
+    shared: &Arc<Shared>,
+    entity: &EntityId,
+    until: Instant,
+) -> Result<bool, AskError> {
+    // A repeat would say that there was none.
+    dispatch::ask(shared, entity, &Release {}, (false, until)).await
+}
+
+/// Whether it is one of these.
+pub(crate) fn is_known(command: &str) -> bool {
+    [History::NAME, Outstanding::NAME, Release::NAME].contains(&command)
+}
+
+/// Answers one, where this node runs the entity.
+pub(crate) fn arrived(shared: Arc<Shared>, kind: Arc<dyn AnyKind>, arrived: Arrived) {
+    tokio::spawn(async move {
+        let Arrived { entity, command, version, payload, reply, .. } = arrived;
+        let command = (command.as_str(), version, &payload[..]);
+        reply.send(answer(&shared, kind, entity, command).await);
+    });
+}
+
+async fn answer(
+    shared: &Shared,
+    kind: Arc<dyn AnyKind>,
+    entity: EntityId,
+    (command, version, payload): (&str, u16, &[u8]),
+) -> Result<Bytes, AskError> {
+    let shard = entity.shard(shared.journal.shards());
+    shared.check_taken(shard)?;
+    let answer = match command {
+        History::NAME => {
+            let asked = History::decode(version, payload).map_err(AskError::Codec)?;
+            shared.confirm(shard).await?;
+            let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(asked.from)));
+            let piece = pieces.next().await.transpose().map_err(AskError::Journal)?;
+            let lines: Vec<_> = piece.unwrap_or_default().into_iter().map(Line::of).collect();
+            encode_reply::<History>(&lines)
+        }
+        Outstanding::NAME => {
+            Outstanding::decode(version, payload).map_err(AskError::Codec)?;
+            encode_reply::<Outstanding>(&kind.follow_ups(entity).await?)
+        }
+        _ => {
+            Release::decode(version, payload).map_err(AskError::Codec)?;
+            encode_reply::<Release>(&kind.release(&entity))
+        }
+    };
+    answer.map_err(AskError::Codec)
+}
+
+impl Line {
+    fn of(record: EventRecord) -> Self {
+        let EventRecord { seq, position, timestamp, request, event, .. } = record;
+        Self {
+            seq: seq.0,
+            position: position.to_u64(),
+            timestamp: timestamp.0,
+            request_id: request.map(|request| request.id),
+            event: event.name.to_string(),
+            version: event.schema_version,
+            payload: event.payload,
+        }
+    }
+
+    fn record(self, entity: &EntityId) -> EventRecord {
+        let request = self.request_id.map(|id| Request { id, reply: Bytes::new() });
+        EventRecord {
+            entity: entity.clone(),
+            seq: Seq(self.seq),
+            position: Position::from_u64(self.position),
+            epoch: Term(0),
+            timestamp: Timestamp(self.timestamp),
+            request,
+            event: NewEvent::new(self.event, self.version, self.payload),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PendingDelivery, SetReminder, golden_command};
+
+    /// Nodes of different releases talk to each other: these bytes never change.
+    #[test]
+    fn questions_and_answers_keep_their_bytes() {
+        golden_command(&[(&History { from: 300 }, 1, "ac02")]);
+        let line = Line {
+            seq: 7,
+            position: 5,
+            timestamp: 300,
+            request_id: Some(RequestId::new("r").expect("valid")),
+            event: "e".into(),
+            version: 1,
+            payload: Bytes::from_static(b"p"),
+        };
+        let history = encode_reply::<History>(&vec![line]).expect("encodes");
+        let bytes = b"\x10duractor.history\x01\x01\x07\x05\xac\x02\x01\x01r\x01e\x01\x01p";
+        assert_eq!(&history[..], bytes);
+        let (since, command) = (Timestamp(300), "C".to_owned());
+        let to = EntityId::new("order", "1").expect("valid");
+        let delivery = PendingDelivery { number: 7, to, command: command.clone(), since };
+        let reminder = SetReminder { name: "n".into(), due: since, command };
+        let (deliveries, reminders) = (vec![delivery], vec![reminder]);
+        let follow_ups = FollowUps { deliveries, reminders, ..FollowUps::default() };
+        let follow_ups = encode_reply::<Outstanding>(&follow_ups).expect("encodes");
+        let bytes = b"\x13duractor.follow-ups\x01\x01\x07\x05order\x011\x01C\xac\x02\x00\x00\x01\x01n\xac\x02\x01C";
+        assert_eq!(&follow_ups[..], bytes);
+    }
+}

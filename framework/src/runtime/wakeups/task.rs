@@ -1,0 +1,165 @@
+//! The keeper of a shard's agenda: runs where the shard is owned, and wakes who is due.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{JournalError, Seq, ShardId, Term};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{Agendas, Book, OfShard, entity::Entries};
+use crate::{
+    entity::error::AskError,
+    runtime::{
+        node_context::{Guest, Shared},
+        system_commands::look,
+    },
+};
+
+/// So many entities of a shard are woken at once.
+const AT_ONCE: usize = 32;
+/// For so long one of them is waited for before others get its place.
+const AT_MOST: Duration = Duration::from_secs(1);
+/// The wait between two attempts to read the agenda.
+const READ_AGAIN: Duration = Duration::from_millis(100);
+
+/// The epoch under which a shard is owned whose agenda has nothing: looked up while the node starts, so
+/// that one which is up reads nothing by itself that is not needed.
+pub(crate) async fn nothing_in(shared: &Shared, agendas: &Agendas, shard: ShardId) -> Option<Term> {
+    let epoch = shared.shard(shard)?.hold.epoch()?;
+    let head = shared.journal.head(&agendas.of(shard)?.agenda).await.ok()?;
+    (head.last_seq == Seq::ZERO).then_some(epoch)
+}
+
+/// Keeps a shard's agenda whenever this node owns the shard, until the node shuts down. `nothing` as
+/// [`nothing_in`] says.
+pub(crate) async fn keep(
+    shared: Arc<Shared>,
+    agendas: Arc<Agendas>,
+    shard: ShardId,
+    nothing: Option<Term>,
+) {
+    let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
+    let Some(of) = agendas.of(shard) else { return };
+    loop {
+        let epoch = tokio::select! {
+            biased;
+            () = shared.closing() => return,
+            epoch = hold.held() => epoch,
+        };
+        let _guest = Guest::enter(&shared, shard);
+        tokio::select! {
+            biased;
+            () = shared.closing() => return,
+            () = hold.lost(epoch) => {}
+            () = run(&shared, &agendas, of, nothing == Some(epoch)) => {}
+        }
+        // What was planned is for the next owner to read.
+        *of.book() = Book::default();
+    }
+}
+
+async fn run(shared: &Shared, agendas: &Agendas, of: &OfShard, is_empty: bool) {
+    let entries = loop {
+        if is_empty {
+            break Entries::new();
+        }
+        match read(shared, agendas, of).await {
+            Ok(entries) => break entries,
+            Err(error) => {
+                tracing::debug!(agenda = %of.agenda, %error, "the agenda is not read yet");
+                sleep(READ_AGAIN).await;
+            }
+        }
+    };
+    {
+        let (mut book, now) = (of.book(), shared.millis(Instant::now()));
+        for (id, entry) in entries {
+            #[cfg(feature = "planted")]
+            let entry = spoil(entry);
+            if let Some(due) = entry.due {
+                book.enter(&id, due);
+            }
+            if entry.remembered {
+                book.again(&id, now);
+            }
+        }
+    }
+    wake(shared, agendas, of).await;
+}
+
+/// The planted bugs of this module.
+#[cfg(feature = "planted")]
+fn spoil(mut entry: super::entity::Entry) -> super::entity::Entry {
+    use crate::support::planted::{Planted, is};
+    if is(Planted::ReminderLost) {
+        entry.due = None;
+    }
+    entry.remembered &= !is(Planted::RememberedForgotten);
+    entry
+}
+
+/// What the agenda says. It is not brought into memory where it never had an entry.
+async fn read(shared: &Shared, agendas: &Agendas, of: &OfShard) -> Result<Entries, AskError> {
+    let head = shared.journal.head(&of.agenda).await;
+    let head = head.map_err(|error: JournalError| AskError::journal(error))?;
+    if head.last_seq == Seq::ZERO {
+        return Ok(Entries::new());
+    }
+    let kind = agendas.kind.upgrade().ok_or(AskError::ShuttingDown)?;
+    look(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
+}
+
+/// Wakes who is due, for ever.
+async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
+    let mut waking = FuturesUnordered::new();
+    loop {
+        let (wall, now) = (shared.env.clock.now(), shared.millis(Instant::now()));
+        let room = AT_ONCE - waking.len();
+        let (due, wait) = {
+            let mut book = of.book();
+            (book.take(wall, now, room), book.wait(wall, now))
+        };
+        waking.extend(due.into_iter().map(|id| {
+            let woken = start(agendas, &id);
+            woken.map(move |result| (id, result))
+        }));
+        let full = waking.len() == AT_ONCE;
+        tokio::select! {
+            biased;
+            Some((id, result)) = waking.next(), if !waking.is_empty() => {
+                if let Err(error) = &result {
+                    tracing::debug!(entity = %id, %error, "not woken");
+                }
+                let now = shared.millis(Instant::now());
+                of.book().woken(&id, result.is_ok(), now);
+            }
+            () = of.changed.notified(), if !full => {}
+            () = sleep(wait.unwrap_or(Duration::MAX)), if !full && wait.is_some() => {}
+        }
+    }
+}
+
+/// Brings an entity into memory, where it looks for what it has to do.
+fn start(
+    agendas: &Agendas,
+    id: &duractor_journal::EntityId,
+) -> BoxFuture<'static, Result<(), AskError>> {
+    let kinds = agendas.kinds.upgrade();
+    let kind = kinds.and_then(|kinds| kinds.iter().find(|it| it.name() == id.kind()).cloned());
+    let Some(kind) = kind else {
+        let error =
+            AskError::UnknownCommand { kind: id.kind().to_owned(), command: "(wake)".into() };
+        return std::future::ready(Err(error)).boxed();
+    };
+    let (tell, woken) = oneshot::channel();
+    kind.wake(id, tell);
+    // What waits for longer, as where a transaction holds the entity, does so beside the others.
+    async move {
+        let woken = timeout(AT_MOST, woken).await;
+        woken.map_or(Ok(()), |woken| woken.unwrap_or(Err(AskError::ShuttingDown)))
+    }
+    .boxed()
+}

@@ -1,0 +1,247 @@
+//! How calls get to the leader: by the cluster's links, or another way that an application has.
+
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{
+    Effect, Env, Member, Transport,
+    transport::{Channel, Event, Receiver, SendError},
+};
+use futures_util::future::BoxFuture;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{
+    error::{LeaderError, LeaderInfo},
+    handlers::LeaderCall,
+    wire::{Call, Frame},
+};
+use crate::{
+    net::{framing::Refusal, pending_requests::Pending},
+    sharding::router::{Late, class_of},
+    support::task::deadline,
+};
+
+/// Calls of other nodes that are handled at once; more are refused. As many calls to others may wait.
+const MAX_CALLS: usize = 1024;
+
+/// Brings calls to the leader. The default goes over the cluster's links. One of an application's own,
+/// over HTTP say, gives what arrives at the other end to [`Leader::handle`](super::Leader::handle), and
+/// brings back what that returns.
+pub trait Forward: Send + Sync + 'static {
+    /// Gives the call to the leader, and waits for the reply for at most this long.
+    ///
+    /// What comes back as [`LeaderError::NotLeader`] is tried again, so it must mean that nothing was
+    /// done; and so must [`LeaderError::Unreachable`] with [`Effect::None`].
+    fn forward(
+        &self,
+        to: LeaderInfo,
+        call: LeaderCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LeaderError>>;
+}
+
+/// Takes calls of other nodes.
+pub(super) trait Host: Send + Sync {
+    fn handle(&self, call: LeaderCall) -> BoxFuture<'static, Result<Bytes, LeaderError>>;
+}
+
+/// Calls over the cluster's links.
+pub(super) struct Links {
+    transport: Arc<dyn Transport>,
+    host: OnceLock<Weak<dyn Host>>,
+    pending: Pending<Result<Bytes, Refusal>>,
+    late: Arc<Late>,
+    handled: Arc<Semaphore>,
+    me: Weak<Links>,
+}
+
+impl Links {
+    /// Listens to the others from now on.
+    pub(super) fn start(transport: Arc<dyn Transport>, env: &Env) -> Arc<Self> {
+        let links = Arc::new_cyclic(|me| Self {
+            late: Late::new(transport.clone(), Channel::Leader),
+            transport,
+            host: OnceLock::new(),
+            pending: Pending::new(env.entropy.next_u64()),
+            handled: Arc::new(Semaphore::new(MAX_CALLS)),
+            me: me.clone(),
+        });
+        links.transport.listen(Channel::Leader, Arc::new(Ear(Arc::downgrade(&links))));
+        links
+    }
+
+    pub(super) fn host(&self, host: Weak<dyn Host>) {
+        // It is set once.
+        let _ = self.host.set(host);
+    }
+
+    async fn ask(
+        self: Arc<Self>,
+        to: Member,
+        call: LeaderCall,
+        patience: Duration,
+    ) -> Result<Bytes, LeaderError> {
+        let busy = |_| LeaderError::Busy { limit: MAX_CALLS };
+        let mut question = self.pending.ask(to, MAX_CALLS).map_err(busy)?;
+        let id = question.id;
+        let LeaderCall { name, version, payload } = call;
+        let timeout_ms = patience.as_millis() as u64;
+        let frame = Frame::Call(Call { id, name, version, timeout_ms, payload }).encode();
+        let unreachable = |reason, effect| LeaderError::Unreachable { leader: to, reason, effect };
+        let frame = frame.map_err(|reason| unreachable(reason, Effect::None))?;
+        if let Err(error) = self.tell(to, &frame) {
+            return Err(unreachable(error.to_string(), Effect::None));
+        }
+        match timeout(patience, &mut question.answer).await {
+            Ok(Ok(answer)) => answer.map_err(|refusal| refusal.leader_error(to)),
+            Ok(Err(_)) => Err(unreachable("the link to it was lost".to_owned(), Effect::Unknown)),
+            Err(_) => Err(LeaderError::Timeout),
+        }
+    }
+
+    fn called(self: &Arc<Self>, from: Member, call: Call) {
+        let Call { id, name, version, timeout_ms, payload } = call;
+        let until = deadline(Duration::from_millis(timeout_ms));
+        let back = (from, id, until);
+        let Some(host) = self.host.get().and_then(Weak::upgrade) else {
+            return self.answer(back, Err(LeaderError::NotLeader { leader: None }));
+        };
+        let Ok(permit) = self.handled.clone().try_acquire_owned() else {
+            return self.answer(back, Err(LeaderError::Busy { limit: MAX_CALLS }));
+        };
+        let handled = host.handle(LeaderCall { name, version, payload });
+        let links = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let handled = timeout_at(until, handled).await;
+            drop(permit);
+            if let Some(links) = links.upgrade() {
+                links.answer(back, handled.unwrap_or(Err(LeaderError::Timeout)));
+            }
+        });
+    }
+
+    fn tell(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
+        self.transport.send(to, Channel::Leader, class_of(frame), frame.clone())
+    }
+
+    /// Tells a caller on another node what became of its call, who waits until then.
+    fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, LeaderError>) {
+        let frame = Frame::Answer { id, answer: answer.map_err(Refusal::from) }.encode();
+        let sent = frame.and_then(|frame| match self.tell(to, &frame) {
+            Err(SendError::Full) if self.late.send(to, frame.clone(), until) => Ok(()),
+            sent => sent.map_err(|error| error.to_string()),
+        });
+        if let Err(error) = sent {
+            // Its caller hears of the lost link, or waits until its time is over.
+            tracing::debug!(%to, error, "an answer is not sent");
+        }
+    }
+
+    fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
+        match Frame::decode(frame) {
+            Ok(Frame::Call(call)) => self.called(from, call),
+            Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
+            Err(error) => tracing::error!(%from, error, "a malformed message for the leader"),
+        }
+    }
+}
+
+impl Forward for Links {
+    fn forward(
+        &self,
+        to: LeaderInfo,
+        call: LeaderCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
+        match self.me.upgrade() {
+            Some(links) => Box::pin(links.ask(to.member, call, timeout)),
+            None => Box::pin(std::future::ready(Err(LeaderError::ShuttingDown))),
+        }
+    }
+}
+
+/// What the transport tells.
+struct Ear(Weak<Links>);
+
+impl Receiver for Ear {
+    fn event(&self, event: Event) {
+        let Some(links) = self.0.upgrade() else { return };
+        match event {
+            Event::Up { .. } => {}
+            Event::Down { peer, .. } => links.pending.lost(peer),
+            Event::Frame { from, frame, .. } => links.frame(from, &frame),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    };
+
+    use duractor_journal::transport::Class;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::net::mock_transport::{PEER, StandIn, Wire};
+
+    /// A link that takes everything, or nothing.
+    #[derive(Default)]
+    struct Line {
+        full: AtomicBool,
+        sent: Mutex<Vec<Class>>,
+    }
+
+    impl StandIn for Line {
+        fn send(&self, class: Class, _: Bytes) -> Result<(), SendError> {
+            if self.full.load(SeqCst) {
+                return Err(SendError::Full);
+            }
+            self.sent.lock().unwrap().push(class);
+            Ok(())
+        }
+    }
+
+    /// Cause: calls and answers of any length were Data, as the heartbeats of journal groups. Consequence:
+    /// behind a few of 20 MB a leader was silent for longer than an election waits. Fix: long ones are Bulk.
+    #[tokio::test(start_paused = true)]
+    async fn long_calls_and_answers_hold_up_no_heartbeat() {
+        let line = Wire::new(Line::default());
+        let links = Links::start(line.clone(), &Env::production());
+        let patience = Duration::from_secs(1);
+        for bytes in [0, 1 << 20] {
+            let payload = Bytes::from(vec![0; bytes]);
+            links.answer((PEER, 1, Instant::now() + patience), Ok(payload.clone()));
+            let call = LeaderCall { name: "Put".to_owned(), version: 1, payload };
+            let answer = links.clone().ask(PEER, call, patience).await;
+            assert!(matches!(answer, Err(LeaderError::Timeout)), "nobody answers");
+        }
+        let sent = line.sent.lock().unwrap().clone();
+        assert_eq!(sent, [Class::Data, Class::Data, Class::Bulk, Class::Bulk]);
+    }
+
+    /// Cause: an answer for which the link had no room was dropped. Consequence: its caller waited for its
+    /// whole time, and did not hear what was done. Fix: it goes when there is room.
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_waits_for_room_and_a_call_is_tried_again() {
+        let line = Wire::new(Line::default());
+        let links = Links::start(line.clone(), &Env::production());
+        let patience = Duration::from_secs(1);
+        line.full.store(true, SeqCst);
+        links.answer((PEER, 1, Instant::now() + patience), Ok(Bytes::new()));
+        let call = LeaderCall { name: "Put".to_owned(), version: 1, payload: Bytes::new() };
+        let error = links.clone().ask(PEER, call, patience).await.unwrap_err();
+        assert_eq!((error.effect(), error.may_pass()), (Effect::None, true), "{error}");
+        line.full.store(false, SeqCst);
+        sleep(patience / 2).await;
+        assert_eq!(line.sent.lock().unwrap().len(), 1);
+    }
+}

@@ -1,0 +1,234 @@
+//! Frames on [`Channel::Leader`](duractor_journal::transport::Channel::Leader), as
+//! [`frames`](crate::frames) has them.
+
+use bytes::Bytes;
+use duractor_journal::Member;
+use serde::{Deserialize, Serialize};
+
+use super::error::{LeaderError, LeaderInfo};
+use crate::{
+    codec::CodecError,
+    net::framing::{Refusal, open, pack, short, unpack},
+};
+
+const VERSION: u8 = 1;
+
+/// What nodes say to each other about the leader's work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Frame {
+    Call(Call),
+    /// What became of the call with this number.
+    Answer {
+        id: u64,
+        answer: Result<Bytes, Refusal>,
+    },
+}
+
+/// A call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Call {
+    pub(super) id: u64,
+    pub(super) name: String,
+    pub(super) version: u16,
+    /// Milliseconds until the caller gives up.
+    pub(super) timeout_ms: u64,
+    pub(super) payload: Bytes,
+}
+
+/// Why there is no reply, where that is more to a caller elsewhere than what every [`Refusal`] says. New ones
+/// are added at the end; a release that does not know them gives [`LeaderError::Remote`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Why {
+    NotLeader { leader: Option<(u64, Option<String>)> },
+    LeadershipLost,
+    UnknownHandler(String),
+    Failed { name: String, reason: String },
+    Busy(u64),
+    Timeout,
+    UnknownVersion { name: String, version: u16, newest: u16 },
+    Malformed { name: String, version: u16, reason: String },
+}
+
+impl Why {
+    fn of(error: LeaderError) -> Option<Self> {
+        Some(match error {
+            LeaderError::NotLeader { leader } => {
+                let leader = leader.map(|leader| (leader.member.to_u64(), leader.address));
+                Why::NotLeader { leader }
+            }
+            LeaderError::LeadershipLost => Why::LeadershipLost,
+            LeaderError::UnknownHandler { name } => Why::UnknownHandler(name),
+            LeaderError::Failed { name, reason } => Why::Failed { name, reason: short(reason) },
+            LeaderError::Busy { limit } => Why::Busy(limit as u64),
+            LeaderError::Timeout => Why::Timeout,
+            // Another node will lead soon.
+            LeaderError::ShuttingDown => Why::NotLeader { leader: None },
+            LeaderError::Codec(CodecError::UnknownVersion { name, version, newest }) => {
+                Why::UnknownVersion { name, version, newest }
+            }
+            LeaderError::Codec(CodecError::Malformed { name, version, reason }) => {
+                Why::Malformed { name, version, reason: short(reason) }
+            }
+            LeaderError::Codec(_)
+            | LeaderError::Reply { .. }
+            | LeaderError::Unreachable { .. }
+            | LeaderError::Remote { .. } => return None,
+        })
+    }
+}
+
+impl From<LeaderError> for Refusal {
+    fn from(error: LeaderError) -> Self {
+        let text = error.to_string();
+        Refusal::new(error.effect(), error.may_pass(), text, Why::of(error))
+    }
+}
+
+impl Refusal {
+    /// What it is to the caller who asked `leader`.
+    pub(super) fn leader_error(self, leader: Member) -> LeaderError {
+        let Some(why) = self.why::<Why>() else {
+            let (effect, may_pass) = (self.effect(), self.may_pass);
+            return LeaderError::Remote { leader, error: self.text, effect, may_pass };
+        };
+        match why {
+            Why::NotLeader { leader } => {
+                let info =
+                    |(member, address)| LeaderInfo { member: Member::from_u64(member), address };
+                LeaderError::NotLeader { leader: leader.map(info) }
+            }
+            Why::LeadershipLost => LeaderError::LeadershipLost,
+            Why::UnknownHandler(name) => LeaderError::UnknownHandler { name },
+            Why::Failed { name, reason } => LeaderError::Failed { name, reason },
+            Why::Busy(limit) => LeaderError::Busy { limit: limit as usize },
+            Why::Timeout => LeaderError::Timeout,
+            Why::UnknownVersion { name, version, newest } => {
+                CodecError::UnknownVersion { name, version, newest }.into()
+            }
+            Why::Malformed { name, version, reason } => {
+                CodecError::Malformed { name, version, reason }.into()
+            }
+        }
+    }
+}
+
+impl Frame {
+    pub(super) fn encode(&self) -> Result<Bytes, String> {
+        match self {
+            Frame::Call(call) => pack(VERSION, 1, call),
+            Frame::Answer { id, answer } => pack(VERSION, 2, &(id, answer)),
+        }
+    }
+
+    /// What went wrong is for the log.
+    pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
+        let (what, fields) = open(VERSION, frame)?;
+        Ok(match what {
+            1 => Frame::Call(unpack(fields)?),
+            2 => {
+                let (id, answer) = unpack(fields)?;
+                Frame::Answer { id, answer }
+            }
+            what => return Err(format!("nobody knows kind {what}")),
+        })
+    }
+}
+
+/// Any bytes, from a fuzzer: a frame that can be read comes back as it was.
+#[cfg(feature = "fuzzing")]
+pub(crate) fn any_bytes(data: &[u8]) {
+    let Ok(frame) = Frame::decode(data) else { return };
+    let again = frame.encode().and_then(|bytes| Frame::decode(&bytes));
+    assert_eq!(again.as_ref(), Ok(&frame));
+    if let Frame::Answer { answer: Err(refusal), .. } = frame {
+        drop(refusal.leader_error(Member::new(1, 1)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::Effect;
+
+    use super::*;
+
+    /// Nodes of different releases talk to each other: these bytes never change.
+    #[test]
+    fn frames_are_as_they_were() {
+        let call = Call {
+            id: 7,
+            name: "Report".into(),
+            version: 1,
+            timeout_ms: 5000,
+            payload: Bytes::from_static(b"\x2a"),
+        };
+        let leader = LeaderInfo { member: Member::new(2, 1), address: Some("b:1".into()) };
+        let not_leader = LeaderError::NotLeader { leader: Some(leader) };
+        let frames: [(Frame, &[u8]); 3] = [
+            (Frame::Call(call), b"\x01\x01\x07\x06Report\x01\x88\x27\x01\x2a"),
+            (
+                Frame::Answer { id: 7, answer: Ok(Bytes::from_static(b"\x02")) },
+                b"\x01\x02\x07\x00\x01\x02",
+            ),
+            (
+                Frame::Answer { id: 7, answer: Err(Refusal::from(not_leader)) },
+                b"\x01\x02\x07\x01\x00\x01\x2athis node is not the leader; 2.1 is at b:1\
+                  \x0c\x00\x01\x81\x80\x80\x80\x20\x01\x03b:1",
+            ),
+        ];
+        for (frame, bytes) in frames {
+            assert_eq!(frame.encode().as_deref(), Ok(bytes), "{frame:?}");
+            assert_eq!(Frame::decode(bytes), Ok(frame));
+        }
+        assert!(Frame::decode(b"\x01\x09").is_err());
+    }
+
+    /// Cause: that a leader of an older release cannot read a command travelled as if it had not been
+    /// reached. Consequence: it was asked again and again for the caller's whole time. Fix: it is said.
+    #[test]
+    fn a_command_that_the_leader_cannot_read_is_not_tried_again() {
+        let name = || "Report".to_owned();
+        for error in [
+            CodecError::UnknownVersion { name: name(), version: 2, newest: 1 },
+            CodecError::Malformed { name: name(), version: 2, reason: "r".into() },
+        ] {
+            let there =
+                Refusal::from(LeaderError::Codec(error.clone())).leader_error(Member::new(1, 1));
+            assert!(matches!(there, LeaderError::Codec(same) if same == error), "{error:?}");
+        }
+    }
+
+    /// A newer release says more than this one knows.
+    #[test]
+    fn of_a_refusal_that_is_not_known_the_rest_is_read() {
+        let frame = b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a";
+        let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
+            panic!("{frame:?}")
+        };
+        let there = refusal.leader_error(Member::new(1, 1));
+        assert!(matches!(&there, LeaderError::Remote { error, .. } if error == "new"), "{there}");
+        assert_eq!((there.effect(), there.may_pass()), (Effect::None, true));
+    }
+
+    #[test]
+    fn errors_keep_their_effect_and_whether_they_may_pass() {
+        let leader = Member::new(1, 1);
+        let no_code = CodecError::Encode { name: "n".into(), reason: "r".into() };
+        let unreachable = |effect| LeaderError::Unreachable { leader, reason: "r".into(), effect };
+        for error in [
+            LeaderError::NotLeader { leader: None },
+            LeaderError::LeadershipLost,
+            LeaderError::UnknownHandler { name: "n".into() },
+            LeaderError::Failed { name: "n".into(), reason: "r".into() },
+            LeaderError::Reply { name: "n".into(), error: no_code },
+            LeaderError::Busy { limit: 3 },
+            LeaderError::Timeout,
+            LeaderError::ShuttingDown,
+            unreachable(Effect::None),
+            unreachable(Effect::Unknown),
+        ] {
+            let there = Refusal::from(error.clone()).leader_error(leader);
+            assert_eq!(there.effect(), error.effect(), "{error:?} became {there:?}");
+            assert_eq!(there.may_pass(), error.may_pass(), "{error:?} became {there:?}");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Layer 9: features built on entities, such as transactions, locks, singletons and projections.
+
+pub(crate) mod coordination;
+pub(crate) mod leader;
+pub(crate) mod projection;
+pub(crate) mod query;
+pub(crate) mod schedule;
+pub(crate) mod singleton;
+pub(crate) mod transaction;

@@ -1,0 +1,164 @@
+//! A projection's worker in one shard: it reads the shard's tail, and has on record how far it is.
+
+use std::{future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use duractor_journal::{EventRecord, Position, ShardId, id::MAX_SHARDS};
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    api::{Chunk, Committed, Projection, Resume},
+    cursor::{Cursors, Reach, cursor_of},
+};
+use crate::{
+    codec::event::Event,
+    entity::{
+        erased_effect::{SideError, panic_text},
+        error::{AskError, NodeError},
+        event_sourced::EventSourced,
+        system_state::is_reserved,
+    },
+    runtime::entity_ref::EntityRef,
+    services::singleton::{Plan, Singleton},
+};
+
+/// How far a worker is goes on record so long after it has moved. Each time is a commit; what is not on record
+/// comes again after a crash.
+const RECORD_AFTER: Duration = Duration::from_secs(1);
+/// A read model that keeps the position is asked for it after so long without a chunk: it may have been emptied,
+/// or put back from a copy.
+const ASK_AGAIN: Duration = Duration::from_secs(10);
+/// After so many records of other kinds the projection moves on without an event: some milliseconds of reading.
+/// Not at once, as the cursor's own events are such records.
+const PASSED: usize = 10_000;
+
+/// The workers of a projection.
+pub(crate) fn plan<P: Projection>(projection: P) -> Result<Plan, NodeError> {
+    // A name that is too long for the key of a cursor is refused now, and not by each worker.
+    cursor_of(P::NAME, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
+    let projection = Arc::new(projection);
+    Plan::each(P::NAME, move |worker| run(projection.clone(), worker))
+}
+
+async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), SideError> {
+    let resume = projection.resume(&worker).await?;
+    let mut progress = Progress::begin(P::NAME, &worker, resume).await?;
+    let followed = AssertUnwindSafe(follow(projection.as_ref(), &worker, &mut progress));
+    let followed = followed.catch_unwind().await;
+    let followed = followed.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
+    // After a failure, too: a projection that fails more often than it is recorded would never get on.
+    let recorded = progress.record().await;
+    followed.and(recorded)
+}
+
+/// Until it is time to finish, something fails, or the read model is elsewhere than the worker.
+async fn follow<P: Projection>(
+    projection: &P,
+    worker: &Singleton,
+    progress: &mut Progress,
+) -> Result<(), SideError> {
+    let shard = worker.shard();
+    let mut tail = worker.journal()?.tail(shard, progress.at);
+    let mut passed = 0;
+    loop {
+        let records = tokio::select! {
+            biased;
+            () = worker.ending() => return Ok(()),
+            () = progress.is_due() => {
+                if matches!(progress.kept, Kept::Cursor { .. }) {
+                    progress.record().await?;
+                } else if projection.resume(worker).await? == Resume::After(progress.at) {
+                    progress.reach(progress.at);
+                } else {
+                    return Ok(());
+                }
+                continue;
+            }
+            records = tail.next() => records.ok_or(AskError::ShuttingDown)??,
+        };
+        let Some(through) = records.last().map(|last| last.position) else { continue };
+        passed += records.len();
+        let events = events_of::<P::Entity>(records)?;
+        if !events.is_empty() || passed >= PASSED {
+            let chunk = Chunk { shard, after: progress.at, through, events };
+            projection.project(chunk, worker).await?;
+            progress.reach(through);
+            passed = 0;
+        }
+        // Neither a log in memory nor a read model there ever waits, and catching up may take long.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The events of a kind among records, without those that the framework keeps of its entities.
+fn events_of<E: EventSourced>(
+    records: Vec<EventRecord>,
+) -> Result<Vec<Committed<E::Event>>, SideError> {
+    let mut events = Vec::new();
+    for EventRecord { entity, seq, position, timestamp, event, .. } in records {
+        if entity.kind() != E::KIND || is_reserved(&event.name) {
+            continue;
+        }
+        let decoded = E::Event::decode(&event.name, event.schema_version, &event.payload);
+        let decoded = decoded.map_err(|error| format!("event {seq} of {entity}: {error}"))?;
+        for one in decoded {
+            let (key, tags) = (entity.key().to_owned(), event.tags.clone());
+            events.push(Committed { key, seq, position, timestamp, tags, event: one });
+        }
+    }
+    Ok(events)
+}
+
+/// How far a worker is.
+struct Progress {
+    at: Position,
+    kept: Kept,
+}
+
+/// Who keeps the position for the next worker.
+enum Kept {
+    /// The shard's cursor. `record_at` is `None` where it has the position already.
+    Cursor { cursor: EntityRef<Cursors>, record_at: Option<Instant> },
+    /// The read model, which is asked for it again at that time.
+    ReadModel { ask_at: Instant },
+}
+
+impl Progress {
+    async fn begin(name: &str, worker: &Singleton, resume: Resume) -> Result<Self, SideError> {
+        if let Resume::After(at) = resume {
+            return Ok(Self { at, kept: Kept::ReadModel { ask_at: Instant::now() + ASK_AGAIN } });
+        }
+        let id = cursor_of(name, worker.shard(), worker.journal()?.shards())?;
+        let cursor = worker.entity::<Cursors>(id.key())?;
+        let at = cursor.ask(Reach { position: Position::ZERO }).await?;
+        Ok(Self { at, kept: Kept::Cursor { cursor, record_at: None } })
+    }
+
+    fn reach(&mut self, position: Position) {
+        self.at = position;
+        match &mut self.kept {
+            Kept::Cursor { record_at, .. } => {
+                record_at.get_or_insert_with(|| Instant::now() + RECORD_AFTER);
+            }
+            Kept::ReadModel { ask_at } => *ask_at = Instant::now() + ASK_AGAIN,
+        }
+    }
+
+    async fn is_due(&self) {
+        match self.kept {
+            Kept::Cursor { record_at: Some(due), .. } | Kept::ReadModel { ask_at: due } => {
+                sleep_until(due).await;
+            }
+            Kept::Cursor { record_at: None, .. } => pending().await,
+        }
+    }
+
+    async fn record(&mut self) -> Result<(), SideError> {
+        if let Kept::Cursor { cursor, record_at } = &mut self.kept
+            && record_at.take().is_some()
+        {
+            cursor.ask(Reach { position: self.at }).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,3 @@
+//! Queries across the entities of a kind.
+
+pub(crate) mod keys;

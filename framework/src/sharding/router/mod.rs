@@ -1,0 +1,490 @@
+//! Commands on their way to the node that runs the entity, and their answers on the way back.
+//!
+//! ```text
+//!   caller's node                                        the shard's leader
+//!   Ask ── Router::ask ── Frame::Ask ───────────────────► Host::arrived ── the entity's mailbox
+//!    ▲        │ NotOwner: learns who leads, tries there                         │
+//!    └────────┴────────── Frame::Answer ◄──────────────── Away ◄────────────────┘
+//! ```
+//!
+//! Where there is no link to the leader, [a third node](detour) passes commands on.
+//!
+//! A frame arrives at most once. What is lost with a link has an unknown outcome; whether it is tried
+//! again is for [`Trail`] to say, which sees to it that a caller is never told that nothing happened
+//! when an earlier try may have done something.
+
+mod deferred_replies;
+mod relay;
+mod retry;
+mod route;
+mod wire;
+
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::wire::any_bytes;
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{
+    Effect, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
+    buggify::buggify,
+    transport::{Channel, Class, Event, Receiver, SendError},
+};
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::{
+    deferred_replies::AGAIN,
+    relay::{Passing, mark, unmark},
+    retry::{Next, Trail},
+    wire::{Ask, Frame, Sender, Why},
+};
+pub(crate) use self::{
+    deferred_replies::{Late, class_of},
+    route::Way,
+};
+use crate::{
+    codec::command::Command,
+    entity::{
+        envelope::Away,
+        erased_effect::Options,
+        error::AskError,
+        system_state::{Origin, is_reserved},
+    },
+    net::{framing::Refusal, link::is_client, pending_requests::Pending},
+    services::query::keys::Keys,
+    support::task::deadline,
+};
+
+/// Commands to other nodes that wait for their answers at once, and those of them that nobody waits for. More are refused.
+const MAX_WAITING: usize = 1 << 18;
+
+/// For so long the next owner of a shard reads the entities that it will need first, while the old one runs them. A
+/// node that shuts down has 10 s unless set for all of its shards, one after the other: this leaves room for 30.
+const READY: Duration = Duration::from_millis(300);
+/// Entities that are made ready for one hand-over.
+pub(crate) const MAX_READY: usize = 256;
+
+/// A command of another node's caller.
+pub(crate) struct Arrived {
+    pub(crate) entity: EntityId,
+    pub(crate) command: String,
+    pub(crate) version: u16,
+    pub(crate) payload: Bytes,
+    pub(crate) options: Options,
+    pub(crate) reply: Away,
+}
+
+/// Takes commands that arrive. Must not block.
+pub(crate) trait Host: Send + Sync {
+    fn arrived(&self, arrived: Arrived);
+
+    /// Reads entities that will be needed.
+    fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()>;
+}
+
+/// A command that is sent to another node.
+pub(crate) struct Outgoing<'a> {
+    pub(crate) entity: &'a EntityId,
+    pub(crate) command: &'a str,
+    pub(crate) version: u16,
+    pub(crate) payload: &'a Bytes,
+    pub(crate) options: &'a Options,
+}
+
+/// A node's way to the entities of other nodes, and theirs to its own.
+pub(crate) struct Router {
+    transport: Arc<dyn Transport>,
+    shards: u16,
+    host: OnceLock<Arc<dyn Host>>,
+    pending: Pending<Result<Bytes, Refusal>>,
+    late: Arc<Late>,
+    /// Who leads each shard, as other nodes said last; 0 where none did.
+    leaders: Vec<AtomicU64>,
+    /// Commands under way that nobody waits for.
+    unattended: AtomicUsize,
+}
+
+/// Counts a command that nobody waits for, as long as it is under way.
+pub(crate) struct Unattended(Arc<Router>);
+
+impl Drop for Unattended {
+    fn drop(&mut self) {
+        self.0.unattended.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Router {
+    /// Listens to the others from now on.
+    pub(crate) fn start(transport: Arc<dyn Transport>, shards: u16, env: &Env) -> Arc<Self> {
+        let router = Arc::new(Self {
+            late: Late::new(transport.clone(), Channel::Entities),
+            transport,
+            shards,
+            host: OnceLock::new(),
+            pending: Pending::new(env.entropy.next_u64()),
+            leaders: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+            unattended: AtomicUsize::new(0),
+        });
+        router.transport.listen(Channel::Entities, Arc::new(Ear(Arc::downgrade(&router))));
+        router
+    }
+
+    /// Who takes what arrives. Before it is set, callers are told to come again.
+    pub(crate) fn host(&self, host: Arc<dyn Host>) {
+        // It is set once.
+        let _ = self.host.set(host);
+    }
+
+    /// Makes room for a command that nobody waits for: whoever sends such ones hears nothing of a cluster
+    /// that takes none for now, and would go on until there is no memory left.
+    pub(crate) fn unattended(self: &Arc<Self>) -> Result<Unattended, AskError> {
+        let open = self.unattended.fetch_add(1, Relaxed);
+        let counted = Unattended(self.clone());
+        if open < MAX_WAITING { Ok(counted) } else { Err(AskError::NodeBusy { open: open as u64 }) }
+    }
+
+    pub(crate) fn me(&self) -> Member {
+        self.transport.me()
+    }
+
+    /// Takes in who leads a shard.
+    pub(crate) fn learn(&self, shard: ShardId, leader: Option<Member>) {
+        if let Some(known) = self.leaders.get(usize::from(shard.0)) {
+            known.store(leader.map_or(0, Member::to_u64), Relaxed);
+        }
+    }
+
+    /// Who leads a shard, as other nodes said last.
+    pub(crate) fn known(&self, shard: ShardId) -> Option<Member> {
+        let known = self.leaders.get(usize::from(shard.0))?.load(Relaxed);
+        (known != 0).then(|| Member::from_u64(known))
+    }
+
+    /// Whom to ask for a shard's leader, or its entities: who is known to lead by one of the `hints`, or
+    /// was the leader, or anyone. Nobody twice before everybody was asked once: a hint may be about a
+    /// node that is gone, and who knows better may be any of the others.
+    pub(crate) fn target(
+        &self,
+        shard: ShardId,
+        hints: [Option<Member>; 2],
+        asked: &mut Asked,
+    ) -> Option<Member> {
+        let mut hints: Vec<_> = hints.into_iter().chain([self.known(shard)]).flatten().collect();
+        if buggify("hints_unused") {
+            hints.clear();
+        }
+        // As nearly always: then there is no need to go through all links.
+        if let Some(hint) = hints.iter().find(|hint| asked.is_new(self.me(), **hint)) {
+            return Some(*hint);
+        }
+        let peers = self.transport.peers();
+        let next = asked.next(self.me(), &hints, &peers);
+        next.or_else(|| {
+            asked.round.clear();
+            asked.next(self.me(), &hints, &peers)
+        })
+    }
+
+    /// Gives a command to an entity of another node, and waits for what becomes of it: the reply as
+    /// [`encode_reply`](crate::encode_reply) makes it. With `pass_on` that node gives it to who leads the
+    /// shard, where it does not itself.
+    async fn ask(
+        &self,
+        to: Member,
+        outgoing: &Outgoing<'_>,
+        pass_on: bool,
+        deadline: Instant,
+    ) -> Result<Bytes, AskError> {
+        let Outgoing { entity, command, version, payload, options } = outgoing;
+        let shard = entity.shard(self.shards);
+        let full = |open: usize| AskError::NodeBusy { open: open as u64 };
+        let mut question = self.pending.ask(to, MAX_WAITING).map_err(full)?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let ask = Ask {
+            id: question.id,
+            kind: entity.kind().to_owned(),
+            key: entity.key().to_owned(),
+            command: if pass_on { mark(command) } else { (*command).to_owned() },
+            version: *version,
+            timeout_ms: left.as_millis() as u64,
+            request_id: options.request_id.as_ref().map(|id| RequestId::as_str(id).to_owned()),
+            expected_revision: options.expected_revision.map(|revision| revision.0),
+            payload: (*payload).clone(),
+            lease_read: options.lease_read,
+        };
+        let unavailable = |why: String| AskError::Unavailable { shard, reason: why };
+        let frame = match options.origin.as_deref() {
+            Some(Origin::Delivery { from, number, since, wants_reply }) => {
+                let (kind, key) = (from.kind().to_owned(), from.key().to_owned());
+                let (number, since, wants_reply) = (*number, since.0, *wants_reply);
+                Frame::Deliver { ask, sender: Sender { kind, key, number, since, wants_reply } }
+            }
+            _ => Frame::Ask(ask),
+        };
+        let frame = frame.encode().map_err(unavailable)?;
+        // Those that nobody waits for are to come in their order: all of them take one lane.
+        let class = if options.told { Class::Data } else { class_of(&frame) };
+        match self.transport.send(to, Channel::Entities, class, frame) {
+            Ok(()) => {}
+            // Another try is of no use.
+            Err(error @ SendError::TooLarge { .. }) => {
+                let (error, effect, may_pass) = (error.to_string(), Effect::None, false);
+                return Err(AskError::Remote { node: to, error, effect, may_pass });
+            }
+            Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
+        }
+        match timeout_at(deadline, &mut question.answer).await {
+            // Its release does not do that.
+            Ok(Ok(Err(refusal)))
+                if pass_on && refusal.why::<Why>() == Some(Why::UnknownCommand) =>
+            {
+                Err(unavailable(format!("node {to} does not pass it on")))
+            }
+            Ok(Ok(answer)) => {
+                answer.map_err(|refusal| refusal.ask_error(to, entity, command, self.shards))
+            }
+            Ok(Err(_)) => {
+                let reason = format!("the link to node {to} was lost before it answered");
+                Err(AskError::OutcomeUnknown { shard, reason })
+            }
+            Err(_) => Err(AskError::Timeout { entity: (*entity).clone() }),
+        }
+    }
+
+    /// Tells a caller on another node what became of its command, who waits until then.
+    fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, AskError>) {
+        let became = if answer.is_ok() { "carried out" } else { "failed" };
+        let answer = answer.map_err(|error| Refusal::from(&error));
+        let sent =
+            Frame::Answer { id, answer }.encode().map(|frame| (self.tell(to, &frame), frame));
+        let (may_pass, why) = match sent {
+            // Where the link is lost, the caller hears of that.
+            Ok((Ok(()) | Err(SendError::NotConnected), _)) => return,
+            Ok((Err(SendError::Full), frame)) if self.late.send(to, frame.clone(), until) => return,
+            Ok((Err(error), _)) => (error == SendError::Full, error.to_string()),
+            Err(error) => (false, error),
+        };
+        tracing::warn!(%to, why, "an answer cannot be sent");
+        let text = format!("{became}, and its answer cannot be sent: {why}");
+        let answer = Err(Refusal::new(Effect::Unknown, may_pass, text, None::<Why>));
+        // It is short. Where even that does not arrive, the caller waits until its time is over.
+        let _ = Frame::Answer { id, answer }.encode().map(|frame| self.tell(to, &frame));
+    }
+
+    fn tell(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
+        self.transport.send(to, Channel::Entities, class_of(frame), frame.clone())
+    }
+
+    fn arrived(self: &Arc<Self>, from: Member, mut ask: Ask, origin: Option<Box<Origin>>) {
+        let pass_on = unmark(&mut ask.command);
+        let (entity, request_id) = match ask.target() {
+            Ok(target) => target,
+            Err(error) => return tracing::error!(%from, error, "a malformed command"),
+        };
+        let until = deadline(Duration::from_millis(ask.timeout_ms));
+        let back = (from, ask.id, until);
+        // What the framework says to itself is not for clients: locks' and transactions' entities take
+        // their word for granted. They may only ask which entities there are.
+        let is_ours = is_reserved(entity.kind()) || is_reserved(&ask.command);
+        if is_client(from) && is_ours && ask.command != Keys::NAME {
+            let (kind, command) = (entity.kind().to_owned(), ask.command);
+            return self.answer(back, Err(AskError::UnknownCommand { kind, command }));
+        }
+        let Some(host) = self.host.get() else {
+            let shard = entity.shard(self.shards);
+            return self.answer(back, Err(AskError::NotOwner { shard, leader: None }));
+        };
+        let (router, is_delivery) = (Arc::downgrade(self), origin.is_some());
+        let shard = entity.shard(self.shards);
+        let options = Options {
+            request_id,
+            expected_revision: ask.expected_revision.map(Seq),
+            lease_read: ask.lease_read,
+            deadline: Some(until),
+            told: false,
+            origin,
+        };
+        let Ask { command, version, payload, .. } = ask;
+        let passing = pass_on.then(|| {
+            let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
+            Passing { entity, command, version, payload, options: options.clone() }
+        });
+        let reply = Away::new(entity.clone(), move |answer: Result<Bytes, AskError>| {
+            let told =
+                |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
+            let Some(router) = router.upgrade() else { return };
+            match (answer, passing) {
+                (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(passing))
+                    if router.transport.peers().contains(&leader) =>
+                {
+                    router.pass_on(leader, passing, back);
+                }
+                (answer, _) => router.answer(back, answer.map_err(told)),
+            }
+        });
+        host.arrived(Arrived { entity, command, version, payload, options, reply });
+    }
+
+    /// Has another node read these entities. Returns when it has, or will not; after [`READY`] at the latest.
+    pub(crate) async fn ready(&self, to: Member, entities: &[EntityId]) {
+        let Ok(mut question) = self.pending.ask(to, usize::MAX) else { return };
+        let id = question.id;
+        let entities = entities.iter().map(|id| (id.kind().to_owned(), id.key().to_owned()));
+        let frame = Frame::Ready { id, entities: entities.collect() }.encode();
+        if frame.is_ok_and(|frame| self.tell(to, &frame).is_ok()) {
+            // It only makes things faster: what became of it does not matter.
+            let _ = timeout(READY, &mut question.answer).await;
+        }
+    }
+
+    fn make_ready(self: &Arc<Self>, from: Member, id: u64, entities: Vec<(String, String)>) {
+        let ids = entities.iter().take(MAX_READY).map(|(kind, key)| EntityId::new(kind, key));
+        let ids: Vec<_> = ids.flatten().collect();
+        let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
+        tokio::spawn(async move {
+            if let Some(host) = host {
+                // Nobody waits for the rest: they recover when they are asked.
+                let _ = timeout(READY, host.make_ready(ids)).await;
+            }
+            if let Some(router) = router.upgrade() {
+                // It only makes things faster: some tries are enough.
+                router.answer((from, id, Instant::now() + 10 * AGAIN), Ok(Bytes::new()));
+            }
+        });
+    }
+
+    fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
+        match Frame::decode(frame) {
+            Ok(Frame::Ask(ask)) => self.arrived(from, ask, None),
+            Ok(Frame::Deliver { .. } | Frame::Ready { .. }) if is_client(from) => {
+                tracing::warn!(%from, "a client may ask, and nothing else: not heard");
+            }
+            Ok(Frame::Deliver { ask, sender }) => match sender.origin() {
+                Ok(origin) => self.arrived(from, ask, Some(Box::new(origin))),
+                Err(error) => tracing::error!(%from, error, "a malformed delivery"),
+            },
+            Ok(Frame::Ready { id, entities }) => self.make_ready(from, id, entities),
+            Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
+            Err(error) => tracing::error!(%from, error, "a malformed message for entities"),
+        }
+    }
+}
+
+/// Whom a command was sent to.
+#[derive(Debug, Default)]
+pub(crate) struct Asked {
+    /// The last one.
+    pub(crate) last: Option<Member>,
+    /// Since everybody was asked.
+    round: BTreeSet<Member>,
+    /// Who was to pass it on, since everybody was.
+    passing: BTreeSet<Member>,
+}
+
+impl Asked {
+    /// It is sent there now.
+    pub(crate) fn note(&mut self, to: Member) {
+        self.last = Some(to);
+        self.round.insert(to);
+    }
+
+    /// Whether a node is another one, and was not asked since everybody was.
+    fn is_new(&self, me: Member, member: Member) -> bool {
+        member != me && !self.round.contains(&member) && Some(member) != self.last
+    }
+
+    fn next(&self, me: Member, hints: &[Member], peers: &[Member]) -> Option<Member> {
+        let alone = peers.iter().all(|peer| Some(*peer) == self.last);
+        let fit = |member: &&Member| {
+            let just_asked = Some(**member) == self.last && !alone;
+            **member != me && !self.round.contains(member) && !just_asked
+        };
+        let after = peers.iter().filter(|peer| Some(**peer) > self.last);
+        hints.iter().chain(after).chain(peers).find(fit).copied()
+    }
+}
+
+/// What the transport tells.
+struct Ear(Weak<Router>);
+
+impl Receiver for Ear {
+    fn event(&self, event: Event) {
+        let Some(router) = self.0.upgrade() else { return };
+        match event {
+            Event::Up { .. } => {}
+            Event::Down { peer, .. } => router.pending.lost(peer),
+            Event::Frame { from, frame, .. } => router.frame(from, &frame),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::transport::NoPeers;
+
+    use super::*;
+    use crate::net::mock_transport::{ME, PEER, StandIn, Wire};
+
+    /// A transport that takes no frame, and is not to be asked for its peers.
+    struct Narrow;
+
+    impl StandIn for Narrow {
+        fn send(&self, _: Class, frame: Bytes) -> Result<(), SendError> {
+            Err(SendError::TooLarge { bytes: frame.len(), limit: 10 })
+        }
+
+        fn peers(&self) -> Vec<Member> {
+            panic!("going through all links takes time")
+        }
+    }
+
+    #[test]
+    fn who_is_known_to_lead_is_asked_without_a_look_at_all_links() {
+        let router = Router::start(Wire::new(Narrow), 1, &Env::production());
+        let mut asked = Asked::default();
+        assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut asked), Some(PEER));
+        router.learn(ShardId(0), Some(PEER));
+        assert_eq!(router.target(ShardId(0), [Some(ME), None], &mut asked), Some(PEER));
+    }
+
+    /// Cause: a command that no frame holds counted as one that did not get through. Consequence: it was
+    /// encoded and refused again for the caller's whole time. Fix: it is refused at once.
+    #[tokio::test]
+    async fn a_command_that_is_too_large_is_not_tried_again() {
+        let router = Router::start(Wire::new(Narrow), 1, &Env::production());
+        let entity = EntityId::new("order", "1").expect("valid");
+        let (payload, options) = (Bytes::from(vec![0; 99]), Options::default());
+        let outgoing = Outgoing {
+            entity: &entity,
+            command: "Add",
+            version: 1,
+            payload: &payload,
+            options: &options,
+        };
+        let until = Instant::now() + Duration::from_secs(60);
+        let error = router.ask(PEER, &outgoing, false, until).await.expect_err("too large");
+        assert!(matches!(error, AskError::Remote { effect: Effect::None, .. }), "{error}");
+        let next = Trail::new(ShardId(0), true).failed(Some(PEER), error);
+        assert!(matches!(next, Next::Failed(_)), "{next:?}");
+    }
+
+    /// Cause: commands that nobody waits for had no bound on their way to other nodes. Consequence: a loop
+    /// that sends them filled the memory while a shard had no leader. Fix: they are counted.
+    #[test]
+    fn commands_that_nobody_waits_for_are_bounded() {
+        let router = Router::start(Arc::new(NoPeers(ME)), 1, &Env::production());
+        let mut open: Vec<_> =
+            (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();
+        assert!(matches!(router.unattended(), Err(AskError::NodeBusy { .. })));
+        open.pop();
+        assert!(router.unattended().is_ok());
+    }
+}

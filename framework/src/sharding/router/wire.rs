@@ -1,0 +1,459 @@
+//! Frames on [`Channel::Entities`](duractor_journal::transport::Channel::Entities), as
+//! [`frames`](crate::frames) has them.
+//!
+//! A command travels under its stable name and version, as its bytes, so that nodes of two releases
+//! can talk; and an error as what it tells a caller, not as the type that it is.
+
+use bytes::Bytes;
+use duractor_journal::{Effect, EntityId, Member, RequestId, Seq, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::CodecError,
+    entity::{error::AskError, system_state::Origin},
+    net::framing::{Refusal, open, pack, short, unpack},
+};
+
+const VERSION: u8 = 1;
+
+/// What nodes say to each other about commands.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Frame {
+    /// Give this command to an entity.
+    Ask(Ask),
+    /// The same, from an entity that delivers it.
+    Deliver { ask: Ask, sender: Sender },
+    /// Read these entities, kind and key each: they will be needed. Answered with nothing once it is done.
+    Ready { id: u64, entities: Vec<(String, String)> },
+    /// What became of the command with this number.
+    Answer { id: u64, answer: Result<Bytes, Refusal> },
+}
+
+/// A command for an entity of the receiver's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ask {
+    pub(super) id: u64,
+    pub(super) kind: String,
+    pub(super) key: String,
+    pub(super) command: String,
+    pub(super) version: u16,
+    /// Milliseconds until the caller gives up.
+    pub(super) timeout_ms: u64,
+    pub(super) request_id: Option<String>,
+    pub(super) expected_revision: Option<u64>,
+    pub(super) payload: Bytes,
+    /// Travels as another kind of frame.
+    #[serde(skip)]
+    pub(super) lease_read: bool,
+}
+
+/// Which entity delivers a command, and what tells a repeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sender {
+    pub(super) kind: String,
+    pub(super) key: String,
+    pub(super) number: u64,
+    /// When it was decided, in milliseconds since 1970.
+    pub(super) since: u64,
+    pub(super) wants_reply: bool,
+}
+
+/// Why a command has no reply, where that is more to a caller elsewhere than what every [`Refusal`] says. New
+/// ones are added at the end; a release that does not know them gives [`AskError::Remote`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Why {
+    UnknownCommand,
+    Busy(u64),
+    NodeBusy(u64),
+    Timeout,
+    Expired,
+    RevisionMismatch { expected: u64, actual: u64 },
+    Quarantined(String),
+    Crashed(String),
+    NotOwner { leader: Option<u64> },
+    OutcomeUnknown(String),
+    Unavailable(String),
+    Lost,
+    LimitReached { what: String, limit: u64 },
+    RequestIdReused { expected: String, found: String },
+    UnknownVersion { version: u16, newest: u16 },
+}
+
+impl Why {
+    fn of(error: &AskError) -> Option<Self> {
+        Some(match error {
+            AskError::UnknownCommand { .. } => Why::UnknownCommand,
+            AskError::Busy { waiting, .. } => Why::Busy(*waiting as u64),
+            AskError::NodeBusy { open } => Why::NodeBusy(*open),
+            AskError::Timeout { .. } => Why::Timeout,
+            AskError::Expired { .. } => Why::Expired,
+            AskError::RevisionMismatch { expected, actual } => {
+                Why::RevisionMismatch { expected: expected.0, actual: actual.0 }
+            }
+            AskError::Quarantined { reason, .. } => Why::Quarantined(short(reason)),
+            AskError::Crashed { reason, .. } => Why::Crashed(short(reason)),
+            AskError::NotOwner { leader, .. } => {
+                Why::NotOwner { leader: leader.map(Member::to_u64) }
+            }
+            AskError::OutcomeUnknown { reason, .. } => Why::OutcomeUnknown(short(reason)),
+            AskError::Unavailable { reason, .. } => Why::Unavailable(short(reason)),
+            // Of the node, not of the entity: another one will have it soon.
+            AskError::ShuttingDown | AskError::NodeFailed { .. } => Why::Unavailable(short(error)),
+            AskError::Lost { .. } => Why::Lost,
+            AskError::LimitReached { what, limit, .. } => {
+                Why::LimitReached { what: short(what), limit: *limit as u64 }
+            }
+            AskError::RequestIdReused(CodecError::OtherReply { expected, found }) => {
+                Why::RequestIdReused { expected: short(expected), found: short(found) }
+            }
+            AskError::Codec(CodecError::UnknownVersion { version, newest, .. }) => {
+                Why::UnknownVersion { version: *version, newest: *newest }
+            }
+            // Under a request id the caller's router tries again, perhaps at the next owner.
+            AskError::Aborted { .. } | AskError::Journal(_)
+                if error.effect() == Effect::Unknown =>
+            {
+                Why::OutcomeUnknown(short(error))
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl From<&AskError> for Refusal {
+    fn from(error: &AskError) -> Self {
+        Refusal::new(error.effect(), error.may_pass(), error, Why::of(error))
+    }
+}
+
+impl Refusal {
+    /// What it is to the caller who asked `node`.
+    pub(super) fn ask_error(
+        self,
+        node: Member,
+        entity: &EntityId,
+        command: &str,
+        shards: u16,
+    ) -> AskError {
+        let Some(why) = self.why::<Why>() else {
+            let (effect, may_pass) = (self.effect(), self.may_pass);
+            return AskError::Remote { node, error: self.text, effect, may_pass };
+        };
+        let shard = entity.shard(shards);
+        let (entity, node_says) = (entity.clone(), |text: String| format!("node {node}: {text}"));
+        match why {
+            Why::UnknownCommand => AskError::UnknownCommand {
+                kind: entity.kind().to_owned(),
+                command: command.to_owned(),
+            },
+            Why::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },
+            Why::NodeBusy(open) => AskError::NodeBusy { open },
+            Why::Timeout => AskError::Timeout { entity },
+            Why::Expired => AskError::Expired { entity },
+            Why::RevisionMismatch { expected, actual } => {
+                AskError::RevisionMismatch { expected: Seq(expected), actual: Seq(actual) }
+            }
+            Why::Quarantined(reason) => AskError::Quarantined { entity, reason: reason.into() },
+            Why::Crashed(reason) => AskError::Crashed { entity, reason },
+            Why::NotOwner { leader } => {
+                AskError::NotOwner { shard, leader: leader.map(Member::from_u64) }
+            }
+            Why::OutcomeUnknown(reason) => {
+                AskError::OutcomeUnknown { shard, reason: node_says(reason) }
+            }
+            Why::Unavailable(reason) => AskError::Unavailable { shard, reason: node_says(reason) },
+            Why::Lost => AskError::Lost { entity },
+            Why::LimitReached { what, limit } => {
+                AskError::LimitReached { entity, what: what.into(), limit: limit as usize }
+            }
+            Why::RequestIdReused { expected, found } => {
+                AskError::RequestIdReused(CodecError::OtherReply { expected, found })
+            }
+            Why::UnknownVersion { version, newest } => {
+                let name = command.to_owned();
+                AskError::Codec(CodecError::UnknownVersion { name, version, newest })
+            }
+        }
+    }
+}
+
+impl Ask {
+    /// Which entity, and under which request id. What is wrong is for the log.
+    pub(super) fn target(&self) -> Result<(EntityId, Option<RequestId>), String> {
+        let entity = EntityId::new(&self.kind, &self.key).map_err(|error| error.to_string())?;
+        let id = self.request_id.as_deref().map(RequestId::new).transpose();
+        Ok((entity, id.map_err(|error| error.to_string())?))
+    }
+}
+
+impl Sender {
+    /// What is wrong is for the log.
+    pub(super) fn origin(self) -> Result<Origin, String> {
+        let Self { kind, key, number, since, wants_reply } = self;
+        let from = EntityId::new(&kind, &key).map_err(|error| error.to_string())?;
+        Ok(Origin::Delivery { from, number, since: Timestamp(since), wants_reply })
+    }
+}
+
+impl Frame {
+    pub(super) fn encode(&self) -> Result<Bytes, String> {
+        match self {
+            Frame::Ask(ask) => pack(VERSION, if ask.lease_read { 4 } else { 1 }, ask),
+            Frame::Ready { id, entities } => pack(VERSION, 5, &(id, entities)),
+            Frame::Answer { id, answer } => pack(VERSION, 2, &(id, answer)),
+            Frame::Deliver { ask, sender } => pack(VERSION, 3, &(ask, sender)),
+        }
+    }
+
+    /// What went wrong is for the log.
+    pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
+        let (what, fields) = open(VERSION, frame)?;
+        Ok(match what {
+            1 => Frame::Ask(unpack(fields)?),
+            4 => Frame::Ask(Ask { lease_read: true, ..unpack(fields)? }),
+            5 => {
+                let (id, entities) = unpack(fields)?;
+                Frame::Ready { id, entities }
+            }
+            2 => {
+                let (id, answer) = unpack(fields)?;
+                Frame::Answer { id, answer }
+            }
+            3 => {
+                let (ask, sender) = unpack(fields)?;
+                Frame::Deliver { ask, sender }
+            }
+            what => return Err(format!("nobody knows kind {what}")),
+        })
+    }
+}
+
+/// Any bytes, from a fuzzer: a frame that can be read comes back as it was.
+#[cfg(feature = "fuzzing")]
+pub(crate) fn any_bytes(data: &[u8]) {
+    let Ok(frame) = Frame::decode(data) else { return };
+    let again = frame.encode().and_then(|bytes| Frame::decode(&bytes));
+    assert_eq!(again.as_ref(), Ok(&frame));
+    match frame {
+        Frame::Ask(ask) => drop(ask.target()),
+        Frame::Deliver { ask, sender } => drop((ask.target(), sender.origin())),
+        Frame::Ready { .. } | Frame::Answer { answer: Ok(_), .. } => {}
+        Frame::Answer { answer: Err(refusal), .. } => {
+            let entity = EntityId::new("order", "17").expect("a valid id");
+            let error = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            // It may go on to the caller of a caller.
+            let told = Refusal::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            assert_eq!(told.effect(), error.effect(), "{error:?} became {told:?}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::{JournalError, ShardId};
+
+    use super::*;
+    use crate::sharding::router::retry::{Next, Trail};
+
+    fn ask() -> Ask {
+        Ask {
+            id: 7,
+            kind: "order".into(),
+            key: "17".into(),
+            command: "Pay".into(),
+            version: 1,
+            timeout_ms: 5000,
+            request_id: Some("r".into()),
+            expected_revision: None,
+            payload: Bytes::from_static(b"\x2a"),
+            lease_read: false,
+        }
+    }
+
+    /// Nodes of different releases talk to each other: these bytes never change.
+    #[test]
+    fn frames_are_as_they_were() {
+        let leader = Some(Member::new(2, 1));
+        let not_owner = AskError::NotOwner { shard: ShardId(3), leader };
+        let other = Refusal::new(Effect::Unknown, false, "?", None::<Why>);
+        let sender = Sender {
+            kind: "order".into(),
+            key: "18".into(),
+            number: 3,
+            since: 300,
+            wants_reply: true,
+        };
+        let entities = vec![("order".into(), "17".into())];
+        let entity = EntityId::new("order", "17").unwrap();
+        let limit = AskError::LimitReached { entity, what: "stashed commands".into(), limit: 4 };
+        let full = AskError::Journal(JournalError::DiskFull { message: "f".into() });
+        let frames: [(Frame, &[u8]); 9] = [
+            (
+                Frame::Answer { id: 7, answer: Err(Refusal::from(&limit)) },
+                b"\x01\x02\x07\x01\x00\x00\x3aorder/17 refused the command: \
+                  more than 4 stashed commands\x13\x0c\x10stashed commands\x04",
+            ),
+            (
+                Frame::Answer { id: 7, answer: Err(Refusal::from(&full)) },
+                b"\x01\x02\x07\x01\x00\x01\x13the disk is full: f\x00",
+            ),
+            (
+                Frame::Ask(Ask { lease_read: true, ..ask() }),
+                b"\x01\x04\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",
+            ),
+            (Frame::Ready { id: 7, entities }, b"\x01\x05\x07\x01\x05order\x0217"),
+            (
+                Frame::Deliver { ask: ask(), sender },
+                b"\x01\x03\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a\x05order\x0218\x03\xac\x02\x01",
+            ),
+            (
+                Frame::Ask(ask()),
+                b"\x01\x01\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",
+            ),
+            (
+                Frame::Answer { id: 7, answer: Ok(Bytes::from_static(b"\x02")) },
+                b"\x01\x02\x07\x00\x01\x02",
+            ),
+            (
+                Frame::Answer { id: 7, answer: Err(Refusal::from(&not_owner)) },
+                b"\x01\x02\x07\x01\x00\x01\x28this node does not own shard 3; 2.1 does\
+                  \x07\x08\x01\x81\x80\x80\x80\x20",
+            ),
+            (Frame::Answer { id: 7, answer: Err(other) }, b"\x01\x02\x07\x01\x01\x00\x01?\x00"),
+        ];
+        for (frame, bytes) in frames {
+            assert_eq!(frame.encode().as_deref(), Ok(bytes), "{frame:?}");
+            assert_eq!(Frame::decode(bytes), Ok(frame));
+        }
+    }
+
+    #[test]
+    fn what_is_not_a_frame_is_refused() {
+        for bytes in
+            [&b""[..], b"\x01", b"\x02\x01\x07", b"\x01\x09", b"\x01\x02\x07\x00\x01\x02\x03"]
+        {
+            assert!(Frame::decode(bytes).is_err(), "{bytes:?}");
+        }
+        for bad in
+            [Ask { kind: "a/b".into(), ..ask() }, Ask { request_id: Some("".into()), ..ask() }]
+        {
+            assert!(bad.target().is_err(), "{bad:?}");
+        }
+    }
+
+    /// Whatever form an error has on the way, a caller must not be told that nothing happened when
+    /// something may have; nor that trying again is of use, or of none, when it is otherwise.
+    #[test]
+    fn errors_keep_their_effect_and_whether_they_may_pass() {
+        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
+        let reason = || String::from("r");
+        let errors = [
+            AskError::Busy { entity: entity.clone(), waiting: 3 },
+            AskError::NodeBusy { open: 4 },
+            AskError::Timeout { entity: entity.clone() },
+            AskError::Expired { entity: entity.clone() },
+            AskError::RevisionMismatch { expected: Seq(1), actual: Seq(2) },
+            AskError::Quarantined { entity: entity.clone(), reason: "r".into() },
+            AskError::Crashed { entity: entity.clone(), reason: reason() },
+            AskError::NotOwner { shard, leader: None },
+            AskError::OutcomeUnknown { shard, reason: reason() },
+            AskError::Unavailable { shard, reason: reason() },
+            AskError::ShuttingDown,
+            AskError::NodeFailed { cause: "r".into() },
+            AskError::Lost { entity: entity.clone() },
+            AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 },
+            AskError::Forgotten { entity: entity.clone() },
+            AskError::Codec(CodecError::UnknownVersion {
+                name: "Pay".into(),
+                version: 2,
+                newest: 1,
+            }),
+            AskError::Journal(JournalError::Closed),
+            AskError::Journal(JournalError::DiskFull { message: reason() }),
+            AskError::Journal(JournalError::InvalidBatch {
+                entity: entity.clone(),
+                reason: reason(),
+            }),
+            AskError::Journal(JournalError::corrupt("file", 3, "w")),
+            AskError::Journal(JournalError::FailedUnderWay { cause: reason() }),
+            AskError::Aborted { cause: reason(), effect: Effect::Unknown },
+            AskError::Aborted { cause: reason(), effect: Effect::None },
+        ];
+        for error in errors {
+            let there = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            assert_eq!(there.effect(), error.effect(), "{error:?} became {there:?}");
+            assert_eq!(there.may_pass(), error.may_pass(), "{error:?} became {there:?}");
+            // As where a third node brought the answer.
+            let further = Refusal::from(&there).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            assert_eq!(further.may_pass(), error.may_pass(), "{there:?} became {further:?}");
+        }
+    }
+
+    /// Cause: a limit was an error of another type at nodes that do not run the entity. Consequence: a `match`
+    /// that was right on one node was wrong in a cluster. Fix: it has a form of its own on the way.
+    #[test]
+    fn a_limit_is_one_from_elsewhere_too() {
+        let entity = EntityId::new("order", "17").unwrap();
+        let limit =
+            AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
+        let there = Refusal::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+        assert!(matches!(there, AskError::LimitReached { limit: 4, .. }), "{there:?}");
+        assert_eq!(there.to_string(), limit.to_string());
+    }
+
+    /// Once they reached callers on other nodes, under request ids, when a leadership was lost with much under way.
+    #[test]
+    fn what_may_have_happened_is_tried_again_from_elsewhere_too() {
+        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
+        let cause = || String::from("r");
+        let errors = [
+            AskError::Aborted { cause: cause(), effect: Effect::Unknown },
+            AskError::Journal(JournalError::FailedUnderWay { cause: cause() }),
+            AskError::Lost { entity: entity.clone() },
+        ];
+        for error in errors {
+            let there = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let next = Trail::new(shard, true).failed(Some(Member::new(2, 1)), there);
+            assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
+        }
+    }
+
+    /// Cause: a full disk at the receiver's node came back as an error that nobody could tell from a refusal.
+    /// Consequence: a delivery was given up after some minutes. Fix: deliveries hear that the shard is not
+    /// available for now.
+    #[test]
+    fn a_delivery_hears_whether_to_wait() {
+        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
+        let told = |error: AskError| {
+            let refusal = Refusal::from(&error.into_delivery(shard));
+            refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12)
+        };
+        let full = || JournalError::DiskFull { message: "f".into() };
+        let behind = AskError::Aborted { cause: full().to_string(), effect: Effect::None };
+        for error in [AskError::Journal(full()), behind] {
+            let error = told(error);
+            assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
+        }
+        let (entity, reason) = (entity.clone(), "r".to_owned());
+        let error = told(AskError::Journal(JournalError::InvalidBatch { entity, reason }));
+        assert!(matches!(error, AskError::Remote { .. }), "{error}");
+    }
+
+    /// A newer release says more than this one knows.
+    #[test]
+    fn of_a_refusal_that_is_not_known_the_rest_is_read() {
+        let entity = EntityId::new("order", "17").unwrap();
+        let newer: [(&[u8], Effect, bool); 2] = [
+            (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", Effect::Unknown, false),
+            (b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a", Effect::None, true),
+        ];
+        for (frame, effect, may_pass) in newer {
+            let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
+                panic!("{frame:?}")
+            };
+            let there = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            assert!(matches!(&there, AskError::Remote { error, .. } if error == "new"), "{there}");
+            assert_eq!((there.effect(), there.may_pass()), (effect, may_pass));
+        }
+    }
+}
