@@ -26,36 +26,33 @@
 //!
 //! For an application's own tests: [`entity`], [`projection`], [`recorded`], [`sim`], [`stage`] and [`linear`].
 
-#[doc(hidden)]
-pub mod bank;
-pub mod cluster;
-pub mod consistency;
-pub mod disk;
 pub mod entity;
-pub mod env;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
 pub mod linear;
-mod machines;
-pub mod nodes;
 #[cfg(doctest)]
 mod pages;
 #[doc(hidden)]
 pub mod process;
 pub mod projection;
-mod rare;
 pub mod recorded;
-pub mod rng;
+mod scenarios;
 pub mod sim;
+mod simulator;
 pub mod stage;
-mod watchdog;
 
 // What `sim_test` makes names this crate.
 extern crate self as duractor_testkit;
 
-pub use disk::{DiskFaults, Fault, Keep, Op, Rule, SimDisk};
+#[doc(hidden)]
+pub use scenarios::{bank, cluster as nodes, journal as cluster, storage as consistency};
+pub use simulator::{disk, env, network, rng};
+
 pub use duractor::sometimes;
 pub use entity::EntityTestKit;
-pub use env::{SimEnv, run_sim};
 pub use projection::ProjectionTestKit;
-pub use rng::Rng;
+pub use simulator::{
+    disk::{DiskFaults, Fault, Keep, Op, Rule, SimDisk},
+    env::{SimEnv, run_sim},
+    rng::Rng,
+};

@@ -16,10 +16,10 @@ use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
 use super::{
     checks::{self, Check, Off},
     observe::{Observer, Seen, decode_state},
-    ran::{Happened, Ran},
+    result::{Happened, Ran},
     stores::{Live, Stores},
 };
-use crate::env::SimEnv;
+use crate::simulator::env::SimEnv;
 
 /// How long a step takes at least. The clock is paused: it moves on only once nothing else is left
 /// to do, so after this, however short, everything that could happen has happened.

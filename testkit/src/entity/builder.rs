@@ -18,9 +18,11 @@ use super::{
     stores::Stores,
 };
 use crate::{
-    env::{SimEnv, paused_runtime},
     recorded::entities,
-    watchdog::watch,
+    simulator::{
+        env::{SimEnv, paused_runtime},
+        watchdog::watch,
+    },
 };
 
 /// Events in one batch of what is given.

@@ -11,10 +11,10 @@ use super::{
     builder::EntityTestKitBuilder,
     checks,
     observe::decode_state,
-    ran::{Happened, Ran},
+    result::{Happened, Ran},
     stores::Fail,
 };
-use crate::watchdog::watch;
+use crate::simulator::watchdog::watch;
 
 /// One entity on a node of its own, with stores in memory and a clock that the test moves. See the
 /// [module](super) for a guide.

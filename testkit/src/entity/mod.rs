@@ -329,7 +329,7 @@ mod builder;
 mod checks;
 mod kit;
 mod observe;
-mod ran;
+mod result;
 mod stores;
 pub(crate) mod tree;
 
@@ -339,5 +339,5 @@ pub(crate) use builder::stored;
 pub use checks::Check;
 pub(crate) use checks::ORDER;
 pub use kit::EntityTestKit;
-pub use ran::{Happened, Ran};
+pub use result::{Happened, Ran};
 pub use stores::Fail;

@@ -6,7 +6,7 @@ use super::{
     Call, Outcome, Verdict, check,
     search::{Found, search},
 };
-use crate::rng::Rng;
+use crate::simulator::rng::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Op {

@@ -53,7 +53,7 @@
 //!
 //! As time is virtual, the read model is in memory, in a library that does not wait for sockets, or in entities.
 
-mod troubled;
+mod faulty;
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
@@ -69,12 +69,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::troubled::Troubled;
+use self::faulty::Troubled;
 use crate::{
     entity::{Register, registers, stored},
-    env::run_sim,
-    rng::Rng,
-    watchdog::watch,
+    simulator::{env::run_sim, rng::Rng, watchdog::watch},
 };
 
 /// Enough for the entities of a small test to be in several.

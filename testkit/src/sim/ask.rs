@@ -10,11 +10,13 @@ use duractor::{
 use duractor_journal::{EntityId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{book::Settled, subject::Of, world::World};
+use super::{history::Settled, subject::Of, world::World};
 use crate::{
     entity::tree::text,
-    machines::{Process, Site},
-    rng::Rng,
+    simulator::{
+        machines::{Process, Site},
+        rng::Rng,
+    },
 };
 
 /// How long a command is tried, unless it is told.

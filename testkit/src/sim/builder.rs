@@ -12,7 +12,7 @@ use super::{
     seeds::run_all,
     world::World,
 };
-use crate::cluster::network::NetConfig;
+use crate::simulator::network::NetConfig;
 
 type App = Arc<dyn Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sync>;
 pub(super) type Invariant =

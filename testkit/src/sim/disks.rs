@@ -6,10 +6,10 @@ use duractor_journal::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::world::{Inner, World};
-use crate::{
-    cluster::network::Stop,
+use crate::simulator::{
     disk::Rule,
     machines::{Site, all_whole},
+    network::Stop,
 };
 
 /// So long may it take until a sync fails that is to.

@@ -12,11 +12,11 @@ use std::{
 use duractor_journal::NodeId;
 
 use super::{builder::Setup, settle, world::Inner};
-use crate::{
-    cluster::network::{NetConfig, Stop},
-    consistency::report::watched,
+use crate::simulator::{
     env::paused_runtime,
     machines::{Left, Site},
+    network::{NetConfig, Stop},
+    report::watched,
 };
 
 /// What clusters are alike in: nodes, shards, configuration.

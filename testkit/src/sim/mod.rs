@@ -82,12 +82,11 @@
 //! | `builder` | what a test is about |
 //! | [`app`] | a test as users write it, run by the binary `sim` |
 
-pub mod app;
 mod ask;
-mod book;
 mod builder;
 mod disks;
 mod formed;
+mod history;
 mod logs;
 mod nemesis;
 mod notes;
@@ -112,6 +111,8 @@ pub use self::{
     transaction::SimTransaction,
     world::World,
 };
+#[doc(hidden)]
+pub use crate::scenarios::app;
 
 /// A test's name for `cargo test`, from its path: without the crate's.
 #[doc(hidden)]

@@ -7,10 +7,11 @@ use duractor_journal::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use super::world::Inner;
-use crate::{
-    cluster::{harm::LOG, network::Stop},
+use crate::simulator::{
     disk::{Fault as DiskFault, Op, Rule},
+    faults::LOG,
     machines::Site,
+    network::Stop,
     rng::Rng,
 };
 
@@ -188,7 +189,7 @@ pub(super) async fn strike(inner: Arc<Inner>, nemesis: Nemesis) {
     let mut rng = inner.notes.fork_rng();
     let ((faults, base), mut at) = (draw(&nemesis, &mut rng), Instant::now());
     for number in 0..nemesis.at_most {
-        let mut rng = Rng::new(crate::rng::mix(base ^ number as u64));
+        let mut rng = Rng::new(crate::simulator::rng::mix(base ^ number as u64));
         at += nemesis.every.mul_f64(rng.below(2_000) as f64 / 1_000.0);
         // The run does not wait for a fault that comes after it.
         tokio::select! {

@@ -11,8 +11,8 @@ use duractor_journal::EntityId;
 use tokio::time::Instant;
 
 use super::logs;
-use crate::{
-    consistency::report::{Trace, unwatched},
+use crate::simulator::{
+    report::{Trace, unwatched},
     rng::Rng,
 };
 

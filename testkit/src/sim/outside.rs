@@ -9,7 +9,7 @@ use std::{
 use tokio::time::sleep;
 
 use super::world::World;
-use crate::rng::Rng;
+use crate::simulator::rng::Rng;
 
 impl World {
     /// Something of which there is one in each run, whoever asks for it first: the application has it at each start

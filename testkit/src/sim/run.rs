@@ -19,10 +19,13 @@ use super::{
     world::{Inner, World},
 };
 use crate::{
-    consistency::{Violation, report::watched},
-    env::paused_runtime,
-    machines::{Left, Site},
-    watchdog::{LOOK, Watchdog, end},
+    scenarios::storage::Violation,
+    simulator::{
+        env::paused_runtime,
+        machines::{Left, Site},
+        report::watched,
+        watchdog::{LOOK, Watchdog, end},
+    },
 };
 
 /// What a run gave.
@@ -189,7 +192,8 @@ impl Drop for WriteUp<'_> {
         outcome.struck = std::mem::take(&mut *self.inner.struck());
         outcome.trace = noted.lines;
         outcome.virtual_ms = self.inner.notes.elapsed().as_millis() as u64;
-        outcome.trace_hash =
-            disks.fold(noted.hash ^ net, |sum, sim| crate::rng::mix(sum ^ sim.disk().trace_hash()));
+        outcome.trace_hash = disks.fold(noted.hash ^ net, |sum, sim| {
+            crate::simulator::rng::mix(sum ^ sim.disk().trace_hash())
+        });
     }
 }

@@ -17,7 +17,7 @@ use super::{
     run::{Outcome, Scenario, run_one},
     world::World,
 };
-use crate::rng::mix;
+use crate::simulator::rng::mix;
 
 /// How many runs the search for fewer faults may take.
 const SHRINK_RUNS: usize = 60;

@@ -13,9 +13,9 @@ use super::{
     subject::Subject,
     world::{Inner, World},
 };
-use crate::{
-    cluster::network::Stop,
+use crate::simulator::{
     machines::{Site, all_whole},
+    network::Stop,
 };
 
 /// So long may the cluster take until it is whole.

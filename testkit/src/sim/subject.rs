@@ -16,7 +16,7 @@ use duractor::{
 use duractor_journal::{EntityId, EventRecord, Seq};
 use futures_util::future::BoxFuture;
 
-use super::book::{About, Asked, Book, Settled, Wrong, reply};
+use super::history::{About, Asked, Book, Settled, Wrong, reply};
 
 /// All entities that were asked, by kind and key.
 #[derive(Default)]

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::{
         linear::{Call, Outcome, check},
-        rng::Rng,
+        simulator::rng::Rng,
     };
 
     fn wrote(began: u64, ended: u64, written: usize) -> Told {

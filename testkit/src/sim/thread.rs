@@ -10,7 +10,7 @@ pub(super) fn on_own_thread<T: Send>(seed: u64, run: impl FnOnce() -> T + Send) 
     let seeded = || {
         // Mixed, so that neighbouring seeds do not begin alike.
         #[cfg(feature = "entropy")]
-        duractor_testkit_entropy::seed_thread(crate::rng::mix(seed));
+        duractor_testkit_entropy::seed_thread(crate::simulator::rng::mix(seed));
         run()
     };
     thread::scope(|scope| scope.spawn(seeded).join()).unwrap_or_else(|panic| resume_unwind(panic))

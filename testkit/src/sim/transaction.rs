@@ -12,7 +12,7 @@ use super::{
     ask::{LATER, PATIENCE, TRY, is_mistaken},
     world::World,
 };
-use crate::{machines::Site, rng::Rng};
+use crate::simulator::{machines::Site, rng::Rng};
 
 /// A transaction that is put together: [`World::transaction`].
 pub struct SimTransaction {

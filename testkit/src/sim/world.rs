@@ -28,11 +28,11 @@ use super::{
     notes::Notes,
     subject::Subjects,
 };
-use crate::{
-    cluster::network::{SimNetwork, Stop},
+use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
     machines::{Boot, Left, Machines, Process, Site},
+    network::{SimNetwork, Stop},
     rng::Rng,
 };
 
@@ -432,7 +432,8 @@ impl World {
     /// Adds a line to the trace.
     pub fn say(&self, line: impl Into<String>) {
         let line = line.into();
-        let mark = line.bytes().fold(100, |sum, byte| crate::rng::mix(sum ^ u64::from(byte)));
+        let mark =
+            line.bytes().fold(100, |sum, byte| crate::simulator::rng::mix(sum ^ u64::from(byte)));
         self.inner.say(mark, || line);
     }
 

@@ -172,7 +172,7 @@ fn all_settings_of_entities_are_listed() {
 
 #[test]
 fn all_errors_of_commands_are_listed() {
-    let source = read("framework/src/error.rs");
+    let source = read("framework/src/entity/error.rs");
     let lines = source.lines().skip_while(|line| *line != "pub enum AskError {").skip(1);
     let lines = lines.take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
     let variants = lines.filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
@@ -199,7 +199,7 @@ fn all_keys_of_the_configuration_are_listed() {
 
 #[test]
 fn all_metrics_are_listed() {
-    let source = read("framework/src/gauges.rs");
+    let source = read("framework/src/runtime/metrics.rs");
     let known: BTreeSet<_> =
         source.split('"').filter(|text| text.starts_with("duractor_")).collect();
     let rows = table("docs/operations.md", "### Metrics");

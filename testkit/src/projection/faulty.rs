@@ -1,0 +1,211 @@
+//! Stands between a projection and its workers: cuts chunks, holds them up, gives them again, ends workers, and
+//! notes all that.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
+    time::Duration,
+};
+
+use duractor::{
+    Chunk, Committed, Event, EventSourced, Position, Projection, Resume, ShardId, SideError,
+    Singleton,
+};
+use tokio::time::sleep;
+
+use crate::simulator::rng::Rng;
+
+/// So often workers end in one run at most: then it gets through.
+const CRASHES: u32 = 4;
+/// The newest lines of what happened that are shown.
+const SHOWN: usize = 40;
+
+/// What becomes of the worker that is given a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    GoesOn,
+    /// It dies when the projection is done with the chunk.
+    Dies,
+    /// It is dropped when the projection has waited so often, or dies after it.
+    Dropped(u64),
+}
+
+pub(super) struct Troubled<P> {
+    projection: Arc<P>,
+    notes: Arc<Mutex<Notes>>,
+}
+
+struct Notes {
+    /// `None`: there is no trouble.
+    rng: Option<Rng>,
+    crashes: u32,
+    /// How far each shard is, so that nothing before comes again.
+    at: BTreeMap<ShardId, Position>,
+    story: Vec<String>,
+}
+
+impl<P> Clone for Troubled<P> {
+    fn clone(&self) -> Self {
+        Self { projection: self.projection.clone(), notes: self.notes.clone() }
+    }
+}
+
+impl<P> Troubled<P> {
+    pub(super) fn new(projection: P, rng: Option<Rng>) -> Self {
+        let notes = Notes { rng, crashes: 0, at: BTreeMap::new(), story: Vec::new() };
+        Self { projection: Arc::new(projection), notes: Arc::new(Mutex::new(notes)) }
+    }
+
+    pub(super) fn projection(&self) -> &P {
+        &self.projection
+    }
+
+    /// How far a shard is projected.
+    pub(super) fn at(&self, shard: ShardId) -> Position {
+        self.notes().at.get(&shard).copied().unwrap_or_default()
+    }
+
+    /// The end of what happened, a line each.
+    pub(super) fn story(&self) -> String {
+        let story = &self.notes().story;
+        let left_out = story.len().saturating_sub(SHOWN);
+        let dots = (left_out > 0).then_some("..");
+        let lines = dots.into_iter().chain(story[left_out..].iter().map(String::as_str));
+        lines.flat_map(|line| ["  ", line, "\n"]).collect()
+    }
+
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes why a shard's worker ends.
+    fn ends(&self, shard: ShardId, why: SideError) -> SideError {
+        self.notes().story.push(format!("shard {shard}: {why}"));
+        why
+    }
+}
+
+impl Notes {
+    fn chance(&mut self, probability: f64) -> bool {
+        self.rng.as_mut().is_some_and(|rng| rng.chance(probability))
+    }
+
+    fn below(&mut self, end: u64) -> u64 {
+        self.rng.as_mut().map_or(0, |rng| rng.below(end))
+    }
+
+    /// The chunks that there could have been in place of one, had its events come later.
+    fn cut<V>(&mut self, Chunk { shard, mut after, through, events }: Chunk<V>) -> Vec<Chunk<V>> {
+        let (mut chunks, mut part) = (Vec::new(), Vec::<Committed<V>>::new());
+        for one in events {
+            if let Some(last) = part.last().map(|last| last.position)
+                && last < one.position
+                && self.chance(0.5)
+            {
+                let events = std::mem::take(&mut part);
+                chunks.push(Chunk { shard, after, through: last, events });
+                after = last;
+            }
+            part.push(one);
+        }
+        chunks.push(Chunk { shard, after, through, events: part });
+        chunks
+    }
+
+    fn tell<V>(&mut self, what: &str, chunk: &Chunk<V>) {
+        let events = chunk.events.iter().map(|one| format!("{} {}", one.key, one.seq));
+        let events = events.collect::<Vec<_>>().join(", ");
+        self.story.push(format!("shard {}: {what} {events}", chunk.shard));
+    }
+
+    /// Notes that a chunk is given, and draws what comes of it.
+    fn give<V>(&mut self, chunk: &Chunk<V>) -> Fate {
+        self.tell("given", chunk);
+        if self.crashes == CRASHES || !self.chance(0.3) {
+            return Fate::GoesOn;
+        }
+        self.crashes += 1;
+        if self.chance(0.5) { Fate::Dies } else { Fate::Dropped(self.below(3) + 1) }
+    }
+}
+
+impl<P: Projection> Projection for Troubled<P> {
+    const NAME: &'static str = P::NAME;
+    type Entity = P::Entity;
+
+    async fn project(
+        &self,
+        chunk: Chunk<<P::Entity as EventSourced>::Event>,
+        worker: &Singleton,
+    ) -> Result<(), SideError> {
+        let (shard, through) = (chunk.shard, chunk.through);
+        let chunks = self.notes().cut(chunk);
+        let mut deposed = Vec::new();
+        for chunk in chunks {
+            let late = Duration::from_millis(self.notes().below(10));
+            sleep(late).await;
+            if self.notes().chance(0.1) {
+                deposed.push(copy(&chunk)?);
+            }
+            let fate = self.notes().give(&chunk);
+            let met = meet(fate, self.projection.project(chunk, worker)).await;
+            met.map_err(|why| self.ends(shard, why))?;
+        }
+        for chunk in deposed {
+            self.notes().tell("a deposed worker is still given", &chunk);
+            // To refuse it is right, and ends that worker alone.
+            let _ = self.projection.project(chunk, worker).await;
+        }
+        self.notes().at.insert(shard, through);
+        Ok(())
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+        let shard = worker.shard();
+        let resume = self.projection.resume(worker).await;
+        let resume =
+            resume.map_err(|error| self.ends(shard, format!("`resume`: {error}").into()))?;
+        if let Resume::After(position) = resume {
+            self.notes().at.insert(shard, position);
+        }
+        Ok(resume)
+    }
+}
+
+/// Events need not be `Clone`.
+fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, SideError> {
+    let mut events = Vec::new();
+    for Committed { key, seq, position, timestamp, tags, event } in &chunk.events {
+        let (schema, seq, position, timestamp) = (event.schema(), *seq, *position, *timestamp);
+        for event in V::decode(schema.name, schema.version, &event.encode()?)? {
+            let (key, tags) = (key.clone(), tags.clone());
+            events.push(Committed { key, seq, position, timestamp, tags, event });
+        }
+    }
+    Ok(Chunk { shard: chunk.shard, after: chunk.after, through: chunk.through, events })
+}
+
+/// Lets a projection work on a chunk. The error is why its worker ends.
+async fn meet(
+    fate: Fate,
+    work: impl Future<Output = Result<(), SideError>>,
+) -> Result<(), SideError> {
+    let (mut work, mut waited) = (pin!(work), 0);
+    let done = poll_fn(|context| {
+        let polled = work.as_mut().poll(context);
+        waited += u64::from(polled.is_pending());
+        if fate == Fate::Dropped(waited) && polled.is_pending() {
+            return Poll::Ready(None);
+        }
+        polled.map(Some)
+    });
+    match done.await {
+        None => Err("the worker is dropped in the middle of it".into()),
+        Some(Err(error)) => Err(format!("`project`: {error}").into()),
+        Some(Ok(())) if fate == Fate::GoesOn => Ok(()),
+        Some(Ok(())) => Err("the worker dies before that is on record".into()),
+    }
+}

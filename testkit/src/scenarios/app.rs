@@ -1,0 +1,82 @@
+//! A test as users write it, for the scenario `app` of `sim`: purses on three nodes, five seconds in which one
+//! node is parted from the others for a while, and another loses power and comes back.
+
+use std::time::Duration;
+
+use duractor::{EntitySettings, NodeBuilder};
+
+use crate::{
+    scenarios::{
+        bank::{Purse, Shift, Weigh},
+        storage::{Report, Violation},
+    },
+    sim::{
+        builder::Sim,
+        run::{Scenario, run_one},
+        world::World,
+    },
+    sometimes,
+};
+
+const NODES: u32 = 3;
+const CLIENTS: usize = 3;
+const SECONDS: u64 = 5;
+/// An answer that takes longer was held up by a fault.
+const HELD_UP: Duration = Duration::from_millis(500);
+
+/// Runs one seed. `trace` prints every step to standard error.
+#[must_use]
+pub fn run(seed: u64, trace: bool) -> Report {
+    let app = |node: NodeBuilder, _: &World| {
+        node.register(Purse { settings: EntitySettings::default().snapshot_every(20) })
+    };
+    let sim = Sim::new(app).nodes(NODES);
+    let outcome =
+        run_one(&Scenario { sim: &sim, name: None, seed, only: None, keeps: trace }, &test);
+    outcome.trace.iter().for_each(|line| eprintln!("{line}"));
+    let mut counts = outcome.counts;
+    counts.extend(outcome.marks);
+    Report {
+        acked: outcome.checked,
+        checked: outcome.checked,
+        lives: 1,
+        faults: outcome.faults,
+        counts,
+        trace: outcome.trace_hash,
+        violation: outcome.violation.map(Violation),
+    }
+}
+
+async fn test(world: World) {
+    world.clients(CLIENTS, |world, client| async move {
+        let mut rng = world.rng();
+        let purse = ["red", "blue", "green"][rng.index(3)];
+        let asked = world.elapsed();
+        // Whatever comes of them is checked in the end.
+        if rng.chance(0.3) {
+            let _ = world.ask::<Purse, _>(purse, Weigh).await;
+        } else {
+            let shift = Shift { transfer: client as u64, by: rng.below(30) as i64 - 15 };
+            let shifted = world.ask::<Purse, _>(purse, shift).await;
+            sometimes!(matches!(shifted, Ok(Err(_))), "a purse had not enough");
+        }
+        sometimes!(world.elapsed() - asked > HELD_UP, "a command was held up");
+    });
+    let mut rng = world.rng();
+    let alone = 1 + rng.below(u64::from(NODES)) as u32;
+    let others: Vec<u32> = (1..=NODES).filter(|node| *node != alone).collect();
+    let down = others[rng.index(others.len())];
+    let mut part = async |most_ms: u64| {
+        world.advance(Duration::from_millis(1 + rng.below(most_ms))).await;
+    };
+    part(1_000).await;
+    world.partition(&[alone], &others);
+    part(1_500).await;
+    world.heal();
+    part(500).await;
+    world.crash(down);
+    part(1_000).await;
+    world.restart(down);
+    let left = Duration::from_secs(SECONDS).saturating_sub(world.elapsed());
+    world.advance(left).await;
+}

@@ -1,0 +1,56 @@
+//! Leaderships that moved for load: that they do, and never while nothing is to be moved for balance.
+
+use std::sync::Arc;
+
+use duractor::{
+    Event, Journal,
+    cluster::{
+        ClusterState,
+        event::{ClusterEvent, state_entity},
+    },
+};
+use duractor_journal::ReplayRange;
+use futures_util::TryStreamExt;
+
+use super::world::World;
+use crate::simulator::machines::Site;
+
+/// Reads all that was decided of the cluster.
+pub(crate) async fn check(world: &Arc<World>) {
+    if !world.plan.extra.balanced {
+        return;
+    }
+    for process in world.processes() {
+        let Some(cluster) = process.up().cluster else { continue };
+        match moves(&*cluster.journal()).await {
+            Ok(moves) => {
+                world.add("moved_for_load", moves);
+                return;
+            }
+            Err(violation) => world.violated(violation),
+        }
+    }
+}
+
+/// How many there were.
+async fn moves(journal: &dyn Journal) -> Result<u64, String> {
+    let entity = state_entity(journal.shards()).map_err(|error| error.to_string())?;
+    let records = journal.replay(&entity, ReplayRange::ALL).try_collect::<Vec<_>>().await;
+    let (mut state, mut moves) = (ClusterState::default(), 0);
+    for record in records.map_err(|error| error.to_string())?.iter().flatten() {
+        let (event, at) = (&record.event, record.timestamp);
+        let events = ClusterEvent::decode(&event.name, event.schema_version, &event.payload);
+        for event in events.map_err(|error| format!("S: {error}"))? {
+            if let ClusterEvent::LeaderPreferred { pinned: false, .. } = &event {
+                moves += 1;
+                if let Some(why) = state.held_back() {
+                    return Err(format!(
+                        "a leadership moves for load in a pause ({why}): {event:?}"
+                    ));
+                }
+            }
+            state.apply(&event, record.seq, at);
+        }
+    }
+    Ok(moves)
+}

@@ -1,0 +1,231 @@
+//! Parties that wait for each other at a barrier. Of each generation: nobody passes before all have come, not
+//! more pass than it has parties, and it is opened for all or broken for all; who comes later has a higher one
+//! (**W**). In the end a broken one is heard of, and all pass together again (**V**).
+
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use duractor::{CoordinationError, Node};
+use duractor_journal::NodeId;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{clients::failed, history::Moment, locks::options, world::World};
+use crate::simulator::{
+    machines::{Process, Site},
+    rng::Rng,
+};
+
+const NAME: &str = "gate";
+/// So much longer than its own time a party may wait.
+const LATER: Duration = Duration::from_secs(6);
+/// Invariant V: so long it may take until all pass again. Who died before must have been missed.
+const WORKS_WITHIN: Duration = Duration::from_secs(20);
+
+/// All who came.
+#[derive(Default)]
+pub(crate) struct Barriers {
+    inner: Mutex<Vec<Party>>,
+}
+
+/// One that came.
+#[derive(Debug, Clone, Copy)]
+struct Party {
+    came: Moment,
+    /// When it heard of its generation, which that is, and whether it passed. `None` where it does not
+    /// know: it may have been counted.
+    heard: Option<(Moment, u64, bool)>,
+}
+
+impl Barriers {
+    fn lock(&self) -> MutexGuard<'_, Vec<Party>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn come(&self, came: Moment) -> usize {
+        let mut all = self.lock();
+        all.push(Party { came, heard: None });
+        all.len() - 1
+    }
+
+    fn heard(&self, party: usize, now: Moment, generation: u64, passed: bool) {
+        if let Some(party) = self.lock().get_mut(party) {
+            party.heard = Some((now, generation, passed));
+        }
+    }
+}
+
+/// Whether everybody heard what may be.
+fn check(all: &[Party], parties: usize) -> Result<(), String> {
+    let mut opened: BTreeMap<u64, Vec<(Moment, Moment)>> = BTreeMap::new();
+    let mut heard = Vec::new();
+    for party in all {
+        let Some((at, generation, passed)) = party.heard else { continue };
+        heard.push((at, generation));
+        if passed {
+            opened.entry(generation).or_default().push((party.came, at));
+        }
+    }
+    heard.sort_unstable();
+    for party in all {
+        let Some((_, generation, passed)) = party.heard else { continue };
+        if !passed && opened.contains_key(&generation) {
+            return Err(format!("W: generation {generation} of a barrier was broken, and passes"));
+        }
+        let before = heard.iter().take_while(|(at, _)| *at < party.came);
+        if let Some((_, last)) =
+            before.max_by_key(|(_, of)| *of).filter(|(_, of)| *of >= generation)
+        {
+            return Err(format!("W: generation {generation} of a barrier comes after {last}"));
+        }
+    }
+    // Who does not know what became of it was counted once at most.
+    let mut unclear = 0;
+    for (generation, passed) in &opened {
+        let first = passed.iter().map(|(_, at)| *at).min().unwrap_or_default();
+        let late = passed.iter().any(|(came, _)| *came > first);
+        unclear += parties.saturating_sub(passed.len());
+        let may = all.iter().filter(|party| party.heard.is_none() && party.came < first).count();
+        if passed.len() > parties || late || unclear > may {
+            return Err(format!(
+                "W: {passed:?} pass as generation {generation} of a barrier for {parties}, and {may} \
+                 others came before"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Somebody who comes again and again.
+pub(crate) struct Comer {
+    world: Arc<World>,
+    rng: Rng,
+}
+
+impl Comer {
+    pub(crate) fn new(world: &Arc<World>) -> Self {
+        Self { rng: world.extra_rng(), world: world.clone() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.world.is_ending() {
+            let patience = Duration::from_millis(100 + self.rng.below(1_500));
+            let own = self.rng.chance(0.3);
+            come(&self.world, self.world.any_node(&mut self.rng), own, patience).await;
+            let ms = self.rng.below(2 * self.world.plan.pause_ms + 1);
+            sleep(Duration::from_millis(ms)).await;
+        }
+    }
+}
+
+/// Comes once, in a session of its own or in the node's. `None` where it does not know what became of it.
+async fn come(world: &World, node: NodeId, own: bool, patience: Duration) -> Option<(u64, bool)> {
+    let (process, host) = world.process(node)?;
+    let party = world.barriers.come(world.tick());
+    let answer = world.call(&process, patience + LATER, wait(world, &host, own, patience)).await;
+    world.say(67 ^ (party as u64) << 8, || {
+        format!("party {party} of the barrier at node {node}: {answer:?}")
+    });
+    let heard = match answer {
+        Some(Ok(generation)) => (generation, true),
+        Some(Err(CoordinationError::Broken { generation, .. })) => (generation, false),
+        Some(Err(error)) => {
+            refused(world, &process, &error);
+            return None;
+        }
+        None if process.is_dead() => return None,
+        None => {
+            world.violated(format!("V: party {party} of a barrier was not answered in its time"));
+            return None;
+        }
+    };
+    world.count(if heard.1 { "barriers_passed" } else { "barriers_broken" });
+    world.barriers.heard(party, world.tick(), heard.0, heard.1);
+    Some(heard)
+}
+
+fn wait(
+    world: &World,
+    host: &Node,
+    own: bool,
+    patience: Duration,
+) -> impl Future<Output = Result<u64, CoordinationError>> + Send + use<> {
+    let session = if own { host.open_session(options(world)) } else { host.session().clone() };
+    let parties = world.plan.extra.parties;
+    async move { session.barrier(NAME, parties)?.wait(patience).await }
+}
+
+fn refused(world: &World, process: &Process, error: &CoordinationError) {
+    use CoordinationError as E;
+    match error {
+        E::Ask(error) => failed(world, process, error),
+        E::Timeout { .. } | E::SessionEnded | E::Lost { .. } => {}
+        _ if process.is_dead() => {}
+        _ => world.violated(format!("S: a barrier at node {}: {error}", process.node)),
+    }
+}
+
+/// Whoever waits hears that another gave up; and all pass together again.
+pub(crate) async fn work(world: &Arc<World>) {
+    let parties = world.plan.extra.parties as usize;
+    if parties == 0 {
+        return;
+    }
+    let nodes: Vec<_> = world.machines.nodes.keys().copied().collect();
+    if parties > 2 {
+        let gives_up = come(world, nodes[1], true, Duration::from_millis(500));
+        let waits = come(world, nodes[0], false, WORKS_WITHIN);
+        // Who is to give up may have passed with some that had come before: then nobody gives up.
+        let (gave_up, heard) = tokio::join!(gives_up, waits);
+        if heard.is_none() && gave_up.is_none_or(|(_, passed)| !passed) {
+            return world.violated("V: nobody says that a barrier is broken");
+        }
+    }
+    let until = Instant::now() + WORKS_WITHIN;
+    loop {
+        let places = nodes.iter().cycle().take(parties);
+        let all = places.map(move |node| come(world, *node, false, WORKS_WITHIN / 4));
+        let heard = join_all(all).await;
+        if heard.iter().all(|heard| matches!(heard, Some((_, true)))) {
+            break;
+        }
+        if Instant::now() > until {
+            return world.violated(format!("V: nobody passes a barrier any more: {heard:?}"));
+        }
+    }
+    if let Err(violation) = check(&world.barriers.lock(), parties) {
+        world.violated(violation);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn party(came: Moment, heard: Option<(Moment, u64, bool)>) -> Party {
+        Party { came, heard }
+    }
+
+    #[test]
+    fn each_violation_is_found() {
+        let pass = |came, at, generation| party(came, Some((at, generation, true)));
+        let broken = |came, at, generation| party(came, Some((at, generation, false)));
+        let well = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
+        assert_eq!(check(&well, 2), Ok(()), "who is unclear may have been the other one");
+        for (all, what) in [
+            (vec![pass(1, 4, 0), pass(2, 5, 0), pass(3, 6, 0)], "pass as generation 0"),
+            (vec![pass(1, 2, 0), pass(3, 4, 0)], "comes after 0"),
+            (vec![pass(1, 2, 0)], "0 others came before"),
+            (vec![pass(1, 2, 0), party(3, None)], "0 others came before"),
+            (vec![party(1, None), pass(2, 3, 0), pass(4, 5, 1)], "pass as generation 1"),
+            (vec![pass(1, 4, 0), pass(2, 4, 0), broken(3, 5, 0)], "was broken, and passes"),
+            (vec![pass(1, 4, 1), pass(2, 4, 1), broken(5, 6, 0)], "comes after 1"),
+        ] {
+            assert!(check(&all, 2).expect_err(what).contains(what), "{all:?}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! What goes wrong, one thing after the other; several last and overlap.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use duractor::cluster::Groups;
+use duractor_journal::{Member, NodeId, Role, ShardId};
+use futures_util::future::BoxFuture;
+use tokio::{sync::Mutex, time::sleep};
+
+use super::{
+    Planted,
+    health::{ready, soon_whole},
+    operator_actions::{self, Job},
+    plan::Trouble,
+    world::{ROTTED, World},
+};
+use crate::simulator::{
+    env::SimEnv,
+    faults::{self, Size, away_ms, down, leader, two},
+    machines::{Process, Site},
+    network::{SimNetwork, Stop},
+    rng::Rng,
+};
+
+impl faults::Nodes for World {
+    fn size(&self) -> Size {
+        let election_ms = self.plan.timing_ms.2;
+        Size { nodes: self.plan.nodes, shards: self.plan.shards, election_ms }
+    }
+
+    fn net(&self) -> &SimNetwork {
+        &self.machines.net
+    }
+
+    fn sim(&self, id: NodeId) -> Arc<SimEnv> {
+        self.place(id).sim()
+    }
+
+    fn is_up(&self, id: NodeId) -> bool {
+        self.place(id).is_up()
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        let leads = |process: &&Arc<Process>| {
+            let cluster = process.up().cluster;
+            cluster.is_some_and(|cluster| cluster.groups().group(shard).role == Role::Leader)
+        };
+        self.processes().iter().find(leads).map(|process| process.node)
+    }
+
+    fn is_ending(&self) -> bool {
+        World::is_ending(self)
+    }
+
+    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::say(self, mark, text);
+    }
+
+    fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()> {
+        Site::start(self, id, false);
+        Box::pin(std::future::ready(()))
+    }
+
+    fn stop(&self, id: NodeId, how: Stop) {
+        Site::stop(self, id, how);
+    }
+}
+
+/// Makes trouble until the load ends.
+pub(crate) async fn make(world: Arc<World>) {
+    let mut rng = world.fork_rng();
+    // One change of members at a time: more of them may cost a group its quorum.
+    let members = Arc::new(Mutex::new(()));
+    while !world.is_ending() {
+        sleep(ms(1 + rng.below(2 * world.plan.trouble_ms))).await;
+        nothing_is_forgotten(&world);
+        let Some(trouble) = rng.pick(&world.plan.troubles).copied() else { return };
+        if !world.is_ending() {
+            one(&world, trouble, &mut rng, &members).await;
+        }
+    }
+    // What has begun is ended.
+    drop(members.lock().await);
+}
+
+/// Invariant A: what a disk has acknowledged stays there, unless it rots. Whoever leads notices where it does
+/// not, and mends it, so that nothing else may show it.
+fn nothing_is_forgotten(world: &World) {
+    let clusters: Vec<_> =
+        world.processes().iter().filter_map(|process| process.up().cluster).collect();
+    let is_sound = |member: &Member| {
+        clusters.iter().any(|cluster| cluster.me() == *member)
+            && !world.place(member.node).sim().disk().has_rotted()
+    };
+    for cluster in &clusters {
+        for shard in (0..world.plan.shards).map(ShardId) {
+            let forgetful = cluster.groups().group(shard).forgetful;
+            if let Some(member) = forgetful.into_iter().find(&is_sound) {
+                world.violated(format!("A: {member} has forgotten entries of {shard}"));
+            }
+        }
+    }
+}
+
+async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng, members: &Arc<Mutex<()>>) {
+    let node = world.any_node(rng);
+    world.fault(trouble.name());
+    world.say(50 ^ (trouble as u64) << 8, || format!("trouble: {}", trouble.name()));
+    match trouble {
+        Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
+        Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
+        Trouble::CrashMany => faults::crash_many(world, node, rng),
+        Trouble::CrashAtAck => world.crash_at_ack.store(true, Ordering::Relaxed),
+        Trouble::CrashLoop => faults::crash_loop(world, node, rng.fork()),
+        Trouble::TwoVotes => faults::two_votes(world, rng).await,
+        Trouble::Restart => restart(world, node, away_ms(rng)),
+        Trouble::LeaderAlone => faults::leader_alone(world, rng),
+        Trouble::Cut => faults::cut(world, rng),
+        Trouble::Slow => {
+            let (from, to) = two(world, rng);
+            world.machines.net.slow(from, to, ms(rng.below(80)), rng.below(20_000));
+        }
+        Trouble::Break => {
+            let (from, to) = two(world, rng);
+            world.machines.net.break_session(from, to);
+        }
+        Trouble::Freeze => {
+            let node = if rng.chance(0.5) { leader(world, rng) } else { node };
+            let ms = 30 + rng.below(1_200);
+            // Pauses do not add up.
+            if !world.place(node).is_frozen() {
+                world.freeze(node, ms);
+            }
+        }
+        Trouble::Skew => {
+            let hour = 3_600_000;
+            let skew = rng.below(2 * hour) as i64 - hour as i64;
+            world.schedules.skewed(skew);
+            world.place(node).sim().set_skew_ms(skew);
+        }
+        Trouble::Stall => faults::stall(world, node, rng.fork()),
+        Trouble::FailSync => faults::fail_sync(world, node, rng),
+        Trouble::Damage => damage(world, node, rng.fork(), members),
+        Trouble::Transfer => transfer(world, node, rng),
+        Trouble::Replace => replace(world, node, members),
+        Trouble::Leave => leave(world, node, members),
+        Trouble::Maintain => operator_actions::begin(world, Job::Maintenance, node, rng, members),
+        Trouble::Decommission => {
+            operator_actions::begin(world, Job::Decommission, node, rng, members)
+        }
+        Trouble::Rolling => operator_actions::begin(world, Job::Rolling, node, rng, members),
+        Trouble::Pause => operator_actions::begin(world, Job::Pause, node, rng, members),
+        Trouble::Away => operator_actions::begin(world, Job::Away, node, rng, members),
+    }
+}
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn restart(world: &Arc<World>, node: NodeId, away_ms: u64) {
+    let world = world.clone();
+    tokio::spawn(async move {
+        world.shut_down(node).await;
+        world.restart_after(node, away_ms);
+    });
+}
+
+fn transfer(world: &Arc<World>, to: NodeId, rng: &mut Rng) {
+    let shard = ShardId(rng.below(u64::from(world.plan.shards)) as u16);
+    let from = leader(world, rng);
+    let world = world.clone();
+    tokio::spawn(async move {
+        let Some((process, _)) = world.process(from) else { return };
+        let Some(cluster) = process.up().cluster else { return };
+        if world.planted == Some(Planted::HandOverUnstopped) {
+            return transfer_unstopped(cluster.groups(), world.plan.shards, to).await;
+        }
+        let moved = cluster.hand_over(shard, to);
+        let moved = world.call(&process, Duration::from_secs(5), moved).await;
+        world.say(54, || format!("{shard} from node {from} to {to}: {moved:?}"));
+    });
+}
+
+/// Whoever leads gives all of it away, while its singletons run.
+async fn transfer_unstopped(groups: Arc<dyn Groups>, shards: u16, to: NodeId) {
+    for shard in (0..shards).map(ShardId) {
+        let group = groups.group(shard);
+        let to = group.voters.into_iter().find(|voter| voter.node == to);
+        if let (Role::Leader, Some(to)) = (group.role, to) {
+            // Whatever comes of it.
+            let _ = groups.transfer_leadership(shard, to).await;
+        }
+    }
+}
+
+/// A disk is lost, for good. The node comes back with an empty one.
+fn replace(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
+    let (world, members) = (world.clone(), members.clone());
+    tokio::spawn(async move {
+        let _alone = members.lock().await;
+        if soon_whole(&world).await {
+            replace_now(&world, node).await;
+        }
+    });
+}
+
+async fn replace_now(world: &Arc<World>, node: NodeId) {
+    world.count("replaced");
+    world.stop(node, Stop::Crashed);
+    world.replace_disk(node);
+    world.start(node, false);
+    ready(world, node, "a node with an empty disk never takes its place").await;
+}
+
+/// A node's log rots. The node may come back by itself, as another member or with other files; its disk
+/// is replaced all the same, for there may be what nobody has noticed. No other disk is lost meanwhile.
+fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()>>) {
+    let (world, members) = (world.clone(), members.clone());
+    tokio::spawn(async move {
+        let _alone = members.lock().await;
+        if !soon_whole(&world).await {
+            return;
+        }
+        if faults::rot(&world, node, &mut rng).await {
+            world.count(ROTTED);
+            ready(&world, node, "a node whose log is damaged does not come back").await;
+            replace_now(&world, node).await;
+        }
+    });
+}
+
+/// A node leaves, however often it has to be asked, and joins again with an empty disk.
+fn leave(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
+    let (world, members) = (world.clone(), members.clone());
+    tokio::spawn(async move {
+        let _alone = members.lock().await;
+        if !soon_whole(&world).await {
+            return;
+        }
+        while !has_left(&world, node).await {
+            sleep(ms(100)).await;
+        }
+        world.count("left");
+        world.shut_down(node).await;
+        world.stop(node, Stop::Killed);
+        world.replace_disk(node);
+        world.start(node, false);
+        ready(&world, node, "a node that left never joins again").await;
+    });
+}
+
+async fn has_left(world: &Arc<World>, node: NodeId) -> bool {
+    let Some((process, _)) = world.process(node) else { return false };
+    let Some(cluster) = process.up().cluster else { return false };
+    let left = world.call(&process, Duration::from_secs(10), cluster.leave()).await;
+    world.say(55, || format!("node {node} leaves: {left:?}"));
+    matches!(left, Some(Ok(())))
+}

@@ -1,0 +1,121 @@
+//! How a cluster is: whether every node is a member, every group whole, every entity served.
+
+use std::{future::IntoFuture, sync::Arc, time::Duration};
+
+use duractor::AskError;
+use duractor_journal::NodeId;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    account::Look,
+    clients::{failed, find},
+    life::singletons,
+    locks::all_free,
+    world::World,
+};
+use crate::simulator::machines::{self, Site};
+
+/// Invariant V: so long may an entity take until it answers again.
+pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(10);
+/// And so long the whole cluster, until each group has its replicas where they belong.
+pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+/// So long a node that lost its disk, or leaves, may take.
+const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Waits until every account answers at every node, and every singleton runs.
+pub(crate) async fn all_serve(world: &Arc<World>) {
+    let until = Instant::now() + SERVES_WITHIN;
+    let accounts = (0..world.plan.accounts).map(|account| serves(world, account, until));
+    tokio::join!(join_all(accounts), all_free(world));
+    for name in singletons(world) {
+        // One that failed may wait for up to 10 s until it starts again, and before the load they go on to
+        // fail: one that ran while another was waited for may be down when its turn comes.
+        let until = Instant::now() + 2 * SERVES_WITHIN;
+        while world.resource.runs_in(&name).is_none() {
+            if Instant::now() > until {
+                return world.violated(format!("V: {name} does not run"));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+/// Waits until an account answers, at one node after the other.
+async fn serves(world: &World, account: usize, until: Instant) {
+    for id in world.machines.nodes.keys().copied() {
+        let mut last = "it is not up".to_owned();
+        loop {
+            match look(world, id, account).await {
+                Some(Ok(_)) => break,
+                Some(Err(error)) => last = error.to_string(),
+                None => {}
+            }
+            if Instant::now() > until {
+                return world.violated(format!(
+                    "V: account {account} does not answer at node {id}: {last}"
+                ));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+async fn look(world: &World, id: NodeId, account: usize) -> Option<Result<(u64, u64), AskError>> {
+    let (process, host) = world.process(id)?;
+    let ask = find(world, &host, account)?.ask(Look).timeout(Duration::from_secs(1));
+    let looked = world.call(&process, Duration::from_secs(3), ask.into_future()).await?;
+    if let Err(error) = &looked {
+        failed(world, &process, error);
+    }
+    Some(looked)
+}
+
+/// Waits until all replicas are where they belong.
+pub(crate) async fn whole(world: &Arc<World>) {
+    let until = Instant::now() + WHOLE_WITHIN;
+    while !all_whole(world) {
+        if Instant::now() > until {
+            let status = world.processes().into_iter().filter_map(|process| process.up().cluster);
+            let status: Vec<_> = status.map(|cluster| cluster.status().problems).collect();
+            return world.violated(format!("V: the cluster is never whole: {status:?}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Whether every node is up, and every group has all its replicas.
+pub(crate) fn all_whole(world: &World) -> bool {
+    machines::all_whole(world, world.plan.shards)
+}
+
+/// Whether every group comes to have all its replicas soon, while the load goes on: no disk may be lost before.
+pub(crate) async fn soon_whole(world: &World) -> bool {
+    let until = Instant::now() + Duration::from_secs(1);
+    while !world.is_ending() && Instant::now() < until {
+        if all_whole(world) {
+            return true;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    false
+}
+
+/// Waits until a node is ready, for as long as the load goes on.
+pub(crate) async fn ready(world: &Arc<World>, node: NodeId, else_: &str) {
+    let is_ready = || {
+        let cluster = world.process(node).and_then(|(process, _)| process.up().cluster);
+        cluster.is_some_and(|cluster| cluster.status().ready)
+    };
+    let until = Instant::now() + MEMBERS_WITHIN;
+    while !is_ready() {
+        if !world.is_ending() && Instant::now() > until {
+            // Troubles go on meanwhile: only the end of the run tells.
+            return world.say(56, || format!("{else_}, so far"));
+        }
+        sleep(Duration::from_millis(50)).await;
+        if world.is_ending() {
+            return;
+        }
+    }
+}

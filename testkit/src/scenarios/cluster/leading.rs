@@ -1,0 +1,268 @@
+//! What only the leader does, called from all nodes: two nodes never do it at once, and tokens do not go back
+//! (**W**); a handler runs once for each call at most, an error that says that nothing was done is right, and so
+//! is a reply (**L**). In the end every node gets an answer (**V**).
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder, TookEffect};
+use tokio::time::{Instant, sleep};
+
+use super::world::World;
+use crate::simulator::{
+    machines::{Boot, Process, Site},
+    rng::Rng,
+};
+
+/// The name under which the resource knows whoever leads.
+const LEADER: &str = "the leader";
+/// So much longer than its own time a call may take.
+const LATER: Duration = Duration::from_secs(2);
+/// Invariant V: so long the leader may take to answer after everything healed.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+
+/// Has the leader do something that takes some steps. Replies the leader's token.
+#[derive(Debug, Clone, Command)]
+#[command(reply = u64)]
+struct Work {
+    call: u64,
+    steps: u32,
+}
+
+/// What became of all calls.
+#[derive(Default)]
+pub(crate) struct Calls {
+    inner: Mutex<BTreeMap<u64, Call>>,
+}
+
+#[derive(Default)]
+struct Call {
+    begun: bool,
+    ended: bool,
+    /// Its caller was told that nothing was done.
+    refused: bool,
+}
+
+impl Calls {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Call>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn new_call(&self) -> u64 {
+        let mut all = self.lock();
+        let call = all.len() as u64;
+        all.insert(call, Call::default());
+        call
+    }
+
+    fn begin(&self, number: u64) -> Result<(), String> {
+        let mut all = self.lock();
+        let call = all.entry(number).or_default();
+        if std::mem::replace(&mut call.begun, true) {
+            return Err(format!("L: call {number} to the leader is done twice"));
+        }
+        if call.refused {
+            return Err(format!("L: call {number} to the leader was refused, and is done"));
+        }
+        Ok(())
+    }
+
+    fn end(&self, number: u64) {
+        self.lock().entry(number).or_default().ended = true;
+    }
+
+    /// Its caller hears of a reply (`None`), or of this effect.
+    fn answer(&self, number: u64, effect: Option<TookEffect>) -> Result<(), String> {
+        let mut all = self.lock();
+        let call = all.entry(number).or_default();
+        call.refused = effect == Some(TookEffect::None);
+        match effect {
+            None if !call.ended => Err(format!("L: call {number} has a reply and was not done")),
+            Some(TookEffect::None) if call.begun => {
+                Err(format!("L: call {number} to the leader was refused, and was begun"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
+    if world.plan.extra.callers == 0 {
+        return builder;
+    }
+    let world = Arc::downgrade(world);
+    builder.leader_handler(move |leadership: Leadership, command: Work| {
+        let world = world.clone();
+        async move {
+            match world.upgrade() {
+                Some(world) => work(&world, leadership, command, boot).await,
+                None => 0,
+            }
+        }
+    })
+}
+
+/// What the leader does.
+async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) -> u64 {
+    let (Work { call, steps }, token) = (command, leadership.token());
+    if world.place_of(boot).is_none() {
+        // It has ended, and nobody hears of it.
+        return token;
+    }
+    world.say(22 ^ call << 8, || format!("call {call} is done in process {boot}: {token}"));
+    if let Err(violation) = world.calls.begin(call) {
+        world.violated(violation);
+    }
+    let run = world.resource.join(LEADER, token, boot);
+    for _ in 0..steps {
+        sleep(Duration::from_millis(40)).await;
+        run.work();
+    }
+    if let Some(violation) = world.resource.violation() {
+        world.violated(violation);
+    }
+    if world.place_of(boot).is_some() {
+        world.calls.end(call);
+    }
+    token
+}
+
+/// A client of the leader.
+pub(crate) struct Caller {
+    world: Arc<World>,
+    rng: Rng,
+}
+
+impl Caller {
+    pub(crate) fn new(world: &Arc<World>) -> Self {
+        Self { rng: world.extra_rng(), world: world.clone() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.world.is_ending() {
+            let id = self.world.any_node(&mut self.rng);
+            if let Some((process, host)) = self.world.process(id) {
+                self.once(&process, &host).await;
+            }
+            alone(&self.world);
+            let ms = self.rng.below(4 * self.world.plan.pause_ms + 1);
+            sleep(Duration::from_millis(ms)).await;
+        }
+    }
+
+    async fn once(&mut self, process: &Process, host: &Node) {
+        let (world, leader) = (self.world.clone(), host.leader());
+        let most = if self.rng.chance(0.3) { 30 } else { 3 };
+        let work = Work { call: world.calls.new_call(), steps: self.rng.below(most) as u32 };
+        let patience = Duration::from_millis(100 + self.rng.below(2_000));
+        let answer = match self.rng.below(10) {
+            0..6 => {
+                let forwarded = leader.forward(work.clone(), patience);
+                world.call(process, patience + LATER, forwarded).await
+            }
+            6..8 => world.call(process, LATER, leader.call(work.clone())).await,
+            _ => {
+                let (run, world) = (work.clone(), &world);
+                let here = leader.run_if_leader(move |leadership| {
+                    self::work(world, leadership, run, process.boot)
+                });
+                world.call(process, LATER, here).await
+            }
+        };
+        heard(&world, process, work.call, answer.as_ref());
+    }
+}
+
+/// Whether a caller may hear that.
+fn heard(
+    world: &World,
+    process: &Process,
+    call: u64,
+    answer: Option<&Result<u64, LeaderError>>,
+) -> bool {
+    use LeaderError as E;
+    let node = process.node;
+    world.say(66 ^ call << 8, || format!("call {call} by node {node}: {answer:?}"));
+    let Some(answer) = answer else {
+        if !process.is_dead() {
+            world.violated(format!("V: node {node} heard nothing of call {call} to the leader"));
+        }
+        return false;
+    };
+    let effect = answer.as_ref().err().map(LeaderError::effect);
+    if let Err(violation) = world.calls.answer(call, effect) {
+        world.violated(violation);
+    }
+    match answer {
+        Ok(_) => world.count("leader_calls"),
+        Err(
+            E::NotLeader { .. }
+            | E::LeadershipLost
+            | E::Timeout
+            | E::Unreachable { .. }
+            | E::ShuttingDown,
+        ) => {}
+        Err(error) => world.violated(format!("S: call {call} to the leader: {error}")),
+    }
+    answer.is_ok()
+}
+
+/// At no instant do two nodes take themselves for the leader.
+fn alone(world: &World) {
+    let hosts = world.processes().into_iter().filter_map(|process| {
+        Some(process.node).zip(process.up().host.filter(|host| host.leader().is_leader()))
+    });
+    let lead: Vec<_> = hosts.map(|(node, _)| node).collect();
+    if lead.len() > 1 {
+        world.violated(format!("W: nodes {lead:?} lead at once"));
+    }
+}
+
+/// Every node gets an answer of the leader, and the same one is known to all.
+pub(crate) async fn answers(world: &Arc<World>) {
+    if world.plan.extra.callers == 0 {
+        return;
+    }
+    for id in world.machines.nodes.keys().copied() {
+        let until = Instant::now() + ANSWERS_WITHIN;
+        loop {
+            if let Some((process, host)) = world.process(id) {
+                let call = world.calls.new_call();
+                let work = Work { call, steps: 1 };
+                let forwarded = host.leader().forward(work, ANSWERS_WITHIN);
+                let answer = world.call(&process, ANSWERS_WITHIN + LATER, forwarded).await;
+                if heard(world, &process, call, answer.as_ref()) {
+                    break;
+                }
+            }
+            if Instant::now() > until {
+                return world.violated(format!("V: node {id} gets no answer of the leader"));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_violation_is_found() {
+        let calls = Calls::default();
+        let (done, refused, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
+        assert!(calls.answer(done, None).expect_err("not done").contains("was not done"));
+        assert_eq!(calls.begin(done), Ok(()));
+        calls.end(done);
+        assert_eq!(calls.answer(done, None), Ok(()));
+        assert!(calls.begin(done).expect_err("again").contains("done twice"));
+        assert_eq!(calls.answer(refused, Some(TookEffect::None)), Ok(()));
+        assert!(calls.begin(refused).expect_err("late").contains("was refused, and is done"));
+        assert_eq!(calls.begin(lost), Ok(()));
+        assert_eq!(calls.answer(lost, Some(TookEffect::Unknown)), Ok(()));
+        assert!(calls.answer(lost, Some(TookEffect::None)).expect_err("no").contains("was begun"));
+    }
+}

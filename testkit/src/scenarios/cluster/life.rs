@@ -1,0 +1,152 @@
+//! What runs on a node: entities, and singletons and workers that tell the resource that they are there.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor::{NodeBuilder, Singleton};
+use duractor_journal::{JournalError, NodeId};
+use tokio::time::sleep;
+
+use super::{
+    account::Account, deliveries, leading, locks::options, plan::Trouble, schedules, world::World,
+};
+use crate::{
+    scenarios::bank::Purse,
+    simulator::{
+        machines::{Boot, Process, Site},
+        network::SimNetwork,
+        rng::Rng,
+    },
+};
+
+/// Workers, and those of shards.
+const WORKERS: &str = "crew";
+const SHARD_WORKERS: &str = "tender";
+/// For so long a singleton works on when it is told to finish.
+const FINISHES: Duration = Duration::from_millis(20);
+
+/// Has a process restarted whose log stops for good, as operators have it.
+pub(super) fn watch_log(world: &Arc<World>, process: &Process) {
+    // Not where no log is made to: one task more would change what a seed does.
+    let fails = world.plan.troubles.contains(&Trouble::FailSync);
+    let Some(cluster) = process.up().cluster.filter(|_| fails) else { return };
+    let (world, boot, stopped) = (Arc::downgrade(world), process.boot, cluster.journal().stopped());
+    tokio::spawn(async move {
+        let why = stopped.await;
+        let Some(world) = world.upgrade() else { return };
+        let process = world.processes().into_iter().find(|process| process.boot == boot);
+        // One that is shut down closes its log.
+        if let Some(process) = process.filter(|_| !matches!(why, JournalError::Closed)) {
+            world.unfit(&process, format!("S: the log of node {} stops: {why}", process.node));
+        }
+    });
+}
+
+/// What an application does: its entities and singletons on a node of the cluster.
+pub(super) fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
+    let builder = builder.register(Account { settings: world.plan.settings.clone() });
+    let builder = builder.session(options(world));
+    let builder = builder.register(Purse { settings: world.plan.settings.clone() });
+    let builder = deliveries::register(builder, &world.plan.settings);
+    let builder = schedules::register(world, builder, boot);
+    let builder = leading::register(world, builder, boot);
+    let run = |rng: fn(&World) -> Rng| {
+        let world = Arc::downgrade(world);
+        move |singleton: Singleton| {
+            let world = world.clone();
+            async move {
+                match world.upgrade() {
+                    Some(world) => work(&world, &singleton, boot, rng).await,
+                    None => Ok(()),
+                }
+            }
+        }
+    };
+    let add = |builder: NodeBuilder, n| builder.singleton(&worker(n), run(World::fork_rng));
+    let builder = (0..world.plan.singletons).fold(builder, add);
+    match world.plan.extra.workers {
+        0 => builder,
+        workers => builder
+            .workers(WORKERS, workers, run(World::extra_rng))
+            .shard_workers(SHARD_WORKERS, run(World::extra_rng)),
+    }
+}
+
+/// The name of a singleton.
+fn worker(n: usize) -> String {
+    format!("worker-{n}")
+}
+
+/// All singletons and workers that are to run.
+pub(super) fn singletons(world: &World) -> Vec<String> {
+    let (plan, workers) = (&world.plan, world.plan.extra.workers);
+    let shards = if workers > 0 { plan.shards } else { 0 };
+    let singletons = (0..plan.singletons).map(worker);
+    let workers = (0..workers).map(|n| format!("{WORKERS}-{n}"));
+    let shard_workers = (0..shards).map(|n| format!("{SHARD_WORKERS}@{n}"));
+    singletons.chain(workers).chain(shard_workers).collect()
+}
+
+/// A singleton's work: it tells the resource, again and again, that it is there.
+async fn work(
+    world: &World,
+    singleton: &Singleton,
+    boot: Boot,
+    rng: fn(&World) -> Rng,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    if world.place_of(boot).is_none() {
+        // It has ended, and does not know it yet.
+        return Ok(());
+    }
+    let mut rng = rng(world);
+    let (name, token) = (singleton.name(), singleton.token());
+    world.say(20, || format!("{name} begins in process {boot} with token {token}"));
+    let run = world.resource.begin(name, token, boot);
+    while world.place_of(boot).is_some() {
+        if let Some(violation) = world.resource.violation() {
+            world.violated(violation);
+        }
+        tokio::select! {
+            biased;
+            () = singleton.ending() => {
+                // What there is to finish takes a while, in which nobody else may work.
+                sleep(FINISHES).await;
+                run.work();
+                return Ok(());
+            }
+            () = sleep(Duration::from_millis(1 + rng.below(40))) => run.work(),
+        }
+        // Not in the end, when it must be seen to run: the pauses between its starts grow.
+        if rng.chance(0.01) && !world.is_ending() {
+            return Err("it fails sometimes".into());
+        }
+    }
+    Ok(())
+}
+
+/// A node's configuration.
+pub(super) fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
+    let (heartbeat, min, max) = world.plan.timing_ms;
+    let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
+    vec![
+        ("node.zone", zone.clone()),
+        ("node.rack", rack.clone()),
+        ("node.weight", weight.to_string()),
+        ("cluster.moves", world.plan.moves.to_string()),
+        ("cluster.replace_after_ms", world.plan.replace_after_ms.to_string()),
+        ("node.number", id.0.to_string()),
+        ("node.data_dir", "/data".into()),
+        ("cluster.name", "simulated".into()),
+        ("cluster.shards", world.plan.shards.to_string()),
+        ("net.listen", SimNetwork::address(id)),
+        ("discovery.seeds", world.machines.addresses().join(",")),
+        ("timing.heartbeat_ms", heartbeat.to_string()),
+        ("timing.election_min_ms", min.to_string()),
+        ("timing.election_max_ms", max.to_string()),
+        ("timing.settle_ms", "300".into()),
+        // A new cluster waits for twice as long until it is sure that there is none.
+        ("timing.peer_timeout_ms", "250".into()),
+        ("timing.join_timeout_ms", "5000".into()),
+        ("timing.operation_timeout_ms", "5000".into()),
+        ("log.segment_bytes", world.plan.segment_bytes.to_string()),
+    ]
+}

@@ -1,0 +1,294 @@
+//! What operators do: draining nodes, restarting one after the other, pausing; and a node that is gone for
+//! so long that others get its replicas. At the end of a run, all of it once more in quiet, where it must
+//! hold to the letter.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor::cluster::{Cluster, ClusterError, DrainMode, DrainStatus, Refusal};
+use duractor_journal::{NodeId, Role, ShardId};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+
+use super::{
+    health::{SERVES_WITHIN, WHOLE_WITHIN, all_serve, ready, soon_whole},
+    world::World,
+};
+use crate::simulator::{machines::Site, network::Stop, rng::Rng};
+
+/// One call of an operator takes no longer.
+const CALL: Duration = Duration::from_secs(10);
+/// So long after its end a process may still be heard: longer than any session outlives it.
+const HEARD: Duration = Duration::from_secs(2);
+
+/// What an operator does.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Job {
+    /// A node is drained, stopped for a while, and resumed.
+    Maintenance,
+    /// A node gives everything away, and gets it back.
+    Decommission,
+    /// All nodes are drained and restarted, one after the other.
+    Rolling,
+    /// Nothing is moved for balance for a while.
+    Pause,
+    /// A node is away for so long that others get its replicas.
+    Away,
+}
+
+/// Begins a job, unless another change of members goes on.
+pub(crate) fn begin(
+    world: &Arc<World>,
+    job: Job,
+    node: NodeId,
+    rng: &mut Rng,
+    members: &Arc<Mutex<()>>,
+) {
+    let (world, members, mut rng) = (world.clone(), members.clone(), rng.fork());
+    tokio::spawn(async move {
+        let _alone = members.lock().await;
+        if !soon_whole(&world).await {
+            return;
+        }
+        match job {
+            Job::Maintenance => maintain(&world, node, &mut rng).await,
+            Job::Decommission => decommission(&world, node, &mut rng).await,
+            Job::Rolling => {
+                for node in world.machines.nodes.keys().copied().collect::<Vec<_>>() {
+                    if world.is_ending() {
+                        return;
+                    }
+                    maintain(&world, node, &mut rng).await;
+                }
+            }
+            Job::Pause => pause(&world, &mut rng).await,
+            Job::Away => away(&world, node).await,
+        }
+    });
+}
+
+/// An operator's call to the cluster, by some process that is up. `None` where there is none, or no answer.
+async fn ask<T: Send, F: Future<Output = T> + Send>(
+    world: &World,
+    call: impl FnOnce(Cluster) -> F,
+) -> Option<T> {
+    let mut up = world.processes().into_iter().filter(|process| !process.is_dead());
+    let (process, cluster) = up.find_map(|process| {
+        let cluster = process.up().cluster?;
+        Some((process, cluster))
+    })?;
+    let answer = world.call(&process, CALL, call(cluster)).await;
+    if answer.is_none() && process.is_dead() {
+        // What it asked for must not take effect after what the operator asks for next.
+        sleep(HEARD).await;
+    }
+    answer
+}
+
+/// Drains a node. `None` where nobody could say that it is done.
+async fn drain(world: &World, node: NodeId, mode: DrainMode) -> Option<DrainStatus> {
+    let drain = |cluster: Cluster| async move { cluster.drain(node, mode, "upkeep").await };
+    let drained = ask(world, drain).await;
+    world.say(60, || format!("node {node} is drained: {drained:?}"));
+    match drained? {
+        Ok(status) => Some(status),
+        Err(error) => {
+            expected(world, &error);
+            None
+        }
+    }
+}
+
+/// Whether an operator may be told so while things go wrong.
+fn expected(world: &World, error: &ClusterError) {
+    match error {
+        ClusterError::TimedOut { .. }
+        | ClusterError::Closed
+        | ClusterError::Refused(
+            Refusal::WouldBreakQuorum { .. }
+            | Refusal::NobodyTakesOver { .. }
+            | Refusal::NotNow { .. }
+            | Refusal::Unfinished { .. },
+        ) => {}
+        _ => world.violated(format!("S: an operator is told: {error}")),
+    }
+}
+
+/// Until it is so: an operator does not forget a node in maintenance.
+async fn resume(world: &World, node: NodeId) {
+    loop {
+        let resume = |cluster: Cluster| async move { cluster.resume(node, "upkeep is over").await };
+        let resumed = ask(world, resume).await;
+        world.say(61, || format!("node {node} is resumed: {resumed:?}"));
+        match resumed {
+            Some(Ok(())) => return,
+            Some(Err(error)) => expected(world, &error),
+            None => {}
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn maintain(world: &Arc<World>, node: NodeId, rng: &mut Rng) {
+    let drained = drain(world, node, DrainMode::Leaderships).await;
+    if drained.is_some_and(|status| status.safe_to_stop) && rng.chance(0.7) {
+        world.count("maintained");
+        stop(world, node, rng).await;
+        sleep(Duration::from_millis(rng.below(600))).await;
+        world.start(node, false);
+        ready(world, node, "a node in maintenance does not come back").await;
+    }
+    resume(world, node).await;
+}
+
+async fn stop(world: &Arc<World>, node: NodeId, rng: &mut Rng) {
+    match rng.below(3) {
+        0 => world.stop(node, Stop::Crashed),
+        1 => world.stop(node, Stop::Killed),
+        _ => world.shut_down(node).await,
+    }
+}
+
+async fn decommission(world: &Arc<World>, node: NodeId, rng: &mut Rng) {
+    if drain(world, node, DrainMode::Decommission).await.is_some() {
+        world.count("decommissioned");
+        sleep(Duration::from_millis(rng.below(400))).await;
+    }
+    resume(world, node).await;
+}
+
+async fn pause(world: &Arc<World>, rng: &mut Rng) {
+    let finishes = rng.chance(0.5);
+    let pause = |cluster: Cluster| async move {
+        match finishes {
+            true => cluster.rebalance_pause("upkeep").await,
+            false => cluster.rebalance_cancel("upkeep").await,
+        }
+    };
+    let paused = ask(world, pause).await;
+    world.say(62, || format!("paused: {paused:?}"));
+    sleep(Duration::from_millis(rng.below(1_000))).await;
+    let resume = |cluster: Cluster| async move { cluster.rebalance_resume("upkeep is over").await };
+    while !matches!(ask(world, resume).await, Some(Ok(()))) {
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Longer than others wait for it.
+async fn away(world: &Arc<World>, node: NodeId) {
+    world.count("away");
+    world.stop(node, Stop::Crashed);
+    sleep(Duration::from_millis(world.plan.replace_after_ms.min(3_000) + 500)).await;
+    world.start(node, false);
+    ready(world, node, "a node that was away does not come back").await;
+}
+
+// ----- in quiet
+
+/// Nothing is left to move: replicas and leaders are where they belong.
+pub(crate) async fn balanced(world: &Arc<World>) {
+    let until = Instant::now() + WHOLE_WITHIN;
+    loop {
+        let last = match ask(world, |cluster| async move { cluster.plan().await }).await {
+            Some(Ok(plan)) if plan.moves.is_empty() && plan.unknown.is_empty() => return,
+            Some(Ok(plan)) => plan.to_string(),
+            Some(Err(error)) => error.to_string(),
+            None => "no answer".to_owned(),
+        };
+        if Instant::now() > until {
+            return world.violated(format!("the cluster is never balanced: {last}"));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// The shards that a node leads, as it says itself, but for those of which others know a later term: whoever
+/// was deposed hears of it with the next heartbeat.
+fn led(world: &World, node: NodeId) -> Vec<ShardId> {
+    let Some(cluster) = world.process(node).and_then(|(process, _)| process.up().cluster) else {
+        return Vec::new();
+    };
+    let known = leaders(world, node);
+    let leads = |shard: &ShardId| {
+        let own = cluster.groups().group(*shard);
+        let later = known[usize::from(shard.0)].is_some_and(|(term, _)| term > own.term.0);
+        own.role == Role::Leader && !later
+    };
+    (0..world.plan.shards).map(ShardId).filter(leads).collect()
+}
+
+/// Who leads each shard, and in which term, as the other nodes know.
+fn leaders(world: &World, but: NodeId) -> Vec<Option<(u64, u32)>> {
+    let clusters = world.processes().into_iter().filter(|process| process.node != but);
+    let clusters: Vec<Cluster> = clusters.filter_map(|process| process.up().cluster).collect();
+    let of = |shard| {
+        let groups = clusters.iter().map(|cluster| cluster.groups().group(shard));
+        let known = groups.filter_map(|group| Some((group.term.0, group.leader?.node.0)));
+        known.max()
+    };
+    (0..world.plan.shards).map(ShardId).map(of).collect()
+}
+
+/// A node is drained, stopped, started and resumed, with nothing in the way: now every word counts.
+pub(crate) async fn rehearse(world: &Arc<World>) {
+    balanced(world).await;
+    let mut rng = world.fork_rng();
+    let node = world.any_node(&mut rng);
+    // What has just come to the node must go as well.
+    hand_over_to(world, node, &mut rng).await;
+    let Some(status) = must_drain(world, node).await else { return };
+    let led_still = led(world, node);
+    if !led_still.is_empty() || !status.leads.is_empty() {
+        return world.violated(format!("node {node} leads {led_still:?}, though it is drained"));
+    }
+    let before = leaders(world, node);
+    stop(world, node, &mut rng).await;
+    // Longer than any election would take to begin.
+    let elections = Duration::from_millis(4 * world.plan.timing_ms.2);
+    sleep(elections).await;
+    let after = leaders(world, node);
+    if before != after {
+        return world.violated(format!(
+            "node {node} was safe to stop, and leaders went from {before:?} to {after:?}"
+        ));
+    }
+    world.start(node, false);
+    all_serve(world).await;
+    sleep(Duration::from_secs(1)).await;
+    let led_again = led(world, node);
+    if !led_again.is_empty() {
+        return world.violated(format!("node {node} leads {led_again:?} and was not resumed"));
+    }
+    resume(world, node).await;
+    balanced(world).await;
+    world.count("rehearsed");
+}
+
+/// Some shards are handed over to a node by hand, whatever comes of it.
+async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
+    let shards: Vec<ShardId> = (0..world.plan.shards).map(ShardId).collect();
+    for shard in shards.into_iter().filter(|_| rng.chance(0.7)) {
+        let clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
+        let mut leads =
+            clusters.filter(|cluster| cluster.groups().group(shard).role == Role::Leader);
+        let Some(leader) = leads.next().filter(|leader| leader.me().node != node) else { continue };
+        let moved = tokio::time::timeout(CALL, leader.hand_over(shard, node)).await;
+        world.say(63, || format!("{shard} to node {node}: {moved:?}"));
+    }
+}
+
+/// In quiet it is never refused, and the node may be stopped soon.
+async fn must_drain(world: &World, node: NodeId) -> Option<DrainStatus> {
+    let until = Instant::now() + SERVES_WITHIN;
+    loop {
+        match drain(world, node, DrainMode::Leaderships).await {
+            Some(status) if status.safe_to_stop => return Some(status),
+            status if Instant::now() > until => {
+                world.violated(format!("node {node} is never safe to stop: {status:?}"));
+                return None;
+            }
+            _ => sleep(Duration::from_millis(100)).await,
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Everything of one run: its machines, what runs on them, and what is written down.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use duractor::{AskError, Env, NodeBuilder, cluster::balance::Rules};
+use duractor_journal::{JournalError, NodeId};
+use tokio::{sync::Notify, time::Instant};
+
+use super::{
+    Planted,
+    barriers::Barriers,
+    deliveries::Errands,
+    history::{History, Moment},
+    leading::Calls,
+    life,
+    locks::Locks,
+    plan::Plan,
+    resource::Resource,
+    schedules::Schedules,
+};
+use crate::{
+    scenarios::{bank::Book, storage},
+    simulator::{
+        env::{SIM_START, SimEnv},
+        faults,
+        machines::{Boot, Machines, Process, Site},
+        network::Stop,
+        report::Trace,
+        rng::Rng,
+    },
+};
+
+/// The count of logs that began to rot.
+pub(super) const ROTTED: &str = "logs_rotted";
+
+/// Everything of one run.
+pub(crate) struct World {
+    pub(crate) plan: Plan,
+    pub(super) planted: Option<Planted>,
+    pub(crate) machines: Machines,
+    pub(crate) resource: Arc<Resource>,
+    pub(crate) locks: Locks,
+    pub(crate) book: Book,
+    pub(crate) errands: Errands,
+    pub(crate) schedules: Schedules,
+    pub(crate) calls: Calls,
+    pub(crate) barriers: Barriers,
+    notes: Mutex<Notes>,
+    /// All nodes lose power at the next acknowledgement.
+    pub(super) crash_at_ack: AtomicBool,
+    /// Clients and troubles end.
+    ending: AtomicBool,
+    /// A violation was found.
+    pub(crate) over: Notify,
+    begun: Instant,
+}
+
+/// What is written down of a run.
+pub(crate) struct Notes {
+    pub(crate) history: History,
+    pub(crate) trace: Trace,
+    rng: Rng,
+    /// Of what only some seeds have.
+    extra_rng: Rng,
+    pub(crate) faults: BTreeMap<&'static str, u64>,
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) violation: Option<String>,
+}
+
+impl World {
+    pub(crate) fn new(
+        plan: Plan,
+        planted: Option<Planted>,
+        mut rng: Rng,
+        print: bool,
+    ) -> Arc<Self> {
+        let machines = Machines::new(plan.nodes, plan.net.clone(), &plan.disk, &mut rng);
+        let notes = Notes {
+            history: History::default(),
+            trace: Trace::new(print),
+            rng: rng.fork(),
+            extra_rng: Rng::new(plan.extra.seed),
+            faults: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            violation: None,
+        };
+        Arc::new(Self {
+            plan,
+            planted,
+            machines,
+            resource: Arc::default(),
+            locks: Locks::default(),
+            book: Book::default(),
+            errands: Errands::default(),
+            schedules: Schedules::default(),
+            calls: Calls::default(),
+            barriers: Barriers::default(),
+            notes: Mutex::new(notes),
+            crash_at_ack: AtomicBool::new(false),
+            ending: AtomicBool::new(false),
+            over: Notify::new(),
+            begun: Instant::now(),
+        })
+    }
+
+    // ----- notes
+
+    pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn tick(&self) -> Moment {
+        self.notes().history.tick()
+    }
+
+    pub(crate) fn fork_rng(&self) -> Rng {
+        self.notes().rng.fork()
+    }
+
+    /// As [`fork_rng`](Self::fork_rng), for what only some seeds have.
+    pub(crate) fn extra_rng(&self) -> Rng {
+        self.notes().extra_rng.fork()
+    }
+
+    /// Any of the nodes.
+    pub(crate) fn any_node(&self, rng: &mut Rng) -> NodeId {
+        NodeId(1 + rng.below(u64::from(self.plan.nodes)) as u32)
+    }
+
+    /// What a clock shows that was never set and is as old as the run, in milliseconds.
+    pub(crate) fn clock_ms(&self) -> u64 {
+        SIM_START.0 + self.begun.elapsed().as_millis() as u64
+    }
+
+    pub(crate) fn is_ending(&self) -> bool {
+        self.ending.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn end(&self) {
+        self.ending.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes what is done: as part of the hash always, as text when asked for.
+    pub(crate) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+        let now = self.begun.elapsed();
+        let mut notes = self.notes();
+        notes.trace.mix(mark ^ (now.as_millis() as u64) << 32);
+        notes.trace.line(|| format!("{:>8.3} s  {}", now.as_secs_f64(), text()));
+    }
+
+    pub(crate) fn fault(&self, kind: &'static str) {
+        *self.notes().faults.entry(kind).or_default() += 1;
+    }
+
+    pub(crate) fn count(&self, what: &'static str) {
+        self.add(what, 1);
+    }
+
+    pub(crate) fn add(&self, what: &'static str, many: u64) {
+        *self.notes().counts.entry(what).or_default() += many;
+    }
+
+    /// Ends the run with a violation; the first one counts.
+    pub(crate) fn violated(&self, what: impl Into<String>) {
+        let what = what.into();
+        self.say(1, || format!("VIOLATION {what}"));
+        for process in self.processes() {
+            let Some(cluster) = process.up().cluster else { continue };
+            let (node, peers) = (process.node, cluster.transport().peers());
+            self.say(0, || format!("node {node} sees {peers:?}: {:?}", cluster.status()));
+        }
+        self.notes().violation.get_or_insert(what);
+        self.over.notify_one();
+    }
+
+    // ----- what was made to go wrong
+
+    /// Somebody heard that something is done: now all power may fail.
+    pub(super) fn heard(self: &Arc<Self>) {
+        if self.crash_at_ack.swap(false, Ordering::Relaxed) && !self.is_ending() {
+            faults::crash_at_ack(self, self.fork_rng());
+        }
+    }
+
+    /// Whether an error passes, or is no more than what was done to disks. A node whose log has stopped is
+    /// restarted in a moment; that events rotted may be heard when the disk is replaced already.
+    pub(super) fn excuses(&self, error: &AskError) -> bool {
+        match error {
+            AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)) => {
+                self.notes().counts.contains_key(ROTTED)
+                    || self.machines.nodes.values().any(|place| place.sim().disk().has_rotted())
+            }
+            AskError::NodeFailed { .. } | AskError::Journal(_) => {
+                self.machines.nodes.values().any(|place| place.sim().disk().has_failed())
+            }
+            // Any of these, in words.
+            AskError::Remote { .. } => true,
+            error => error.may_pass(),
+        }
+    }
+
+    // ----- processes
+
+    pub(super) fn place_of(&self, boot: Boot) -> Option<NodeId> {
+        self.processes().iter().find(|process| process.boot == boot).map(|process| process.node)
+    }
+}
+
+impl Site for World {
+    fn machines(&self) -> &Machines {
+        &self.machines
+    }
+
+    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::say(self, mark, text);
+    }
+
+    fn violated(&self, what: String) {
+        World::violated(self, what);
+    }
+
+    fn not_up(&self) {
+        self.count("starts_failed");
+    }
+
+    /// Where its disk is at fault, the process is restarted, as often as need be.
+    fn unfit(self: &Arc<Self>, process: &Process, what: String) {
+        if process.is_dead() {
+            return;
+        }
+        let sim = self.place(process.node).sim();
+        if !sim.disk().has_failed() && !sim.disk().has_rotted() {
+            return World::violated(self, what);
+        }
+        World::say(self, 10, || what);
+        self.stop(process.node, Stop::Killed);
+        self.restart_after(process.node, 20);
+    }
+
+    fn stopped(&self, boot: Boot) {
+        self.resource.stopped(boot);
+    }
+
+    fn env(&self, sim: &SimEnv) -> Env {
+        let mut env = sim.env();
+        let late = self.planted == Some(Planted::AckBeforeFsync);
+        let bug = late.then_some(storage::Planted::AckBeforeFsync);
+        env.disk = storage::wrap(env.disk, bug);
+        env
+    }
+
+    fn rules(&self) -> Option<Rules> {
+        // A run is over in seconds, and asks for little.
+        let rules = Rules { margin_percent: 20, least_per_s: 5, hold_ms: 400, pause_ms: 800 };
+        self.plan.extra.balanced.then_some(rules)
+    }
+
+    fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
+        life::config(self, id)
+    }
+
+    fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
+        let sim = self.place(process.node).sim();
+        // A node that finds its log damaged joins anew, and so hides that it was wrong about that.
+        let files = sim.disk().files();
+        let aside = files.iter().any(|(path, _)| path.starts_with("/data.damaged-1"));
+        if aside && !sim.disk().has_rotted() {
+            World::violated(self, format!("S: node {} set a sound log aside", process.node));
+        }
+        life::watch_log(self, process);
+        life::host(self, builder, process.boot)
+    }
+}

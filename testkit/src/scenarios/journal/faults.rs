@@ -1,0 +1,145 @@
+//! What goes wrong, one thing after the other; several last and overlap.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{Member, NodeId, Role, ShardId};
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+
+use super::{
+    plan::Trouble,
+    world::{Process, World},
+};
+use crate::simulator::{
+    env::SimEnv,
+    faults::{self, Size, away_ms, down, leader, two},
+    network::{SimNetwork, Stop},
+    rng::Rng,
+};
+
+impl faults::Nodes for World {
+    fn size(&self) -> Size {
+        let (plan, election_ms) = (&self.plan, self.plan.timing.election_max_ms);
+        Size { nodes: plan.nodes, shards: plan.log.shards, election_ms }
+    }
+
+    fn net(&self) -> &SimNetwork {
+        &self.net
+    }
+
+    fn sim(&self, id: NodeId) -> Arc<SimEnv> {
+        self.node(id).sim()
+    }
+
+    fn is_up(&self, id: NodeId) -> bool {
+        self.node(id).is_up()
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        let leads = |process: &&Arc<Process>| process.subject.group(shard).role == Role::Leader;
+        self.processes().iter().find(leads).map(|process| process.node)
+    }
+
+    fn is_ending(&self) -> bool {
+        World::is_ending(self)
+    }
+
+    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::say(self, mark, text);
+    }
+
+    fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()> {
+        let world = self.clone();
+        Box::pin(async move { World::start(&world, id).await })
+    }
+
+    fn stop(&self, id: NodeId, how: Stop) {
+        World::stop(self, id, how);
+    }
+}
+
+/// Makes trouble until the load ends.
+pub(crate) async fn make(world: Arc<World>) {
+    let mut rng = world.fork_rng();
+    let of = |trouble: &Trouble| !trouble.of_members();
+    let troubles: Vec<_> = world.plan.troubles.iter().copied().filter(of).collect();
+    while !world.is_ending() {
+        sleep(ms(1 + rng.below(2 * world.plan.trouble_ms))).await;
+        nothing_is_forgotten(&world);
+        let Some(trouble) = rng.pick(&troubles).copied() else { return };
+        if world.is_ending() {
+            return;
+        }
+        one(&world, trouble, &mut rng).await;
+    }
+}
+
+/// Invariant A: what a disk has acknowledged stays there, unless it rots. Whoever leads notices where it does
+/// not, and mends it, so that nothing else may show it.
+fn nothing_is_forgotten(world: &World) {
+    let is_sound = |member: &Member| {
+        let node = world.node(member.node);
+        node.member() == *member && !node.sim().disk().has_rotted()
+    };
+    for process in world.processes() {
+        for shard in world.shards() {
+            let forgetful = process.subject.group(shard).forgetful;
+            if let Some(member) = forgetful.into_iter().find(&is_sound) {
+                world.violated(format!("A: {member} has forgotten entries of {shard}"));
+            }
+        }
+    }
+}
+
+async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng) {
+    let node = faults::any(world, rng);
+    world.fault(trouble.name());
+    world.say(50 ^ (trouble as u64) << 8, || format!("trouble: {}", trouble.name()));
+    match trouble {
+        Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
+        Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
+        Trouble::CrashMany => faults::crash_many(world, node, rng),
+        Trouble::CrashAtAck => world.notes().crash_at_ack = true,
+        Trouble::LongAway => down(world, node, Stop::Crashed, 600 + rng.below(1_500)),
+        Trouble::CrashLoop => faults::crash_loop(world, node, rng.fork()),
+        Trouble::TwoVotes => faults::two_votes(world, rng).await,
+        Trouble::LeaderAlone => faults::leader_alone(world, rng),
+        Trouble::Cut => faults::cut(world, rng),
+        Trouble::Slow => {
+            let (from, to) = two(world, rng);
+            let (delay, ns_per_byte) = (ms(rng.below(80)), rng.below(20_000));
+            world.say(51, || format!("{from} to {to} takes {delay:?} and {ns_per_byte} ns a byte"));
+            world.net.slow(from, to, delay, ns_per_byte);
+        }
+        Trouble::Break => {
+            let (from, to) = two(world, rng);
+            world.net.break_session(from, to);
+        }
+        Trouble::Freeze => {
+            let node = if rng.chance(0.5) { leader(world, rng) } else { node };
+            world.freeze(node, 30 + rng.below(1_200));
+        }
+        Trouble::Skew => {
+            let skew = rng.below(600_000) as i64 - 300_000;
+            world.node(node).sim().set_skew_ms(skew);
+        }
+        Trouble::Stall => faults::stall(world, node, rng.fork()),
+        Trouble::FailSync => faults::fail_sync(world, node, rng),
+        Trouble::Maintain => maintain(world, node),
+        Trouble::Transfer | Trouble::Move | Trouble::Replace | Trouble::Damage => {}
+    }
+}
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn maintain(world: &Arc<World>, node: NodeId) {
+    let world = world.clone();
+    tokio::spawn(async move {
+        let Some(process) = world.process(node) else { return };
+        if let Some(Err(error)) = world.call(&process, process.subject.maintain()).await {
+            world.failed(&process, &error);
+        }
+    });
+}

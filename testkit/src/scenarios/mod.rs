@@ -1,0 +1,10 @@
+//! Duractor's own simulation scenarios, which the `sim` binary runs. Tests of an application do not
+//! need them.
+
+pub mod app;
+#[doc(hidden)]
+pub mod bank;
+pub mod cluster;
+pub mod journal;
+pub(crate) mod rare;
+pub mod storage;

@@ -1,0 +1,431 @@
+//! All seams of one node, simulated: disk, clock, entropy and offload, from one seed.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicI64, AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use duractor_journal::{
+    Env, Timestamp,
+    env::{Clock, Entropy, Offload},
+};
+use futures_util::future::BoxFuture;
+use tokio::{
+    runtime,
+    sync::Notify,
+    task::AbortHandle,
+    time::{Instant, timeout_at},
+};
+
+use crate::simulator::{
+    disk::{DiskFaults, SimDisk},
+    rng::{Rng, STEP, mix},
+    watchdog::alive,
+};
+
+/// What the simulated clock shows first: 14 November 2023, 22:13:20 UTC.
+pub const SIM_START: Timestamp = Timestamp(1_700_000_000_000);
+
+/// The simulated seams of one node, which outlive its process: make one per node, and take an
+/// [`Env`] from it for each start of the node.
+pub struct SimEnv {
+    seed: u64,
+    disk: Arc<SimDisk>,
+    clock: Arc<SimClock>,
+    entropy: Arc<SimEntropy>,
+    offload: Arc<Inline>,
+}
+
+impl SimEnv {
+    /// Seams with a disk that has no faults but what a crash does. Use it within one runtime with
+    /// a paused clock, as [`run_sim`] makes it.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self::with_faults(seed, DiskFaults::default())
+    }
+
+    /// Seams with a disk that behaves so.
+    #[must_use]
+    pub fn with_faults(seed: u64, faults: DiskFaults) -> Self {
+        Self::made(seed, SimClock::after(Duration::ZERO), |seed| SimDisk::new(seed, faults))
+    }
+
+    /// The seams of a node that was in use for so long and left this disk, which is copied.
+    pub(crate) fn used(seed: u64, disk: &SimDisk, time: Duration) -> Self {
+        Self::made(seed, SimClock::after(time), |seed| disk.fork(seed))
+    }
+
+    /// The same node with an empty disk: its clock goes on.
+    pub(crate) fn emptied(&self, seed: u64) -> Self {
+        Self::made(seed, self.clock.clone(), |seed| self.disk.emptied(seed))
+    }
+
+    fn made(seed: u64, clock: Arc<SimClock>, disk: impl FnOnce(u64) -> Arc<SimDisk>) -> Self {
+        let mut rng = Rng::new(seed);
+        let disk = disk(rng.next_u64());
+        let entropy = Arc::new(SimEntropy { state: AtomicU64::new(rng.next_u64()) });
+        Self { seed, disk, clock, entropy, offload: Arc::default() }
+    }
+
+    /// The seams for the process that runs now. After a crash take new ones: through the old ones
+    /// the disk cannot be reached any more.
+    #[must_use]
+    pub fn env(&self) -> Env {
+        Env {
+            clock: Arc::clone(&self.clock) as _,
+            entropy: Arc::clone(&self.entropy) as _,
+            disk: self.disk.mount(),
+            offload: Arc::clone(&self.offload) as _,
+        }
+    }
+
+    /// The seed that everything follows from.
+    #[must_use]
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// The node's disk.
+    #[must_use]
+    pub fn disk(&self) -> &Arc<SimDisk> {
+        &self.disk
+    }
+
+    /// Sets how far the node's clock is ahead of the others, in milliseconds; below 0 it is behind.
+    pub fn set_skew_ms(&self, skew_ms: i64) {
+        self.clock.skew_ms.store(skew_ms, Ordering::Relaxed);
+    }
+
+    /// What the node's clock shows where it is not wrong.
+    #[must_use]
+    pub fn time(&self) -> Timestamp {
+        self.clock.time()
+    }
+
+    /// So much time passes at once by the node's clock, and by nothing else: timers do not notice.
+    pub fn pass(&self, time: Duration) {
+        self.clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Holds the node's workers up for so long from now, as a disk does that is slow to sync: what
+    /// is handed to them waits.
+    pub fn stall(&self, time: Duration) {
+        self.offload.stall.set(Some(Instant::now() + time));
+    }
+
+    /// Ends that before its time.
+    pub fn end_stall(&self) {
+        self.offload.stall.set(None);
+        self.offload.stall.ended.notify_waiters();
+    }
+
+    /// Loses power: workers are aborted before their next step, and the disk keeps what it draws.
+    pub fn crash(&self) {
+        self.offload.abort();
+        self.disk.crash();
+    }
+
+    /// Ends the process alone, as SIGKILL does: workers are aborted before their next step, and
+    /// the disk keeps everything.
+    pub fn kill(&self) {
+        self.offload.abort();
+        self.disk.kill();
+    }
+}
+
+/// Runs a test on simulated seams, on one thread and with tokio's clock paused: it jumps to the
+/// next timer when nothing else is left to do. A panic is reported with the seed.
+///
+/// ```
+/// use duractor_testkit::run_sim;
+/// use std::time::Duration;
+///
+/// let waited = run_sim(7, async |sim| {
+///     let before = sim.env().clock.now();
+///     tokio::time::sleep(Duration::from_secs(3_600)).await;
+///     sim.env().clock.now().since(before)
+/// });
+/// assert_eq!(waited, Duration::from_secs(3_600));
+/// ```
+///
+/// # Panics
+/// If the test does, or if the operating system gives no runtime.
+pub fn run_sim<T>(seed: u64, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
+    run_sim_with(seed, DiskFaults::default(), test)
+}
+
+/// As [`run_sim`], on a disk that behaves so.
+///
+/// # Panics
+/// As [`run_sim`] does.
+pub fn run_sim_with<T>(seed: u64, faults: DiskFaults, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
+    let _told = TellSeed(seed);
+    let runtime = paused_runtime().expect("a runtime for the simulation");
+    runtime.block_on(async { test(SimEnv::with_faults(seed, faults)).await })
+}
+
+/// One thread, and a clock that jumps to the next timer when nothing else is left to do.
+pub(crate) fn paused_runtime() -> io::Result<runtime::Runtime> {
+    let mut builder = runtime::Builder::new_current_thread();
+    builder.on_thread_park(alive).enable_time().start_paused(true).build()
+}
+
+struct TellSeed(u64);
+
+impl Drop for TellSeed {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("failed with seed {}: the same run follows from run_sim({0}, ..)", self.0);
+        }
+    }
+}
+
+/// Follows tokio's clock from [`SIM_START`].
+#[derive(Default)]
+struct SimClock {
+    /// Tokio's time when this clock began.
+    base: OnceLock<Instant>,
+    /// What it showed then, in milliseconds from its start, and by how much it was set forward since.
+    passed_ms: AtomicU64,
+    skew_ms: AtomicI64,
+}
+
+impl SimClock {
+    /// One that has been going on for so long.
+    fn after(time: Duration) -> Arc<Self> {
+        let clock = Self { passed_ms: AtomicU64::new(time.as_millis() as u64), ..Self::default() };
+        // Time counts from here where there is a runtime already.
+        clock.time();
+        Arc::new(clock)
+    }
+
+    /// What it shows where it is not wrong.
+    fn time(&self) -> Timestamp {
+        // Without a runtime tokio would tell the real time.
+        let passed = runtime::Handle::try_current().map_or(0, |_| {
+            let now = Instant::now();
+            now.saturating_duration_since(*self.base.get_or_init(|| now)).as_millis() as u64
+        });
+        Timestamp(SIM_START.0 + self.passed_ms.load(Ordering::Relaxed) + passed)
+    }
+}
+
+impl Clock for SimClock {
+    fn now(&self) -> Timestamp {
+        let skew_ms = self.skew_ms.load(Ordering::Relaxed);
+        Timestamp(self.time().0.saturating_add_signed(skew_ms))
+    }
+}
+
+struct SimEntropy {
+    state: AtomicU64,
+}
+
+impl Entropy for SimEntropy {
+    fn next_u64(&self) -> u64 {
+        mix(self.state.fetch_add(STEP, Ordering::Relaxed))
+    }
+}
+
+/// Runs jobs at once, and workers as tasks of the runtime.
+#[derive(Default)]
+struct Inline {
+    workers: Mutex<Vec<AbortHandle>>,
+    stall: Arc<Stall>,
+}
+
+/// What holds workers up.
+#[derive(Default)]
+struct Stall {
+    until: Mutex<Option<Instant>>,
+    /// It ended before its time.
+    ended: Notify,
+}
+
+impl Stall {
+    fn set(&self, until: Option<Instant>) {
+        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+    }
+
+    /// Until when, if it is not over.
+    fn until(&self) -> Option<Instant> {
+        let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
+        until.filter(|until| *until > Instant::now())
+    }
+
+    /// Then, or when it ends before its time.
+    async fn over(self: Arc<Self>, until: Instant) {
+        let _ = timeout_at(until, self.ended.notified()).await;
+    }
+}
+
+impl Inline {
+    fn abort(&self) {
+        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        for worker in workers.drain(..) {
+            worker.abort();
+        }
+    }
+}
+
+impl Offload for Inline {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
+    fn worker(&self, _name: &str, work: BoxFuture<'static, ()>) {
+        let work = Worker { work, stall: self.stall.clone(), waits: None };
+        let worker = tokio::spawn(work).abort_handle();
+        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        workers.retain(|worker| !worker.is_finished());
+        workers.push(worker);
+    }
+}
+
+/// A worker that goes on only while nothing holds it up.
+struct Worker {
+    work: BoxFuture<'static, ()>,
+    stall: Arc<Stall>,
+    waits: Option<BoxFuture<'static, ()>>,
+}
+
+impl Future for Worker {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        loop {
+            if let Some(waits) = &mut self.waits {
+                if waits.as_mut().poll(context).is_pending() {
+                    return Poll::Pending;
+                }
+                self.waits = None;
+            }
+            let Some(until) = self.stall.until() else { return self.work.as_mut().poll(context) };
+            self.waits = Some(Box::pin(self.stall.clone().over(until)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn clock(sim: &SimEnv) -> u64 {
+        sim.env().clock.now().0 - SIM_START.0
+    }
+
+    #[test]
+    fn the_clock_follows_tokios_and_its_skew() {
+        run_sim(1, async |sim| {
+            assert_eq!(clock(&sim), 0);
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+            assert_eq!(clock(&sim), 1_500);
+            sim.set_skew_ms(250);
+            assert_eq!(clock(&sim), 1_750);
+            sim.set_skew_ms(-1_000);
+            assert_eq!(clock(&sim), 500);
+            sim.pass(Duration::from_secs(60));
+            assert_eq!((clock(&sim), sim.time().0 - SIM_START.0), (60_500, 61_500));
+        });
+        assert_eq!(clock(&SimEnv::new(1)), 0, "no runtime, no time");
+    }
+
+    #[test]
+    fn entropy_follows_from_the_seed() {
+        let draw = |seed| {
+            let env = SimEnv::new(seed).env();
+            [env.entropy.next_u64(), env.entropy.next_u64()]
+        };
+        assert_eq!(draw(1), draw(1));
+        assert_ne!(draw(1), draw(2));
+        assert_ne!(draw(1)[0], draw(1)[1]);
+    }
+
+    #[test]
+    fn jobs_run_at_once() {
+        run_sim(1, async |sim| {
+            let job = sim.env().offload(|| 7);
+            assert_eq!(job.await, Some(7));
+        });
+    }
+
+    /// A worker that appends to a file for ever.
+    fn start_worker(sim: &SimEnv) -> std::io::Result<()> {
+        let env = sim.env();
+        let file = env.disk.create(Path::new("/log"))?;
+        env.disk.sync_dir(Path::new("/"))?;
+        let work = async move {
+            for at in 0.. {
+                if file.write_at(at, b"x").and_then(|()| file.sync_data()).is_err() {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        env.offload.worker("appender", Box::pin(work));
+        Ok(())
+    }
+
+    #[test]
+    fn workers_end_with_their_process() -> std::io::Result<()> {
+        run_sim(1, async |sim| {
+            start_worker(&sim)?;
+            tokio::time::sleep(Duration::from_millis(95)).await;
+            let written = sim.disk().peek(Path::new("/log"));
+            assert_eq!(written.as_ref().map(Vec::len), Some(10));
+            let old = sim.env();
+            sim.crash();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(sim.disk().peek(Path::new("/log")), written);
+            assert!(old.disk.open(Path::new("/log")).is_err());
+            assert!(sim.env().disk.open(Path::new("/log")).is_ok());
+            Ok(())
+        })
+    }
+
+    #[test]
+    fn a_stalled_worker_waits() -> std::io::Result<()> {
+        run_sim(1, async |sim| {
+            start_worker(&sim)?;
+            tokio::time::sleep(Duration::from_millis(95)).await;
+            let written = |sim: &SimEnv| sim.disk().peek(Path::new("/log")).map(|log| log.len());
+            assert_eq!(written(&sim), Some(10));
+            sim.stall(Duration::from_millis(100));
+            tokio::time::sleep(Duration::from_millis(90)).await;
+            assert_eq!(written(&sim), Some(10));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let before = written(&sim);
+            assert!(before > Some(10));
+            sim.stall(Duration::from_secs(3_600));
+            tokio::time::sleep(Duration::from_millis(90)).await;
+            assert_eq!(written(&sim), before);
+            sim.end_stall();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            assert!(written(&sim) > before);
+            Ok(())
+        })
+    }
+
+    #[test]
+    fn runs_of_a_seed_are_equal() {
+        let run = |seed| {
+            run_sim(seed, async |sim| {
+                start_worker(&sim).map_err(|error| error.kind())?;
+                let env = sim.env();
+                tokio::time::sleep(Duration::from_millis(env.entropy.next_u64() % 1_000)).await;
+                sim.crash();
+                Ok::<_, std::io::ErrorKind>((sim.disk().trace_hash(), clock(&sim)))
+            })
+        };
+        assert_eq!(run(3), run(3));
+        assert_ne!(run(3), run(4));
+    }
+}

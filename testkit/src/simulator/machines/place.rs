@@ -1,0 +1,104 @@
+//! A machine: a disk, and perhaps a process.
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering},
+};
+
+use duractor::{Node, cluster::Cluster};
+use duractor_journal::NodeId;
+use tokio::{sync::Notify, task::AbortHandle, time::Instant};
+
+use super::{Boot, wires::Wires};
+use crate::simulator::env::SimEnv;
+
+/// A machine: a disk, and perhaps a process.
+pub(crate) struct Place {
+    pub(crate) id: NodeId,
+    state: Mutex<PlaceState>,
+    pub(super) changed: Notify,
+}
+
+pub(super) struct PlaceState {
+    pub(super) sim: Arc<SimEnv>,
+    pub(super) disks: u64,
+    /// The process, from when it starts.
+    pub(super) process: Option<Arc<Process>>,
+    pub(super) life: Option<AbortHandle>,
+    /// Until when it stands still, if it does.
+    pub(super) frozen: Option<Instant>,
+}
+
+/// A process, while it lives.
+pub(crate) struct Process {
+    pub(crate) node: NodeId,
+    pub(crate) boot: Boot,
+    pub(super) wires: Arc<Wires>,
+    pub(super) dead: AtomicBool,
+    pub(super) up: Mutex<Up>,
+}
+
+/// What of a process is up.
+#[derive(Default, Clone)]
+pub(crate) struct Up {
+    pub(crate) cluster: Option<Cluster>,
+    pub(crate) host: Option<Arc<Node>>,
+}
+
+impl Process {
+    pub(crate) fn is_dead(&self) -> bool {
+        self.dead.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn up(&self) -> Up {
+        self.lock().clone()
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Up> {
+        self.up.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Place {
+    pub(super) fn new(id: NodeId, sim: SimEnv) -> Self {
+        let sim = Arc::new(sim);
+        let state = PlaceState { sim, disks: 0, process: None, life: None, frozen: None };
+        Self { id, state: Mutex::new(state), changed: Notify::new() }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, PlaceState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn sim(&self) -> Arc<SimEnv> {
+        self.lock().sim.clone()
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.lock().process.is_some()
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.lock().frozen.is_some()
+    }
+
+    /// Has its process stand still until then. False where there is none, or it does for as long already.
+    pub(super) fn freeze(&self, until: Instant) -> bool {
+        let mut state = self.lock();
+        let longer = state.frozen.is_none_or(|end| end < until) && state.process.is_some();
+        if longer {
+            state.frozen = Some(until);
+        }
+        longer
+    }
+
+    pub(super) async fn thawed(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if !self.is_frozen() {
+                return;
+            }
+            changed.await;
+        }
+    }
+}

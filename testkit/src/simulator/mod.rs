@@ -1,0 +1,11 @@
+//! The deterministic simulator: clock, entropy, disk, network and machines, all driven by one seed.
+
+pub mod disk;
+pub mod env;
+pub(crate) mod faults;
+pub(crate) mod frames;
+pub(crate) mod machines;
+pub mod network;
+pub(crate) mod report;
+pub mod rng;
+pub(crate) mod watchdog;
