@@ -13,10 +13,8 @@ use crate::{
         settings::EntitySettings,
         state_machine::image,
         system_state::Reserved,
-        txn::{
-            Decide, DoTogether, Prepare,
-            coordinator::{Commit, Coordinator, Look, Resolve},
-        },
+        txn::{Decide, DoTogether, Prepare},
+        txn_coordinator::{Commit, Coordinator, Look, Resolve},
     },
     net::link::fuzzing,
 };

@@ -208,7 +208,7 @@ pub use entity::{
     durable_state::{DurableState, Replace, Replaced},
     effect::{Effect, Handle, Persist, Unanswered},
     erased_effect::SideError,
-    error::{AskError, NodeError},
+    error::AskError,
     event_sourced::{CommandSet, EventSourced},
     pending_work::{FollowUps, PendingDelivery, SetReminder},
     settings::{EntitySettings, Eviction},
@@ -220,6 +220,7 @@ pub use node::{
 pub use runtime::{
     command_counters::LedgerCounts,
     entity_ref::{Ask, AskStale, EntityRef, Stale},
+    error::NodeError,
     history::Recorded,
 };
 pub use services::{

@@ -36,14 +36,20 @@ mod pages;
 pub mod process;
 pub mod projection;
 pub mod recorded;
+#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 mod scenarios;
 pub mod sim;
+#[cfg_attr(
+    all(feature = "no-scenarios", not(feature = "tools")),
+    allow(dead_code, reason = "parts of the simulator serve only the scenarios")
+)]
 mod simulator;
 pub mod stage;
 
 // What `sim_test` makes names this crate.
 extern crate self as duractor_testkit;
 
+#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{bank, cluster as nodes, journal as cluster, storage as consistency};
 pub use simulator::{disk, env, network, rng};

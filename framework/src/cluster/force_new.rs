@@ -15,13 +15,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     data_dir::{
-        identity::{Identity, Stage, file_error},
+        identity::{Identity, Stage},
         set_aside,
     },
     model::error::ClusterError,
     protocol::groups::Groups,
     start::Parts,
 };
+use crate::cluster::model::error::file_error;
 
 /// The snapshot store's file in a node's data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots.redb";

@@ -273,3 +273,10 @@ fn distance(a: &str, b: &str) -> usize {
     }
     row[b.len()]
 }
+
+impl Default for Config {
+    fn default() -> Self {
+        // A test loads them: they are fit.
+        Loader::new().load().expect("the defaults are a configuration")
+    }
+}

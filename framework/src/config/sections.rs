@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     error::{ConfigError, Problem, redact},
     keys::KEYS,
-    load::Loader,
 };
 
 /// Everything that can be set of a node. Made by a [`Loader`]; [`Config::default`] has the defaults.
@@ -166,13 +165,6 @@ section! {
         max_batch_events: usize,
         /// Bytes of one batch.
         max_batch_bytes: usize,
-    }
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        // A test loads them: they are fit.
-        Loader::new().load().expect("the defaults are a configuration")
     }
 }
 

@@ -85,6 +85,14 @@ macro_rules! command_sets_up_to {
 
 command_sets_up_to!(A B C D F G H I J K L M N O P Q R S T U V W X Y);
 
+/// Refuses a command that the kind does not list.
+pub(crate) fn check_known<E: Handle<C>, C: Command>() -> Result<(), AskError> {
+    if E::Commands::contains(TypeId::of::<C>()) {
+        return Ok(());
+    }
+    Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command: C::NAME.to_owned() })
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;

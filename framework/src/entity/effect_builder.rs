@@ -10,6 +10,7 @@ use duractor_journal::{EntityId, Timestamp};
 use crate::{
     codec::{CodecError, command::Command},
     entity::{
+        command_set::check_known,
         context::SideContext,
         delivery_outcome::{self, Outcome},
         effect::{Effect, Handle, Unanswered},
@@ -19,7 +20,6 @@ use crate::{
         event_sourced::EventSourced,
         system_state::{Call, Then, When, Wish},
     },
-    runtime::entity_ref::check_known,
 };
 
 /// What an effect wants delivered.

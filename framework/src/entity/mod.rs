@@ -19,3 +19,5 @@ pub(crate) mod settings;
 pub(crate) mod state_machine;
 pub(crate) mod system_state;
 pub(crate) mod txn;
+pub(crate) mod txn_coordinator;
+pub(crate) mod txn_envelope;

@@ -19,12 +19,13 @@ use crate::{
     codec::{Schema, SchemaError, check_schemas, command::Command, event::Event},
     entity::{
         context::Kinds,
-        error::{AskError, NodeError},
+        error::AskError,
         event_sourced::{CommandSet, EventSourced},
         system_state::is_reserved,
         txn::DoTogether,
     },
     runtime::{
+        error::NodeError,
         handoff::Entities,
         mailbox::Kind,
         node_context::{AnyKind, Shard, Shared},

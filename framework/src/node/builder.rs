@@ -20,10 +20,9 @@ use super::{
 use crate::{
     cluster::Cluster,
     entity::{
-        error::NodeError, event_sourced::EventSourced, system_state::is_reserved,
-        txn::coordinator::Coordinator,
+        event_sourced::EventSourced, system_state::is_reserved, txn_coordinator::Coordinator,
     },
-    runtime::{mailbox::Kind, node_context::Shared},
+    runtime::{error::NodeError, mailbox::Kind, node_context::Shared},
     services::{
         coordination::{Barriers, Leases, Locks, Permits, Semaphores, SessionOptions, Warden},
         leader::{Forward, Handlers, Leader, Setup},

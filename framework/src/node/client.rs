@@ -20,9 +20,10 @@ use crate::{
     codec::command::Command,
     config::Config,
     entity::{
-        effect::Handle, erased_effect::Options, error::AskError, event_sourced::EventSourced,
+        command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
+        event_sourced::EventSourced,
     },
-    runtime::entity_ref::{check_known, draw_request_id, send_off},
+    runtime::entity_ref::{draw_request_id, send_off},
     services::query::keys::{Keys, PATIENCE, Search},
     sharding::router::{Outgoing, Router, Way},
     support::task::deadline,

@@ -19,15 +19,12 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::Cluster,
-    entity::{
-        context::Kinds,
-        error::{AskError, NodeError},
-        event_sourced::EventSourced,
-    },
+    entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{
         command_counters::LedgerCounts,
         dispatch,
         entity_ref::{EntityRef, find_kind},
+        error::NodeError,
         metrics::publish,
         node_context::Shared,
         ownership_watcher::AllKinds,

@@ -13,6 +13,7 @@ use tokio::{
 use crate::{
     codec::command::Command,
     entity::{
+        command_set::check_known,
         context::{Kinds, SideContext},
         effect::Handle,
         envelope::{asked, told},
@@ -489,12 +490,4 @@ impl SideContext {
 pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<Kind<E>>, AskError> {
     let kind = kinds.get(&TypeId::of::<E>()).and_then(|kind| kind.clone().downcast().ok());
     kind.ok_or(AskError::NotRegistered { kind: E::KIND })
-}
-
-/// Refuses a command that the kind does not list.
-pub(crate) fn check_known<E: Handle<C>, C: Command>() -> Result<(), AskError> {
-    if E::Commands::contains(TypeId::of::<C>()) {
-        return Ok(());
-    }
-    Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command: C::NAME.to_owned() })
 }

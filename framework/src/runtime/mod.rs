@@ -8,6 +8,7 @@ pub(crate) mod actor;
 pub(crate) mod command_counters;
 pub(crate) mod dispatch;
 pub(crate) mod entity_ref;
+pub(crate) mod error;
 pub(crate) mod handoff;
 pub(crate) mod history;
 pub(crate) mod idle_tracker;

@@ -22,7 +22,8 @@ use crate::{
         pending_work::FollowUps,
         settings::Eviction,
         system_state::{Judgement, Meta, Origin, is_reserved},
-        txn::{Decide, DoTogether, Part, Prepare, RawStep, envelope::Stepping},
+        txn::{Decide, DoTogether, Part, Prepare, RawStep},
+        txn_envelope::Stepping,
     },
     runtime::{
         idle_tracker::Idle,

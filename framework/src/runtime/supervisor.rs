@@ -15,8 +15,8 @@ use std::{
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 
 use crate::{
-    entity::error::NodeError,
     runtime::{
+        error::NodeError,
         metrics::publish,
         node_context::{AnyKind, ShardMessage, Shared, Spawned, Startable},
     },

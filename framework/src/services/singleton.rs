@@ -24,11 +24,12 @@ use crate::{
     entity::{
         context::Kinds,
         erased_effect::{SideError, panic_text},
-        error::{AskError, NodeError},
+        error::AskError,
         event_sourced::EventSourced,
     },
     runtime::{
         entity_ref::EntityRef,
+        error::NodeError,
         node_context::{Guest, Shard, Shared},
     },
     sharding::{

@@ -2,7 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::{future::IntoFuture, sync::Arc, sync::atomic::Ordering::SeqCst, time::Duration};
+use std::{
+    future::IntoFuture,
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
 
 use duractor::{AskError, EntitySettings, Node, TookEffect};
 use duractor_journal::{JournalError, ShardId};

@@ -7,8 +7,9 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use super::{
-    inbound, members, membership_check,
+    inbound, members, membership_query,
     propose::Gate,
+    registry::Hub,
     replica::{Parts, Replica},
     status::{GroupStatus, Role},
 };
@@ -25,7 +26,7 @@ impl Replica {
     }
 
     /// Follows the engine: opens and closes the gate for writes, and tells who owns the shard.
-    async fn watch(self: Arc<Self>) {
+    async fn watch(self: Arc<Self>, hub: &Hub) {
         let (mut changes, mut heard) = (self.raft.server_metrics(), self.raft.metrics());
         let tick = Duration::from_millis(self.timing.heartbeat_ms);
         let mut half_way = None;
@@ -41,7 +42,7 @@ impl Replica {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
-            self.hub.owned(self.shard, ownership);
+            hub.owned(self.shard, ownership);
             self.tick_where_needed(tick);
             let leading = self.raft.server_metrics().borrow_watched().state == ServerState::Leader;
             let waiting_to_serve = leading && !matches!(ownership, Ownership::Mine { .. });
@@ -77,7 +78,7 @@ impl Replica {
                 return;
             }
             status = self.status();
-            self.hub.changed(self.shard, &status);
+            hub.changed(self.shard, &status);
         }
     }
 
@@ -159,13 +160,14 @@ pub(crate) struct ReplicaActor;
 /// What ends with the actor.
 pub(crate) struct Running {
     replica: Arc<Replica>,
+    hub: Arc<Hub>,
     tasks: Vec<AbortHandle>,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
-        if self.replica.hub.stopped(&self.replica) {
+        if self.hub.stopped(&self.replica) {
             self.replica.proposals.set_gate(Gate::Closed { leader: None });
         }
     }
@@ -174,31 +176,31 @@ impl Drop for Running {
 impl Actor for ReplicaActor {
     type Msg = ReplicaMessage;
     type State = Running;
-    type Arguments = Parts;
+    type Arguments = (Parts, Arc<Hub>);
 
     async fn pre_start(
         &self,
         myself: ActorRef<ReplicaMessage>,
-        parts: Parts,
+        (parts, hub): Self::Arguments,
     ) -> Result<Running, ActorProcessingErr> {
         let replica = Replica::new(parts).await?;
         let (inbox, requests) = mpsc::unbounded_channel();
         replica.peers.serve(replica.shard, inbox);
-        let watching = replica.clone();
+        let (watching, observers) = (replica.clone(), hub.clone());
         let watch = tokio::spawn(async move {
-            watching.watch().await;
+            watching.watch(&observers).await;
             // The actor may be gone already.
             let _ = myself.cast(ReplicaMessage::Stopped);
         });
         let tasks = vec![
             watch.abort_handle(),
             tokio::spawn(replica.clone().stand_when_unbound()).abort_handle(),
-            tokio::spawn(membership_check::watch(replica.clone())).abort_handle(),
+            tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
             tokio::spawn(replica.proposals.clone().run(replica.raft.clone())).abort_handle(),
         ];
-        replica.hub.started(replica.shard, replica.clone());
-        Ok(Running { replica, tasks })
+        hub.started(replica.shard, replica.clone());
+        Ok(Running { replica, hub, tasks })
     }
 
     async fn handle(

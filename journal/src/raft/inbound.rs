@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    checkpoint, membership_check,
+    checkpoint, checkpoint_receive, membership_query,
     network::stream_result,
     peers::Inbound,
     replica::Replica,
@@ -128,18 +128,20 @@ async fn answer(replica: &Replica, request: &Inbound, call: Call) -> Answer {
             Err(error) => Answer::Refused(error.to_string()),
         },
         Call::CheckpointBegin { vote, cut } => {
-            checkpoint::begin(replica, request.from, vote, cut).await
+            checkpoint_receive::begin(replica, request.from, vote, cut).await
         }
         Call::CheckpointChunk { at, bytes } => {
-            checkpoint::chunk(replica, request.from, at, bytes).await
+            checkpoint_receive::chunk(replica, request.from, at, bytes).await
         }
-        Call::CheckpointEnd { vote, at } => checkpoint::end(replica, request.from, vote, at).await,
+        Call::CheckpointEnd { vote, at } => {
+            checkpoint_receive::end(replica, request.from, vote, at).await
+        }
         Call::RepairBegin => checkpoint::cut(&replica.log)
             .map_or_else(|| Answer::Refused("nothing is applied yet".into()), Answer::Cut),
         Call::RepairChunk { at, epoch, cursor } => {
             let cut = (at, Term(epoch));
             replica.giving.chunk(&replica.log, request.from, cut, cursor).await
         }
-        Call::Members => membership_check::answer(replica),
+        Call::Members => membership_query::answer(replica),
     }
 }

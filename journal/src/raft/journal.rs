@@ -467,7 +467,7 @@ impl LogJournal {
     /// leader on this node counts on nobody for longer than that. Until this is called it takes its own for
     /// theirs.
     pub fn limit_lease(&self, election_max_ms: u64) {
-        self.hub.limit_lease(election_max_ms);
+        self.hub.lease_limit.set(election_max_ms);
     }
 
     /// How many sealed files and segments the log has, and how many bytes they take.

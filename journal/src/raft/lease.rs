@@ -21,7 +21,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -168,6 +171,24 @@ fn quorum(
     }
     seen.sort_unstable();
     seen.into_iter().nth_back(voters.len() / 2)
+}
+
+/// An upper bound for the leases of all replicas on a node: the election timeout of the other nodes,
+/// in milliseconds. See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
+pub(crate) struct LeaseLimit(AtomicU64);
+
+impl LeaseLimit {
+    pub(crate) fn unlimited() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+
+    pub(crate) fn set(&self, election_max_ms: u64) {
+        self.0.store(election_max_ms, Ordering::Release);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
 }
 
 #[cfg(test)]

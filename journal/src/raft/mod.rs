@@ -29,6 +29,8 @@
 //! | `mender.rs` | damaged files that are reported get replaced |
 //! | `journal.rs` | `LogJournal`: the port on top of all that |
 
+pub(crate) mod checkpoint_receive;
+pub(crate) mod membership_query;
 pub(crate) mod status;
 
 pub(crate) mod runtime;

@@ -8,10 +8,12 @@ use std::{
     },
 };
 
-use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
+use openraft::{
+    Raft, errors::ClientWriteError, raft::ClientWriteResult, storage::RaftStateMachine,
+};
 use tokio::sync::Notify;
 
-use super::types::{Group, Raft, Reply, from_log_id};
+use super::types::{Group, Reply, from_log_id};
 use crate::{
     buggify::buggify,
     error::JournalError,
@@ -294,7 +296,7 @@ impl Proposals {
     }
 
     /// Proposes what waits, for as long as `raft` works.
-    pub(crate) async fn run(self: Arc<Self>, raft: Raft) {
+    pub(crate) async fn run<M: RaftStateMachine<Group>>(self: Arc<Self>, raft: Raft<Group, M>) {
         let mut builder = OpsBuilder::new(self.shard);
         loop {
             let Some((tag, ops)) = self.next_entry(&mut builder) else {

@@ -3,13 +3,14 @@
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::stream;
 use tokio::sync::{Notify, mpsc};
 
 use super::{
+    lease::LeaseLimit,
     replica::Replica,
     status::{GroupStatus, Role},
 };
@@ -42,7 +43,7 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     closing: AtomicBool,
     /// See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
-    others_elect_ms: AtomicU64,
+    pub(crate) lease_limit: Arc<LeaseLimit>,
     /// Woken when a replica starts or stops, or an ownership changes.
     pub(crate) moved: Notify,
 }
@@ -55,7 +56,7 @@ impl Hub {
         Arc::new(Self {
             state: Mutex::new(state),
             closing: AtomicBool::new(false),
-            others_elect_ms: AtomicU64::new(u64::MAX),
+            lease_limit: Arc::new(LeaseLimit::unlimited()),
             moved: Notify::new(),
         })
     }
@@ -71,14 +72,6 @@ impl Hub {
 
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn limit_lease(&self, election_max_ms: u64) {
-        self.others_elect_ms.store(election_max_ms, Ordering::Release);
-    }
-
-    pub(crate) fn others_elect_ms(&self) -> u64 {
-        self.others_elect_ms.load(Ordering::Acquire)
     }
 
     /// The replica of a shard, if it runs here.

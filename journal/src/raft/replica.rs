@@ -13,18 +13,17 @@ use tokio::{sync::Notify, time::Instant};
 use super::{
     checkpoint::Receiving,
     lagging::Behind,
-    lease::Lease,
+    lease::{Lease, LeaseLimit},
     log_store::{Alarm, Store},
     membership_check::Standing,
     network::Network,
     peers::Peers,
     propose::Proposals,
-    registry::Hub,
     repair::Giving,
     state_machine::Machine,
     status::{GroupStatus, Role, Timing},
     types::{
-        Group, Raft, RaftMembership, StoredMembership, decode_vote, members, raft_config,
+        Group, RaftMembership, StoredMembership, decode_vote, members, raft_config,
         stored_membership,
     },
     votes::Votes,
@@ -38,6 +37,8 @@ use crate::{
     log::group_log::GroupLog,
     transport::Member,
 };
+
+type Raft = openraft::Raft<Group, Machine>;
 
 /// A replica's parts.
 pub(crate) struct Replica {
@@ -59,7 +60,7 @@ pub(crate) struct Replica {
     pub(crate) giving: Giving,
     /// Before this, no vote is given, and none is asked for: see [`bound`].
     pub(super) bound_until: Instant,
-    pub(super) hub: Arc<Hub>,
+    lease_limit: Arc<LeaseLimit>,
 }
 
 /// What a replica is made from.
@@ -68,7 +69,7 @@ pub(crate) struct Parts {
     pub(crate) log: GroupLog,
     pub(crate) peers: Arc<Peers>,
     pub(crate) proposals: Arc<Proposals>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) lease_limit: Arc<LeaseLimit>,
     pub(crate) timing: Timing,
     pub(crate) alarm: Alarm,
 }
@@ -103,7 +104,7 @@ fn votes_alone(stored: Option<StoredMembership>, me: u64) -> bool {
 
 impl Replica {
     pub(super) async fn new(parts: Parts) -> Result<Arc<Self>, ActorProcessingErr> {
-        let Parts { log, peers, proposals, hub, timing, alarm } = parts;
+        let Parts { log, peers, proposals, lease_limit, timing, alarm } = parts;
         let shard = log.shard();
         let patience = Duration::from_millis(timing.election_max_ms * 2);
         let me = peers.me().to_u64();
@@ -143,7 +144,7 @@ impl Replica {
             receiving,
             giving: Giving::default(),
             bound_until,
-            hub,
+            lease_limit,
         }))
     }
 
@@ -259,7 +260,7 @@ impl Replica {
         let members = metrics.membership_config.membership();
         if complete {
             let seen = self.lease.seen_by_quorum(metrics.current_term, members);
-            return self.lease.left(seen, self.hub.others_elect_ms());
+            return self.lease.left(seen, self.lease_limit.get());
         }
         let me = self.me().to_u64();
         let votes = members.voter_ids().any(|voter| voter == me);
@@ -303,7 +304,7 @@ impl Replica {
 
     /// See [`Journal::is_confirmed`](crate::Journal::is_confirmed).
     pub(crate) fn is_confirmed(&self, epoch: Term) -> bool {
-        self.lease.is_known(self.hub.others_elect_ms())
+        self.lease.is_known(self.lease_limit.get())
             && self.log.state().epoch == epoch
             && !buggify("lease_unused")
     }
@@ -322,7 +323,7 @@ impl Replica {
             && let Ok(read) = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await
         {
             let seen = self.seen_by_quorum(&read).await;
-            if self.lease.holds(seen, self.hub.others_elect_ms()) {
+            if self.lease.holds(seen, self.lease_limit.get()) {
                 return Ok((read, seen));
             }
         }

@@ -98,11 +98,18 @@ impl State {
             log: common.log.group(shard),
             peers: common.peers.clone(),
             proposals: proposals.clone(),
-            hub: common.hub.clone(),
+            lease_limit: common.hub.lease_limit.clone(),
             timing: common.timing,
             alarm: common.alarm.clone(),
         };
-        match Actor::spawn_linked(None, ReplicaActor, parts, myself.get_cell()).await {
+        match Actor::spawn_linked(
+            None,
+            ReplicaActor,
+            (parts, common.hub.clone()),
+            myself.get_cell(),
+        )
+        .await
+        {
             Ok((replica, _)) => {
                 self.running.insert(replica.get_id(), shard);
                 life.now = Now::Runs(replica);

@@ -59,8 +59,6 @@ pub(crate) type RaftEntry = openraft::alias::EntryOf<Group>;
 pub(crate) type RaftMembership = Membership<u64, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Group>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Group>;
-pub(crate) type Raft = openraft::Raft<Group, super::state_machine::Machine>;
-
 /// Hears of the end of a proposal.
 pub(crate) struct Reply<T>(Box<dyn FnOnce(T) + Send>);
 

@@ -283,3 +283,19 @@ impl<E: EventSourced> Writer<'_, E> {
         saved.map(drop).map_err(|error| format!("the given snapshot: {error}"))
     }
 }
+
+impl<E: EventSourced> EntityTestKit<E> {
+    /// A new entity without events.
+    ///
+    /// # Panics
+    /// As [`EntityTestKitBuilder::start`].
+    #[track_caller]
+    pub fn new(entity: E) -> Self {
+        Self::builder(entity).start()
+    }
+
+    /// An entity that has events or a snapshot already, or a kit with other settings.
+    pub fn builder(entity: E) -> EntityTestKitBuilder<E> {
+        EntityTestKitBuilder::new(entity)
+    }
+}

@@ -8,7 +8,6 @@ use tokio::{runtime::Runtime, time::sleep};
 
 use super::{
     bench::{Bench, SETTLE},
-    builder::EntityTestKitBuilder,
     checks,
     observe::decode_state,
     result::{Happened, Ran},
@@ -38,20 +37,6 @@ macro_rules! step {
 }
 
 impl<E: EventSourced> EntityTestKit<E> {
-    /// A new entity without events.
-    ///
-    /// # Panics
-    /// As [`EntityTestKitBuilder::start`].
-    #[track_caller]
-    pub fn new(entity: E) -> Self {
-        Self::builder(entity).start()
-    }
-
-    /// An entity that has events or a snapshot already, or a kit with other settings.
-    pub fn builder(entity: E) -> EntityTestKitBuilder<E> {
-        EntityTestKitBuilder::new(entity)
-    }
-
     pub(super) fn new_on(runtime: Runtime, bench: Bench<E>) -> Self {
         Self { bench, runtime }
     }

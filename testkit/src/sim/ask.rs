@@ -226,3 +226,24 @@ impl<E: EventSourced> Way<'_, E> {
         }
     }
 }
+
+impl World {
+    /// An entity, to be asked as an application would: through any node, again and again with one
+    /// request id until the outcome is known. What it is asked and answers is checked in the end.
+    #[must_use]
+    pub fn entity<E: EventSourced>(&self, key: impl Into<String>) -> SimEntity<E> {
+        SimEntity::new(self, key.into())
+    }
+
+    /// Asks an entity: `world.entity::<E>(key).ask(command)`.
+    ///
+    /// # Errors
+    /// As [`SimEntity::ask`].
+    pub async fn ask<E: Handle<C>, C: duractor::Command>(
+        &self,
+        key: impl Into<String>,
+        command: C,
+    ) -> Result<C::Reply, duractor::AskError> {
+        self.entity::<E>(key).ask(command).await
+    }
+}

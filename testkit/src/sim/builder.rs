@@ -5,42 +5,9 @@ use std::{
 };
 
 use duractor::NodeBuilder;
-use futures_util::future::BoxFuture;
 
-use super::{
-    run::{Outcome, Scenario, run_one},
-    seeds::run_all,
-    world::World,
-};
+use super::world::{Check, Invariant, Setup, World};
 use crate::simulator::network::NetConfig;
-
-type App = Arc<dyn Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sync>;
-pub(super) type Invariant =
-    Arc<dyn Fn(World) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
-
-/// How long a test may take, unless it says: a hundred times what tests take. A cluster that idles for so long is
-/// simulated in some minutes at most, also where nothing is optimised: whoever waits learns the seed.
-const ENDS_WITHIN: Duration = Duration::from_secs(600);
-
-/// What is checked at the end of each run, beside what a test itself looks at.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Check {
-    /// A and L: what was acknowledged is in the entity's journal, once; all answers fit one order of the
-    /// commands that fits when they were asked and answered. The model is the entity's own `handle` and
-    /// `apply`: a command that wrote must be in the journal as its handler decides on the state before it,
-    /// and the answer to one that wrote nothing must be the handler's on the state that it saw, which the
-    /// entity must have had meanwhile. Switch it off for entities whose answers depend on anything but state,
-    /// command and context. Entities whose first events were deleted are left out; of those with durable
-    /// state, what came before the first one that is left.
-    Linearizable,
-    /// C: all replicas of a shard have the same events.
-    Replicas,
-    /// W: an entity's events were written by one writer after the other: terms do not go back.
-    SingleWriter,
-    /// The ledger of commands balances on a node that shuts down: each command that was accepted was
-    /// answered, refused, or its caller was gone.
-    Ledger,
-}
 
 /// A simulated test: a cluster of nodes that run an application, a script, and what must hold in the end.
 ///
@@ -62,27 +29,6 @@ pub struct Sim {
     pub(super) setup: Setup,
     pub(super) seeds: Range<u64>,
     pub(super) threads: Option<usize>,
-}
-
-#[derive(Clone)]
-pub(super) struct Setup {
-    pub(super) app: App,
-    pub(super) nodes: u32,
-    pub(super) shards: u16,
-    pub(super) net: NetConfig,
-    pub(super) config: Vec<(&'static str, String)>,
-    pub(super) invariants: Vec<(String, Invariant)>,
-    /// What must hold all the time.
-    pub(super) always: Vec<(String, Invariant)>,
-    pub(super) without: BTreeSet<Check>,
-    /// How long the test itself may take, and each invariant.
-    pub(super) ends_within: Duration,
-}
-
-impl Setup {
-    pub(super) fn checks(&self, check: Check) -> bool {
-        !self.without.contains(&check)
-    }
 }
 
 impl Sim {
@@ -204,26 +150,6 @@ impl Sim {
         let holds: Invariant = Arc::new(move |world| Box::pin(holds(world)));
         self.setup.always.push((name.to_owned(), holds));
         self
-    }
-
-    /// Runs one seed, on a thread of its own.
-    pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T + Sync) -> Outcome {
-        run_one(&Scenario { sim: self, name: None, seed, only: None, keeps: true }, &test)
-    }
-
-    /// Runs all seeds, in several threads. `name` is the test's, for `cargo test name`.
-    ///
-    /// The environment may change what is run: `SIM_SEED` runs this seed alone and prints its trace (and what
-    /// the nodes log, where `RUST_LOG` is set), `SIM_FAULTS` with only these faults of the nemesis;
-    /// `SIM_SEEDS` runs so many instead, `SIM_THREADS` on so many threads, `SIM_TWICE=1` each seed twice, and
-    /// compares the runs.
-    ///
-    /// # Panics
-    /// If a seed shows a violation: with the seed, how to run it again, the fewest faults that still show
-    /// one, and the end of the trace. Also if a mark of [`sometimes!`](crate::sometimes) was never so, or if
-    /// the test did nothing: no command was answered, no transaction carried out, or no client ever began.
-    pub fn test<T: Passes>(&self, name: &str, test: impl AsyncFn(World) -> T + Sync) {
-        run_all(self, name, &test);
     }
 }
 

@@ -11,7 +11,10 @@ use std::{
 
 use duractor_journal::NodeId;
 
-use super::{builder::Setup, settle, world::Inner};
+use super::{
+    settle,
+    world::{Inner, Setup},
+};
 use crate::simulator::{
     env::paused_runtime,
     machines::{Left, Site},

@@ -85,6 +85,7 @@
 mod ask;
 mod builder;
 mod disks;
+mod fault;
 mod formed;
 mod history;
 mod logs;
@@ -104,13 +105,15 @@ pub use duractor_testkit_derive::sim_test;
 
 pub use self::{
     ask::SimEntity,
-    builder::{Check, Passes, Sim},
-    nemesis::{Fault, Nemesis, Struck},
+    builder::{Passes, Sim},
+    fault::{Fault, Struck},
+    nemesis::Nemesis,
     outside::{CallFailed, Endpoint, Unreliable},
     run::Outcome,
     transaction::SimTransaction,
-    world::World,
+    world::{Check, World},
 };
+#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use crate::scenarios::app;
 

@@ -11,21 +11,18 @@ use tokio::time::timeout;
 
 use super::{
     builder::{Passes, Sim},
+    fault::Struck,
     formed::formed,
-    nemesis::Struck,
     notes::{begin_marks, take_marks},
     settle,
     thread::on_own_thread,
     world::{Inner, World},
 };
-use crate::{
-    scenarios::storage::Violation,
-    simulator::{
-        env::paused_runtime,
-        machines::{Left, Site},
-        report::watched,
-        watchdog::{LOOK, Watchdog, end},
-    },
+use crate::simulator::{
+    env::paused_runtime,
+    machines::{Left, Site},
+    report::{Violation, watched},
+    watchdog::{LOOK, Watchdog, end},
 };
 
 /// What a run gave.
@@ -195,5 +192,12 @@ impl Drop for WriteUp<'_> {
         outcome.trace_hash = disks.fold(noted.hash ^ net, |sum, sim| {
             crate::simulator::rng::mix(sum ^ sim.disk().trace_hash())
         });
+    }
+}
+
+impl Sim {
+    /// Runs one seed, on a thread of its own.
+    pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T + Sync) -> Outcome {
+        run_one(&Scenario { sim: self, name: None, seed, only: None, keeps: true }, &test)
     }
 }

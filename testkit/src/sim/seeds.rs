@@ -11,11 +11,11 @@ use std::{
 };
 
 use super::{
-    builder::{Check, Passes, Sim},
+    builder::{Passes, Sim},
+    fault::Struck,
     logs,
-    nemesis::Struck,
     run::{Outcome, Scenario, run_one},
-    world::World,
+    world::{Check, World},
 };
 use crate::simulator::rng::mix;
 
@@ -325,4 +325,21 @@ fn shrink<T: Passes>(
         at_once = at_once.min(best.struck.len());
     }
     best
+}
+
+impl Sim {
+    /// Runs all seeds, in several threads. `name` is the test's, for `cargo test name`.
+    ///
+    /// The environment may change what is run: `SIM_SEED` runs this seed alone and prints its trace (and what
+    /// the nodes log, where `RUST_LOG` is set), `SIM_FAULTS` with only these faults of the nemesis;
+    /// `SIM_SEEDS` runs so many instead, `SIM_THREADS` on so many threads, `SIM_TWICE=1` each seed twice, and
+    /// compares the runs.
+    ///
+    /// # Panics
+    /// If a seed shows a violation: with the seed, how to run it again, the fewest faults that still show
+    /// one, and the end of the trace. Also if a mark of [`sometimes!`](crate::sometimes) was never so, or if
+    /// the test did nothing: no command was answered, no transaction carried out, or no client ever began.
+    pub fn test<T: Passes>(&self, name: &str, test: impl AsyncFn(World) -> T + Sync) {
+        run_all(self, name, &test);
+    }
 }

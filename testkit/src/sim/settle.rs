@@ -9,9 +9,8 @@ use duractor_journal::{EntityId, EventRecord, NodeId, Seq, ShardId, Term};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    builder::{Check, Invariant},
     subject::Subject,
-    world::{Inner, World},
+    world::{Check, Inner, Invariant, World},
 };
 use crate::simulator::{
     machines::{Site, all_whole},

@@ -14,25 +14,19 @@ use std::{
 
 use duractor::{EventSourced, Handle, Node, NodeBuilder, cluster::Cluster};
 use duractor_journal::{NodeId, Timestamp};
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::Notify,
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-use super::{
-    ask::SimEntity,
-    builder::Setup,
-    nemesis::{self, Nemesis, Struck},
-    notes::Notes,
-    subject::Subjects,
-};
+use super::{fault::Struck, notes::Notes, subject::Subjects};
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
     machines::{Boot, Left, Machines, Process, Site},
-    network::{SimNetwork, Stop},
+    network::{NetConfig, SimNetwork, Stop},
     rng::Rng,
 };
 
@@ -346,25 +340,6 @@ impl World {
 
     // ----- what a test does
 
-    /// An entity, to be asked as an application would: through any node, again and again with one
-    /// request id until the outcome is known. What it is asked and answers is checked in the end.
-    #[must_use]
-    pub fn entity<E: EventSourced>(&self, key: impl Into<String>) -> SimEntity<E> {
-        SimEntity::new(self, key.into())
-    }
-
-    /// Asks an entity: `world.entity::<E>(key).ask(command)`.
-    ///
-    /// # Errors
-    /// As [`SimEntity::ask`].
-    pub async fn ask<E: Handle<C>, C: duractor::Command>(
-        &self,
-        key: impl Into<String>,
-        command: C,
-    ) -> Result<C::Reply, duractor::AskError> {
-        self.entity::<E>(key).ask(command).await
-    }
-
     /// Has so many clients do something at once, each again and again until the test ends, with a drawn
     /// pause of up to 50 ms in between. They get their number, from 0, and begin once the script waits for
     /// something, as for time to [`advance`](Self::advance).
@@ -438,12 +413,6 @@ impl World {
     }
 
     // ----- what goes wrong
-
-    /// Has things go wrong at random from now until the test ends.
-    pub fn nemesis(&self, nemesis: Nemesis) {
-        let inner = self.inner.clone();
-        self.spawn(nemesis::strike(inner, nemesis));
-    }
 
     /// A node loses power: what was not synced may be gone.
     pub fn crash(&self, node: u32) {
@@ -559,5 +528,55 @@ impl World {
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
         self.inner.notes.write_up().faults
+    }
+}
+
+pub(super) type App = Arc<dyn Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sync>;
+
+pub(super) type Invariant =
+    Arc<dyn Fn(World) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// How long a test may take, unless it says: a hundred times what tests take. A cluster that idles for so long is
+/// simulated in some minutes at most, also where nothing is optimised: whoever waits learns the seed.
+const ENDS_WITHIN: Duration = Duration::from_secs(600);
+
+/// What is checked at the end of each run, beside what a test itself looks at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Check {
+    /// A and L: what was acknowledged is in the entity's journal, once; all answers fit one order of the
+    /// commands that fits when they were asked and answered. The model is the entity's own `handle` and
+    /// `apply`: a command that wrote must be in the journal as its handler decides on the state before it,
+    /// and the answer to one that wrote nothing must be the handler's on the state that it saw, which the
+    /// entity must have had meanwhile. Switch it off for entities whose answers depend on anything but state,
+    /// command and context. Entities whose first events were deleted are left out; of those with durable
+    /// state, what came before the first one that is left.
+    Linearizable,
+    /// C: all replicas of a shard have the same events.
+    Replicas,
+    /// W: an entity's events were written by one writer after the other: terms do not go back.
+    SingleWriter,
+    /// The ledger of commands balances on a node that shuts down: each command that was accepted was
+    /// answered, refused, or its caller was gone.
+    Ledger,
+}
+
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) app: App,
+    pub(super) nodes: u32,
+    pub(super) shards: u16,
+    pub(super) net: NetConfig,
+    pub(super) config: Vec<(&'static str, String)>,
+    pub(super) invariants: Vec<(String, Invariant)>,
+    /// What must hold all the time.
+    pub(super) always: Vec<(String, Invariant)>,
+    pub(super) without: BTreeSet<Check>,
+    /// How long the test itself may take, and each invariant.
+    pub(super) ends_within: Duration,
+}
+
+impl Setup {
+    pub(super) fn checks(&self, check: Check) -> bool {
+        !self.without.contains(&check)
     }
 }

@@ -8,13 +8,11 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::Notify, time::sleep};
 
 use super::network::{SimNetwork, Stop};
-use crate::{
-    scenarios::storage::frames,
-    simulator::{
-        disk::{Fault, Op, Rule, SimDisk},
-        env::SimEnv,
-        rng::Rng,
-    },
+use crate::simulator::{
+    disk::{Fault, Op, Rule, SimDisk},
+    env::SimEnv,
+    frames::frames,
+    rng::Rng,
 };
 
 /// Where each node has its log.

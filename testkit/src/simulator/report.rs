@@ -8,12 +8,9 @@ use std::{
     sync::Once,
 };
 
-use crate::{
-    scenarios::storage::Planted,
-    simulator::{
-        disk::{Fault, SimDisk},
-        rng::{STEP, mix},
-    },
+use crate::simulator::{
+    disk::{Fault, SimDisk},
+    rng::{STEP, mix},
 };
 
 /// What must not be: the seed that showed it follows from the report.
@@ -146,17 +143,6 @@ fn watch_panics() {
             }
         }));
     });
-}
-
-/// Runs a seed with a bug planted.
-pub(crate) fn checked(
-    planted: Option<Planted>,
-    seed: impl FnOnce(&mut Report) -> Checked,
-) -> Report {
-    crate::scenarios::storage::planted::plant(planted);
-    let report = watched(seed);
-    crate::scenarios::storage::planted::plant(None);
-    report
 }
 
 /// Runs something whose panic is no violation. `None` where it panics.

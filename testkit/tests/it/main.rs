@@ -11,6 +11,7 @@ mod disk_faults;
 mod entity;
 mod entity_faults;
 mod hand_over;
+mod layers;
 mod nodes;
 mod outside;
 mod pages;

@@ -27,8 +27,10 @@ use hyper_util::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::rolling::DEADLINE;
 use crate::{http::SERVED_BY, web::IDLE};
+
+/// A request that takes longer has failed.
+pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long one attempt may take.
 const ATTEMPT: Duration = Duration::from_secs(5);

@@ -22,9 +22,11 @@ use super::{
     check::{Actual, Expected, Found},
     client::Client,
     plan::{Step, steps},
-    rolling::REST,
     server::Server,
 };
+
+/// Each client rests so long after an order: they have to last until the nodes are through.
+pub(super) const REST: Duration = Duration::from_millis(50);
 
 /// How the demo went.
 pub(crate) struct Outcome {

@@ -18,6 +18,7 @@ pub mod audit;
 mod buyers;
 pub mod check;
 mod client;
+mod cluster;
 mod load;
 mod nodes;
 pub mod plan;
@@ -88,7 +89,7 @@ pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
             1 | 2 if options.rolling => Err("a rolling restart needs --nodes 3 or more".to_owned()),
             1 => load::run(options).await,
             2 => Err("two nodes are less than one: both are needed for a quorum".to_owned()),
-            _ => nodes::run(options).await,
+            _ => cluster::run(options).await,
         }
     };
     let outcome = tokio::select! {

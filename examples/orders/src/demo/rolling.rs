@@ -14,20 +14,12 @@ use super::{
     check::Found,
     client::{Client, Endured},
     load::Work,
-    nodes::Nodes,
+    nodes::{NEW, Nodes, OLD},
 };
 use crate::operator::{self, Change};
 
-/// What the nodes say they are before it, and after.
-pub(super) const OLD: &str = "1.0.0";
-pub(super) const NEW: &str = "2.0.0";
 /// Clients go on so long before the first restart, between two, and after the last.
 const BETWEEN: Duration = Duration::from_millis(1000);
-/// A request that takes longer has failed.
-pub(super) const DEADLINE: Duration = Duration::from_secs(5);
-/// Each client rests so long after an order: they have to last until the nodes are through.
-pub(super) const REST: Duration = Duration::from_millis(50);
-
 /// Restarts each node, and then ends the work.
 pub(super) async fn restart_all(
     work: &Work,

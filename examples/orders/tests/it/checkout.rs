@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, http::HeaderMap, http::StatusCode, http::Uri, routing::post};
+use axum::{
+    Router,
+    http::{HeaderMap, StatusCode, Uri},
+    routing::post,
+};
 use duractor::{Command, EntityRef, EventSourced, Node, Outcome, encode_reply, golden};
 use orders::{
     Outside,

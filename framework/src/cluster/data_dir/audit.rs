@@ -4,8 +4,7 @@ use std::{io, path::Path};
 
 use duractor_journal::{Env, disk::create_dir_durably};
 
-use super::identity::file_error;
-use crate::cluster::model::error::ClusterError;
+use crate::cluster::model::error::{ClusterError, file_error};
 
 /// Its name.
 pub(crate) const FILE: &str = "audit.log";

@@ -22,7 +22,10 @@ use duractor_journal::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{cluster::model::error::ClusterError, config::Config};
+use crate::{
+    cluster::model::error::{ClusterError, file_error},
+    config::Config,
+};
 
 const FILE: &str = "identity";
 const LOG_ID: &str = "log-id";
@@ -230,11 +233,6 @@ fn write_whole(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Resul
     file.sync_data()?;
     disk.rename(&temporary, &dir.join(name))?;
     disk.sync_dir(dir)
-}
-
-/// A file of the data directory that does not read or write.
-pub(crate) fn file_error(path: impl Into<PathBuf>, error: &io::Error) -> ClusterError {
-    ClusterError::File { path: path.into(), reason: error.to_string() }
 }
 
 /// The first file in a data directory that somebody's data may be in; `None` where it is empty.

@@ -10,8 +10,7 @@ use std::{
 
 use duractor_journal::disk::{Disk, create_dir_durably};
 
-use super::identity::file_error;
-use crate::cluster::model::error::ClusterError;
+use crate::cluster::model::error::{ClusterError, file_error};
 
 const MARK: &str = "setting-aside";
 /// Folders of the data directory that have files.

@@ -1,6 +1,6 @@
 //! What can go wrong with a cluster, whether it may have taken effect, and what to do.
 
-use std::{fmt, path::PathBuf};
+use std::{fmt, io, path::PathBuf};
 
 use duractor_journal::{Effect as TookEffect, JournalError, Member, NodeId, ShardId};
 use duractor_snapshot::SnapshotError;
@@ -297,4 +297,9 @@ impl ClusterError {
             _ => TookEffect::None,
         }
     }
+}
+
+/// A file of the data directory that does not read or write.
+pub(crate) fn file_error(path: impl Into<PathBuf>, error: &io::Error) -> ClusterError {
+    ClusterError::File { path: path.into(), reason: error.to_string() }
 }

@@ -10,7 +10,7 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         system_state::{Denied, Judgement, Origin, Reserved, Wish},
-        txn::coordinator::COORDINATOR,
+        txn_coordinator::COORDINATOR,
     },
 };
 

@@ -25,7 +25,8 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         system_state::{Reserved, StoredEvent},
-        txn::{Decide, Prepare, Promise, Readies, Settled, Stopped, TxId, envelope::answer},
+        txn::{Decide, Prepare, Promise, Readies, Settled, Stopped, TxId},
+        txn_envelope::answer,
     },
 };
 

@@ -1,8 +1,6 @@
 //! What the steps of a transaction at its entities are made of; the steps themselves are
 //! [`Step`](crate::intent::Step)s, on their way as [`Stepping`](crate::stepping::Stepping).
 
-pub(crate) mod coordinator;
-pub(crate) mod envelope;
 mod wire;
 
 use bytes::Bytes;

@@ -5,7 +5,8 @@ use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
-    entity::{erased_effect::SideError, error::NodeError, event_sourced::EventSourced},
+    entity::{erased_effect::SideError, event_sourced::EventSourced},
+    runtime::error::NodeError,
     services::{
         leader::Leadership,
         projection::{self, Projection},

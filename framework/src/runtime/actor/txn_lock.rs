@@ -15,11 +15,9 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         state_machine::{Offer, Undecided},
-        txn::{
-            Ready, Settle, Settled,
-            coordinator::{Resolve, coordinator},
-            envelope::Stepping,
-        },
+        txn::{Ready, Settle, Settled},
+        txn_coordinator::{Resolve, coordinator},
+        txn_envelope::Stepping,
     },
     runtime::{
         dispatch,

@@ -8,7 +8,8 @@ use futures_util::{FutureExt, future::BoxFuture};
 use super::error::LeaderError;
 use crate::{
     codec::command::{Command, encode_reply},
-    entity::{erased_effect::panic_text, error::NodeError},
+    entity::erased_effect::panic_text,
+    runtime::error::NodeError,
 };
 
 /// A leadership of this node, while work is done under it.

@@ -14,11 +14,11 @@ use crate::{
     codec::event::Event,
     entity::{
         erased_effect::{SideError, panic_text},
-        error::{AskError, NodeError},
+        error::AskError,
         event_sourced::EventSourced,
         system_state::is_reserved,
     },
-    runtime::entity_ref::EntityRef,
+    runtime::{entity_ref::EntityRef, error::NodeError},
     services::singleton::{Plan, Singleton},
 };
 

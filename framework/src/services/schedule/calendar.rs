@@ -7,7 +7,7 @@ use croner::Cron;
 use duractor_journal::Timestamp;
 
 use super::record::Record;
-use crate::entity::error::NodeError;
+use crate::runtime::error::NodeError;
 
 /// When a task is to run: see [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
 ///

@@ -11,10 +11,8 @@ use super::{
     record::{Advance, Record, Schedules, Step, Superseded, record_of},
 };
 use crate::{
-    entity::{
-        erased_effect::{SideError, panic_text},
-        error::NodeError,
-    },
+    entity::erased_effect::{SideError, panic_text},
+    runtime::error::NodeError,
     services::singleton::{Plan, Singleton},
 };
 

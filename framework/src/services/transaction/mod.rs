@@ -29,11 +29,8 @@ use crate::{
         CodecError,
         command::{Command, decode_reply},
     },
-    entity::{effect::Handle, error::AskError, txn::Part},
-    runtime::{
-        entity_ref::{EntityRef, check_known},
-        node_context::Shared,
-    },
+    entity::{command_set::check_known, effect::Handle, error::AskError, txn::Part},
+    runtime::{entity_ref::EntityRef, node_context::Shared},
     support::task::deadline,
 };
 

@@ -34,10 +34,8 @@ use super::{
 use crate::{
     entity::{
         error::AskError,
-        txn::{
-            Decide, Part, Prepare, Promise, Stopped, TxId,
-            coordinator::{Commit, Look, Verdict, coordinator},
-        },
+        txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
+        txn_coordinator::{Commit, Look, Verdict, coordinator},
     },
     runtime::{dispatch, node_context::Shared},
 };

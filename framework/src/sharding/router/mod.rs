@@ -49,6 +49,7 @@ use self::{
 pub(crate) use self::{
     deferred_replies::{Late, class_of},
     route::Way,
+    wire::KEYS_COMMAND,
 };
 use crate::{
     codec::command::Command,
@@ -59,7 +60,6 @@ use crate::{
         system_state::{Origin, is_reserved},
     },
     net::{framing::Refusal, link::is_client, pending_requests::Pending},
-    services::query::keys::Keys,
     support::task::deadline,
 };
 
@@ -294,7 +294,7 @@ impl Router {
         // What the framework says to itself is not for clients: locks' and transactions' entities take
         // their word for granted. They may only ask which entities there are.
         let is_ours = is_reserved(entity.kind()) || is_reserved(&ask.command);
-        if is_client(from) && is_ours && ask.command != Keys::NAME {
+        if is_client(from) && is_ours && ask.command != KEYS_COMMAND {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
             return self.answer(back, Err(AskError::UnknownCommand { kind, command }));
         }

@@ -14,6 +14,9 @@ use crate::{
     net::framing::{Refusal, open, pack, short, unpack},
 };
 
+/// Name of the key listing query, the only framework command that clients may send.
+pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
+
 const VERSION: u8 = 1;
 
 /// What nodes say to each other about commands.

@@ -25,14 +25,17 @@
 mod cli;
 mod commands;
 mod entity;
+mod faults;
 mod findings;
 mod journal;
 mod lines;
 mod mark;
+mod order;
 mod place;
 mod replicated;
 mod streams;
 mod transfer;
+mod transfer_order;
 mod trials;
 
 use std::{error::Error, fs, io, path::Path, process::ExitCode, time::Duration};

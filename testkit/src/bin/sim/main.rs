@@ -4,6 +4,7 @@ mod hours;
 mod marks;
 mod report;
 mod run;
+mod tally;
 mod what;
 mod worker;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    hours::{Tallies, Tally},
+    tally::{Tallies, Tally},
     what::What,
 };
 

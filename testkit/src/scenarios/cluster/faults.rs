@@ -12,9 +12,9 @@ use tokio::{sync::Mutex, time::sleep};
 
 use super::{
     Planted,
+    fault_kind::Trouble,
     health::{ready, soon_whole},
     operator_actions::{self, Job},
-    plan::Trouble,
     world::{ROTTED, World},
 };
 use crate::simulator::{

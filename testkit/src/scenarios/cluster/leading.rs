@@ -11,7 +11,7 @@ use std::{
 use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder, TookEffect};
 use tokio::time::{Instant, sleep};
 
-use super::world::World;
+use super::{records::calls::*, world::World};
 use crate::simulator::{
     machines::{Boot, Process, Site},
     rng::Rng,
@@ -30,63 +30,6 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 struct Work {
     call: u64,
     steps: u32,
-}
-
-/// What became of all calls.
-#[derive(Default)]
-pub(crate) struct Calls {
-    inner: Mutex<BTreeMap<u64, Call>>,
-}
-
-#[derive(Default)]
-struct Call {
-    begun: bool,
-    ended: bool,
-    /// Its caller was told that nothing was done.
-    refused: bool,
-}
-
-impl Calls {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Call>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn new_call(&self) -> u64 {
-        let mut all = self.lock();
-        let call = all.len() as u64;
-        all.insert(call, Call::default());
-        call
-    }
-
-    fn begin(&self, number: u64) -> Result<(), String> {
-        let mut all = self.lock();
-        let call = all.entry(number).or_default();
-        if std::mem::replace(&mut call.begun, true) {
-            return Err(format!("L: call {number} to the leader is done twice"));
-        }
-        if call.refused {
-            return Err(format!("L: call {number} to the leader was refused, and is done"));
-        }
-        Ok(())
-    }
-
-    fn end(&self, number: u64) {
-        self.lock().entry(number).or_default().ended = true;
-    }
-
-    /// Its caller hears of a reply (`None`), or of this effect.
-    fn answer(&self, number: u64, effect: Option<TookEffect>) -> Result<(), String> {
-        let mut all = self.lock();
-        let call = all.entry(number).or_default();
-        call.refused = effect == Some(TookEffect::None);
-        match effect {
-            None if !call.ended => Err(format!("L: call {number} has a reply and was not done")),
-            Some(TookEffect::None) if call.begun => {
-                Err(format!("L: call {number} to the leader was refused, and was begun"))
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
 pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {

@@ -3,17 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor::{NodeBuilder, Singleton};
-use duractor_journal::{JournalError, NodeId};
+use duractor_journal::JournalError;
 use tokio::time::sleep;
 
 use super::{
-    account::Account, deliveries, leading, locks::options, plan::Trouble, schedules, world::World,
+    account::Account, deliveries, fault_kind::Trouble, leading, locks::options, schedules,
+    world::World,
 };
 use crate::{
     scenarios::bank::Purse,
     simulator::{
         machines::{Boot, Process, Site},
-        network::SimNetwork,
         rng::Rng,
     },
 };
@@ -25,7 +25,7 @@ const SHARD_WORKERS: &str = "tender";
 const FINISHES: Duration = Duration::from_millis(20);
 
 /// Has a process restarted whose log stops for good, as operators have it.
-pub(super) fn watch_log(world: &Arc<World>, process: &Process) {
+fn watch_log(world: &Arc<World>, process: &Process) {
     // Not where no log is made to: one task more would change what a seed does.
     let fails = world.plan.troubles.contains(&Trouble::FailSync);
     let Some(cluster) = process.up().cluster.filter(|_| fails) else { return };
@@ -42,7 +42,7 @@ pub(super) fn watch_log(world: &Arc<World>, process: &Process) {
 }
 
 /// What an application does: its entities and singletons on a node of the cluster.
-pub(super) fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
+fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     let builder = builder.register(Account { settings: world.plan.settings.clone() });
     let builder = builder.session(options(world));
     let builder = builder.register(Purse { settings: world.plan.settings.clone() });
@@ -123,30 +123,8 @@ async fn work(
     Ok(())
 }
 
-/// A node's configuration.
-pub(super) fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
-    let (heartbeat, min, max) = world.plan.timing_ms;
-    let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
-    vec![
-        ("node.zone", zone.clone()),
-        ("node.rack", rack.clone()),
-        ("node.weight", weight.to_string()),
-        ("cluster.moves", world.plan.moves.to_string()),
-        ("cluster.replace_after_ms", world.plan.replace_after_ms.to_string()),
-        ("node.number", id.0.to_string()),
-        ("node.data_dir", "/data".into()),
-        ("cluster.name", "simulated".into()),
-        ("cluster.shards", world.plan.shards.to_string()),
-        ("net.listen", SimNetwork::address(id)),
-        ("discovery.seeds", world.machines.addresses().join(",")),
-        ("timing.heartbeat_ms", heartbeat.to_string()),
-        ("timing.election_min_ms", min.to_string()),
-        ("timing.election_max_ms", max.to_string()),
-        ("timing.settle_ms", "300".into()),
-        // A new cluster waits for twice as long until it is sure that there is none.
-        ("timing.peer_timeout_ms", "250".into()),
-        ("timing.join_timeout_ms", "5000".into()),
-        ("timing.operation_timeout_ms", "5000".into()),
-        ("log.segment_bytes", world.plan.segment_bytes.to_string()),
-    ]
+/// Watches the log of a node that is starting, and registers the workloads on it.
+pub(super) fn set_up(world: &Arc<World>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
+    watch_log(world, process);
+    host(world, builder, process.boot)
 }

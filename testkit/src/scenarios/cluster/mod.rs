@@ -32,6 +32,7 @@ mod client_node;
 mod clients;
 mod deliveries;
 mod extra;
+mod fault_kind;
 mod faults;
 mod health;
 mod history;
@@ -41,6 +42,7 @@ mod locks;
 mod operator_actions;
 mod plan;
 mod planted;
+mod records;
 mod resource;
 mod schedules;
 mod settle;
@@ -99,7 +101,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         }
         let runtime = paused_runtime()?;
         runtime.block_on(async {
-            let world = World::new(plan, planted, rng, trace);
+            let world = World::new(plan, planted, rng, trace, life::set_up);
             let checked = all(&world).await;
             let written = write_up(&world, report, checked);
             world.close().await;

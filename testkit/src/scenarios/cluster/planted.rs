@@ -1,6 +1,6 @@
 //! Bugs that the simulation of whole nodes must find.
 
-use super::plan::Trouble;
+use super::fault_kind::Trouble;
 
 /// A bug of a cluster's node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,15 +14,12 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::{
     Planted,
-    barriers::Barriers,
-    deliveries::Errands,
     history::{History, Moment},
-    leading::Calls,
-    life,
-    locks::Locks,
     plan::Plan,
+    records::{
+        barriers::Barriers, calls::Calls, deliveries::Errands, locks::Locks, schedules::Schedules,
+    },
     resource::Resource,
-    schedules::Schedules,
 };
 use crate::{
     scenarios::{bank::Book, storage},
@@ -30,7 +27,7 @@ use crate::{
         env::{SIM_START, SimEnv},
         faults,
         machines::{Boot, Machines, Process, Site},
-        network::Stop,
+        network::{SimNetwork, Stop},
         report::Trace,
         rng::Rng,
     },
@@ -41,6 +38,7 @@ pub(super) const ROTTED: &str = "logs_rotted";
 
 /// Everything of one run.
 pub(crate) struct World {
+    set_up: SetUp,
     pub(crate) plan: Plan,
     pub(super) planted: Option<Planted>,
     pub(crate) machines: Machines,
@@ -79,6 +77,7 @@ impl World {
         planted: Option<Planted>,
         mut rng: Rng,
         print: bool,
+        set_up: SetUp,
     ) -> Arc<Self> {
         let machines = Machines::new(plan.nodes, plan.net.clone(), &plan.disk, &mut rng);
         let notes = Notes {
@@ -91,6 +90,7 @@ impl World {
             violation: None,
         };
         Arc::new(Self {
+            set_up,
             plan,
             planted,
             machines,
@@ -262,7 +262,7 @@ impl Site for World {
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        life::config(self, id)
+        config(self, id)
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
@@ -273,7 +273,37 @@ impl Site for World {
         if aside && !sim.disk().has_rotted() {
             World::violated(self, format!("S: node {} set a sound log aside", process.node));
         }
-        life::watch_log(self, process);
-        life::host(self, builder, process.boot)
+        (self.set_up)(self, builder, process)
     }
 }
+
+/// A node's configuration.
+fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
+    let (heartbeat, min, max) = world.plan.timing_ms;
+    let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
+    vec![
+        ("node.zone", zone.clone()),
+        ("node.rack", rack.clone()),
+        ("node.weight", weight.to_string()),
+        ("cluster.moves", world.plan.moves.to_string()),
+        ("cluster.replace_after_ms", world.plan.replace_after_ms.to_string()),
+        ("node.number", id.0.to_string()),
+        ("node.data_dir", "/data".into()),
+        ("cluster.name", "simulated".into()),
+        ("cluster.shards", world.plan.shards.to_string()),
+        ("net.listen", SimNetwork::address(id)),
+        ("discovery.seeds", world.machines.addresses().join(",")),
+        ("timing.heartbeat_ms", heartbeat.to_string()),
+        ("timing.election_min_ms", min.to_string()),
+        ("timing.election_max_ms", max.to_string()),
+        ("timing.settle_ms", "300".into()),
+        // A new cluster waits for twice as long until it is sure that there is none.
+        ("timing.peer_timeout_ms", "250".into()),
+        ("timing.join_timeout_ms", "5000".into()),
+        ("timing.operation_timeout_ms", "5000".into()),
+        ("log.segment_bytes", world.plan.segment_bytes.to_string()),
+    ]
+}
+
+/// Registers the workloads on a node that is starting.
+type SetUp = fn(&Arc<World>, NodeBuilder, &Process) -> NodeBuilder;

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{
-    plan::Trouble,
+    fault_kind::Trouble,
     world::{Process, World},
 };
 use crate::simulator::{

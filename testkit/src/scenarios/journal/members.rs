@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{
     Planted,
-    plan::Trouble,
+    fault_kind::Trouble,
     world::{Process, World},
 };
 use crate::simulator::{faults, network::Stop, rng::Rng};

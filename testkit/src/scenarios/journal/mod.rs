@@ -24,10 +24,12 @@
 
 pub mod checks;
 mod clients;
+mod fault_kind;
 mod faults;
 pub mod history;
 mod members;
 mod owner;
+mod owners;
 mod plan;
 mod planted;
 mod settle;
@@ -75,7 +77,8 @@ fn run_with(open: &Open, seed: u64, planted: Option<Planted>, trace: bool) -> Re
         let runtime = paused_runtime()?;
         let local = async {
             let history = History::new(plan.log.shards, entities(&plan, &mut rng));
-            let world = World::new(plan, planted, open.clone(), (rng, trace), history);
+            let world =
+                World::new(plan, planted, open.clone(), (rng, trace), history, owner::start);
             let checked = all(&world).await;
             write_up(&world, report, checked)
         };

@@ -8,10 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -20,59 +17,13 @@ use duractor_journal::{
     RequestId, Seq, ShardId, Term, Timestamp, record,
 };
 use futures_util::StreamExt;
-use tokio::{
-    sync::{Mutex, oneshot},
-    time::sleep,
-};
+use tokio::{sync::oneshot, time::sleep};
 
 use super::{
     history::{Attempt, Claim, Outcome},
+    owners::{Hot, Owner},
     world::{Process, World},
 };
-
-/// The owners of all shards at one process.
-pub(crate) struct Owners {
-    shards: Vec<Slot>,
-}
-
-struct Slot {
-    /// Grows whenever the ownership changes.
-    changes: AtomicU64,
-    owner: Mutex<Owner>,
-}
-
-#[derive(Default)]
-struct Owner {
-    epoch: Option<Term>,
-    entities: BTreeMap<usize, Hot>,
-}
-
-/// An entity that is written to.
-struct Hot {
-    /// Its newest event, submitted ones counted in.
-    head: Seq,
-    /// Requests that took effect.
-    done: BTreeMap<usize, (Seq, Position)>,
-    flying: BTreeSet<usize>,
-    /// Tells this reading of the entity from a later one.
-    generation: u64,
-}
-
-impl Owners {
-    pub(crate) fn new(shards: u16) -> Self {
-        let slot = || Slot { changes: AtomicU64::new(0), owner: Mutex::default() };
-        Self { shards: (0..shards).map(|_| slot()).collect() }
-    }
-
-    fn slot(&self, shard: ShardId) -> &Slot {
-        &self.shards[usize::from(shard.0)]
-    }
-
-    /// The epoch under which this process writes, if it may.
-    pub(crate) async fn epoch(&self, shard: ShardId) -> Option<Term> {
-        self.slot(shard).owner.lock().await.epoch
-    }
-}
 
 /// Follows who owns the shards, for as long as the process lives; and ends it with its log, as a node
 /// does.

@@ -1,7 +1,7 @@
 //! Bugs that the simulation must find: some are made by the world itself (what it does to disks and
 //! members), the others are inside of the journal, by its feature `planted`.
 
-use super::plan::Trouble;
+use super::fault_kind::Trouble;
 
 /// A bug of a replicated journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,6 @@
 //! The simulation itself: what is drawn, and that a seed is a run.
 
-use super::*;
-use crate::scenarios::journal::plan::Trouble;
+use super::{fault_kind::Trouble, *};
 
 #[test]
 fn every_trouble_is_drawn_and_every_bug_gets_what_brings_it_out() {

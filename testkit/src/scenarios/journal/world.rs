@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     Planted,
     history::{History, Moment},
-    owner::Owners,
+    owners::Owners,
     plan::Plan,
     subject::{Open, Subject},
 };
@@ -38,6 +38,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Everything of one run.
 pub(crate) struct World {
+    /// Called when a process has opened its journal.
+    on_start: fn(&Arc<World>, &Arc<Process>),
     pub(crate) plan: Plan,
     pub(crate) planted: Option<Planted>,
     pub(crate) net: Arc<SimNetwork>,
@@ -106,6 +108,7 @@ impl World {
         open: Open,
         (mut rng, print): (Rng, bool),
         history: History,
+        on_start: fn(&Arc<World>, &Arc<Process>),
     ) -> Arc<Self> {
         let net = SimNetwork::new(rng.next_u64(), plan.net.clone());
         let shards = usize::from(plan.log.shards);
@@ -124,6 +127,7 @@ impl World {
             crash_at_ack: false,
         };
         Arc::new(Self {
+            on_start,
             plan,
             planted,
             net,
@@ -232,7 +236,7 @@ impl World {
                 let process = Arc::new(Process { node: id, member, subject, owners, dead });
                 state.process = Some(process.clone());
                 drop(state);
-                super::owner::start(self, &process);
+                (self.on_start)(self, &process);
                 return;
             }
         }

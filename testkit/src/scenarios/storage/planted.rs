@@ -14,6 +14,7 @@ use std::{
 use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 
 use super::Scenario;
+use crate::simulator::report::{Checked, Report, watched};
 
 /// A bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,4 +209,15 @@ impl DiskFile for WrappedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
+}
+
+/// Runs a seed with a bug planted.
+pub(crate) fn checked(
+    planted: Option<Planted>,
+    seed: impl FnOnce(&mut Report) -> Checked,
+) -> Report {
+    plant(planted);
+    let report = watched(seed);
+    plant(None);
+    report
 }

@@ -9,7 +9,6 @@
 //! | `life` | the life of a process |
 //! | `whole` | whether a cluster is as it should be |
 
-mod life;
 mod place;
 mod site;
 mod whole;

@@ -9,14 +9,18 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Env, Node, NodeBuilder, cluster::balance::Rules};
+use duractor::{
+    Env, Node, NodeBuilder,
+    cluster::{Cluster, ClusterError, Parts, balance::Rules, discovery::Fixed},
+    config::Loader,
+};
 use duractor_journal::NodeId;
 use tokio::{
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Boot, Machines, Place, Process, life, wires::Wires};
+use super::{Boot, Machines, Place, Process, wires::Wires};
 use crate::simulator::{env::SimEnv, network::Stop};
 
 /// Longer than any run: whoever waits has a bound of its own.
@@ -100,7 +104,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         state.process = Some(process.clone());
         state.sim.disk().restart();
         let (site, sim) = (self.clone(), state.sim.clone());
-        let life = tokio::spawn(async move { life::live(&site, &process, &sim, form).await });
+        let life = tokio::spawn(async move { live(&site, &process, &sim, form).await });
         state.life = Some(life.abort_handle());
         drop(state);
         self.say(2, || format!("node {id} starts as process {boot}"));
@@ -275,4 +279,52 @@ async fn bury(process: Arc<Process>, life: Option<AbortHandle>) {
     if let Some(cluster) = up.cluster {
         cluster.shutdown().await;
     }
+}
+
+/// Until the process is up; it tries again and again.
+async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form: bool) {
+    let env = site.env(sim);
+    loop {
+        let error = match come_up(site, process, &env, form).await {
+            Ok(()) => return,
+            Err(error) => error,
+        };
+        form &= !matches!(error, ClusterError::AlreadyFormed { .. });
+        site.say(3, || format!("node {} does not come up: {error}", process.node));
+        if let ClusterError::Journal(error) = &error {
+            site.unfit(process, format!("S: node {} does not open: {error}", process.node));
+        }
+        site.not_up();
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn come_up<S: Site>(
+    site: &Arc<S>,
+    process: &Process,
+    env: &Env,
+    form: bool,
+) -> Result<(), ClusterError> {
+    let values = site.config(process.node).into_iter();
+    let config =
+        values.fold(Loader::new(), |loader, (key, value)| loader.set(key, value)).load()?;
+    let mut parts = Parts::new(config, env.clone(), process.wires.clone());
+    parts.discovery = vec![Arc::new(Fixed(parts.config.discovery.seeds.clone()))];
+    parts.rules = site.rules();
+    let cluster = match form {
+        true => Cluster::bootstrap_with(parts).await?,
+        false => Cluster::start_with(parts).await?,
+    };
+    process.lock().cluster = Some(cluster.clone());
+    let builder = Node::builder("/data").env(env.clone()).cluster(&cluster);
+    match site.host(builder, process).start().await {
+        Ok(host) => {
+            site.say(4, || format!("node {} is up as {}", process.node, cluster.me()));
+            process.lock().host = Some(Arc::new(host));
+        }
+        Err(error) => {
+            site.unfit(process, format!("S: node {} has no entities: {error}", process.node));
+        }
+    }
+    Ok(())
 }

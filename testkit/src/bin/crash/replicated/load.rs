@@ -8,11 +8,11 @@ use duractor_testkit::{
 };
 use tokio::task::JoinSet;
 
-use super::order::Order;
 use crate::{
     Failure,
     lines::Line,
     mark::Mark,
+    order::Order,
     place::{ENTITIES_EACH, TASKS, entity},
 };
 

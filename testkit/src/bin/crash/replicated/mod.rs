@@ -8,8 +8,6 @@
 //! | `faults` | what is done to a cluster |
 //! | `trials` | load, faults, healing, verification |
 
-pub(crate) mod faults;
 pub(crate) mod load;
 pub(crate) mod node;
-pub(crate) mod order;
 pub(crate) mod trials;

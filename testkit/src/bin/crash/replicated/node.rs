@@ -15,13 +15,13 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::order::{Image, Order, Stream};
 use crate::{
     Failure,
     cli::Plant,
     findings::Findings,
     journal::read_all,
     mark::Mark,
+    order::{Image, Order, Stream},
     place::{ENTITIES, entity},
     transfer::host::Bare,
 };

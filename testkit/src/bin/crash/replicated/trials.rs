@@ -16,15 +16,13 @@ use duractor_testkit::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    faults::Fault,
-    load::Load,
-    order::{Image, Order},
-};
+use super::load::Load;
 use crate::{
     Failure,
     cli::{Args, Target},
+    faults::Fault,
     findings::Findings,
+    order::{Image, Order},
     streams::{ReadStream, Streams},
     trials::{OfCluster, progress, report},
 };

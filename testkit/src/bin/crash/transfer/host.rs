@@ -22,11 +22,13 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use super::{
-    counter,
-    order::{Ended, Order},
+use super::counter;
+use crate::{
+    Failure,
+    cli::Plant,
+    order::Order as AnyOrder,
+    transfer_order::{Ended, Order},
 };
-use crate::{Failure, cli::Plant, replicated::order::Order as AnyOrder};
 
 /// One transfer in so many is done wrong, where that is wanted.
 const PLANT_EVERY: u64 = 20;

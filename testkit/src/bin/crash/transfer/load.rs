@@ -16,11 +16,11 @@ use duractor_testkit::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{
-    counter::Counted,
-    order::{Ended, Order},
+use super::counter::Counted;
+use crate::{
+    Failure,
+    transfer_order::{Ended, Order},
 };
-use crate::Failure;
 
 /// Tellers who work at once.
 const TELLERS: usize = 6;
@@ -178,7 +178,7 @@ pub(super) async fn ask<T: serde::de::DeserializeOwned>(
     order: Order,
     timeout_ms: u64,
 ) -> Result<T, String> {
-    let order = crate::replicated::order::Order::Transfers(order);
+    let order = crate::order::Order::Transfers(order);
     let order = serde_json::to_value(order).map_err(|error| error.to_string())?;
     let longest = Duration::from_millis(timeout_ms) + LATER;
     let child = cluster.running(node).map_err(|error| error.to_string())?;

@@ -12,5 +12,4 @@
 mod counter;
 pub(crate) mod host;
 mod load;
-pub(crate) mod order;
 pub(crate) mod trials;

@@ -20,13 +20,13 @@ use tokio::time::{Instant, sleep};
 use super::{
     counter,
     load::{Bank, Counts, Load, ask},
-    order::Order,
 };
 use crate::{
     Failure,
     cli::Args,
+    faults::Fault,
     findings::Findings,
-    replicated::faults::Fault,
+    transfer_order::Order,
     trials::{OfCluster, progress, report},
 };
 

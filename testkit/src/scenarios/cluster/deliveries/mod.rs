@@ -22,7 +22,7 @@ use self::{
     check::All,
     entities::{Begin, Receiver, Send, Sender, Set, Watch},
 };
-use super::{clients::failed, world::World};
+use super::{clients::failed, records::deliveries::*, world::World};
 use crate::simulator::{machines::Site, rng::Rng};
 
 const SENDERS: usize = 3;
@@ -30,27 +30,6 @@ const RECEIVERS: usize = 3;
 const WATCHES: usize = 4;
 /// Invariant V: so long what is due may take after everything healed.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-
-/// What clients heard.
-#[derive(Default)]
-pub(crate) struct Errands {
-    inner: Mutex<Heard>,
-}
-
-#[derive(Default)]
-struct Heard {
-    next: u64,
-    /// Operations that were acknowledged, by their sender.
-    acked: BTreeMap<u64, usize>,
-    /// Watches that answered.
-    watches: BTreeSet<usize>,
-}
-
-impl Errands {
-    fn lock(&self) -> MutexGuard<'_, Heard> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// A client of these.
 pub(crate) struct Errander {

@@ -32,10 +32,10 @@ use self::{
     base::{ENTITIES, LOG, SNAPSHOTS, base, options},
     corrupt::Trial,
 };
-use super::{Planted, Report, read, snapshot};
+use super::{Planted, Report, planted::checked, read, snapshot};
 use crate::simulator::{
     env::run_sim,
-    report::{Checked, Trace, checked, violated},
+    report::{Checked, Trace, violated},
     rng::Rng,
 };
 

@@ -27,11 +27,12 @@ use self::{
 use super::{
     Planted, Report,
     plan::{End, Plan, finish},
+    planted::checked,
 };
 use crate::simulator::{
     disk::DiskFaults,
     env::run_sim_with,
-    report::{Checked, checked, violated},
+    report::{Checked, violated},
     rng::Rng,
 };
 

@@ -27,11 +27,12 @@ use self::{history::Lives, load::Flying, model::Model};
 use super::{
     Planted, Report,
     plan::{End, Plan, finish},
+    planted::checked,
 };
 use crate::simulator::{
     disk::DiskFaults,
     env::run_sim_with,
-    report::{Checked, Trace, checked, violated},
+    report::{Checked, Trace, violated},
     rng::Rng,
 };
 

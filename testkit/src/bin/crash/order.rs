@@ -12,7 +12,7 @@ pub(crate) enum Order {
     /// Delete an entity's events up to `to`.
     Delete { entity: usize, to: u64 },
     /// What entities are for.
-    Transfers(crate::transfer::order::Order),
+    Transfers(crate::transfer_order::Order),
     /// Read everything, with every event where `whole`: answered with [`Image`].
     Read { whole: bool },
 }

@@ -9,7 +9,7 @@ use duractor_testkit::{
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use crate::{Failure, transfer::order::Order};
+use crate::{Failure, transfer_order::Order};
 
 /// How long a replaced node may take until it votes in all groups.
 const ADOPTED: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ pub(crate) enum Order {
     Look { purses: usize, timeout_ms: u64 },
     /// All transfers of a purse: answered with them.
     List { purse: usize, timeout_ms: u64 },
-    /// Count one higher in this file, under a lock: answered with [`Counted`](super::counter::Counted).
+    /// Count one higher in this file, under a lock: answered with [`Counted`](crate::transfer::counter::Counted).
     Count { file: PathBuf, timeout_ms: u64 },
     /// Take a node's leaderships away, and say whether it may be stopped. For whole nodes.
     Drain { node: u32 },

@@ -1,0 +1,123 @@
+//! The demo with several nodes: each a process with its own folder, certificates and HTTP address.
+//! Clients send their requests to all of them in turn. The one that leads is killed, the others go
+//! on, it comes back and catches up. At the end every node is asked for every order, out of its own
+//! log.
+
+use super::{
+    Options, Plant,
+    audit::Facts,
+    buyers,
+    check::Found,
+    client::{Client, Reply},
+    load::{Outcome, Work, check_all, never_placed, place_all, requests},
+    nodes::*,
+    receiver::Receiver,
+    rolling,
+    server::Server,
+};
+use crate::{
+    certs,
+    operator::{Asked, Change},
+};
+use axum::http::{Method, StatusCode};
+use duractor::link::dev::free_addresses;
+use serde_json::{Value, json};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
+    let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
+    let folder = folder.map_err(|error| format!("no temporary folder: {error}"))?;
+    let (receiver, book) = (Receiver::start().await?, folder.path().join("invoices.txt"));
+    let outside = [
+        format!("--notify=http://{}/notices", receiver.address),
+        format!("--invoices={}", book.display()),
+    ];
+    let mut nodes = Nodes::start(folder.path(), options, &outside).await?;
+    println!("  {} servers up, their data in {}", options.nodes, folder.path().display());
+
+    let client = match options.rolling {
+        true => Client::keeping(nodes.addresses.clone()),
+        false => Client::new(nodes.addresses.clone()),
+    };
+    let start = Instant::now();
+    let work = Arc::new(Work::new(options, client.clone()));
+    let mut back = Vec::new();
+    let disturb = async {
+        match options.rolling {
+            true => rolling::restart_all(&work, &mut nodes, options.drain).await,
+            false => kill_meanwhile(options, &work, &mut nodes, &mut back).await,
+        }
+    };
+    let buyers = buyers::buy_all(options, &client);
+    let ((), mut orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
+    let took = start.elapsed();
+    let facts = buyers::look(&client, bought, &receiver, &book).await?;
+    let (sent, acknowledged) = (client.sent(), orders.iter().map(|done| done.steps).sum());
+    nodes.wait_equal().await?;
+
+    if options.plant == Some(Plant::Lost) {
+        orders.push(never_placed(options.orders));
+    }
+    let orders = Arc::new(orders);
+    let mut found = Found::default();
+    if options.rolling {
+        rolling::judge(&client, &mut found);
+    }
+    for (number, address) in (1..).zip(&nodes.addresses) {
+        let here = check_all(options, &Client::new(vec![*address]), &orders, true).await?;
+        println!("  node {number} has {} orders with {} events", here.orders, here.events);
+        found.add(here);
+    }
+    facts.faults().into_iter().for_each(|fault| found.wrong(fault));
+    tell(&facts, &receiver);
+    nodes.one_leader(&mut found).await?;
+    nodes.stop().await?;
+    Ok(Outcome { sent, acknowledged, took, back, found })
+}
+
+/// What came of what was bought.
+fn tell(facts: &Facts, receiver: &Receiver) {
+    let shipped = facts.purchases.iter().filter(|purchase| purchase.stage == "shipped").count();
+    println!(
+        "  {} were bought: {shipped} shipped and paid, {} refused and undone",
+        facts.purchases.len(),
+        facts.purchases.len() - shipped
+    );
+    let inbox = receiver.inbox();
+    println!(
+        "  the receiver was told of each once; {} came again, {} were stale; {} invoices",
+        inbox.repeats,
+        inbox.stale,
+        facts.book.len()
+    );
+}
+
+/// Kills the leader at even distances, counted in acknowledged requests, and starts it again halfway
+/// to the next kill.
+async fn kill_meanwhile(
+    options: &Options,
+    work: &Work,
+    nodes: &mut Nodes,
+    back: &mut Vec<Duration>,
+) -> Result<(), String> {
+    let between = requests(options) as u32 / (options.kills + 1);
+    for count in 1..=options.kills {
+        work.wait_answered(between.div_ceil(2)).await?;
+        let number = nodes.kill_leader(count, back).await?;
+        work.wait_answered(between / 2).await?;
+        nodes.restart(number, OLD).await?;
+        let begun = Instant::now();
+        nodes.wait_equal_so_far().await?;
+        println!(
+            "  node {number} is back and has caught up after {} ms",
+            begun.elapsed().as_millis()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Asks other replicas who belongs to the group, and responds to the same request from them.
+//!
+//! [`membership_check`](super::membership_check) explains why.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use super::{
+    replica::Replica,
+    types::{decode_membership, from_log_id},
+    wire::{Answer, Call},
+};
+use crate::{log::format::entry::LogId, transport::Member};
+
+/// The longest pause between two rounds of questions; they grow up to it.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Asks where nothing is heard, for as long as the replica runs.
+pub(crate) async fn watch(replica: Arc<Replica>) {
+    let standing = &replica.standing;
+    let mut pause = standing.silence;
+    loop {
+        tokio::time::sleep(pause).await;
+        if let Some(at) = replica.led_at() {
+            standing.heard_at(at);
+        }
+        if !standing.is_silent() {
+            pause = standing.silence;
+            continue;
+        }
+        let asked = Instant::now();
+        if let Some(outside) = ask(&replica).await {
+            if outside && !standing.is_outside() {
+                tracing::info!(shard = %replica.shard, "the group has gone on without this replica");
+            }
+            standing.found(outside, asked);
+        }
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Whether the group has gone on without this replica. `None` where nobody knows more than it does.
+async fn ask(replica: &Replica) -> Option<bool> {
+    let (known, members) = {
+        let metrics = replica.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let known = metrics.membership_config.log_id().as_ref().map(from_log_id)?;
+        let nodes = metrics.membership_config.membership().nodes();
+        (known, nodes.map(|(id, _)| Member::from_u64(*id)).collect::<BTreeSet<_>>())
+    };
+    let others: BTreeSet<Member> =
+        replica.peers.linked().into_iter().filter(|peer| !members.contains(peer)).collect();
+    // They may all have gone since, and then anybody may have come in their place.
+    for some in [members, others] {
+        if let Some(outside) = newest(replica, known, some).await {
+            return Some(outside);
+        }
+    }
+    None
+}
+
+async fn newest(replica: &Replica, known: LogId, members: BTreeSet<Member>) -> Option<bool> {
+    let me = replica.me();
+    let patience = Duration::from_millis(replica.timing.election_max_ms);
+    let others = members.into_iter().filter(|member| *member != me);
+    let answers = others.map(|other| async move {
+        let (shard, call) = (replica.shard, Call::Members);
+        match replica.peers.call(other, shard, &call, patience).await {
+            Ok(Answer::Members { committed, members }) if committed > known => {
+                let members = decode_membership(&members)?;
+                Some((committed, members.get_node(&me.to_u64()).is_none()))
+            }
+            _ => None,
+        }
+    });
+    let answers = futures_util::future::join_all(answers).await;
+    answers.into_iter().flatten().max_by_key(|(at, _)| *at).map(|(_, outside)| outside)
+}
+
+/// Who belongs to the group, as far as this replica knows.
+pub(crate) fn answer(replica: &Replica) -> Answer {
+    let state = replica.log.state();
+    match (state.applied, state.membership) {
+        // Entries are applied when they are committed.
+        (Some(committed), Some((_, members))) => Answer::Members { committed, members },
+        _ => Answer::Refused("nothing of it is known here".into()),
+    }
+}

@@ -1,0 +1,80 @@
+//! Totals of the seeds that ran for each scenario.
+
+use crate::{
+    Args,
+    marks::Marks,
+    run::note_failures,
+    what::What,
+    worker::{self, Worker},
+};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{runtime, time::Instant};
+
+/// What a scenario gave so far.
+#[derive(Default)]
+pub(crate) struct Tally {
+    pub(crate) seeds: u64,
+    pub(crate) acked: u64,
+    pub(crate) checked: u64,
+    pub(crate) faults: BTreeMap<String, u64>,
+    pub(crate) counts: BTreeMap<String, u64>,
+    pub(crate) marks: Marks,
+    /// Seeds with what they violated. Of a process that came to nothing: its first seed, and what became of it.
+    pub(crate) violations: Vec<(u64, String)>,
+    /// How long processes worked on it, all together.
+    pub(crate) worked: Duration,
+    /// How many processes came to nothing.
+    pub(crate) lost: u32,
+    pub(crate) next: u64,
+}
+
+impl Tally {
+    /// Seeds a second of one process.
+    pub(crate) fn rate(&self) -> f64 {
+        self.seeds as f64 / self.worked.as_secs_f64().max(1e-9)
+    }
+
+    pub(crate) fn take(&mut self, result: &Value, worked: Duration) {
+        let number = |name: &str| result[name].as_u64().unwrap_or(0);
+        self.seeds += number("seeds");
+        self.acked += number("acked");
+        self.checked += number("checked");
+        self.worked += worked;
+        for (sum, name) in [(&mut self.faults, "faults"), (&mut self.counts, "counts")] {
+            for (kind, count) in worker::counted(result, name) {
+                *sum.entry(kind.to_owned()).or_default() += count;
+            }
+        }
+        self.marks.add(serde_json::from_value(result["marks"].clone()).unwrap_or_default());
+        self.violations.extend(worker::found(result));
+    }
+
+    pub(crate) fn json(&self, what: What) -> Value {
+        let found = self.violations.iter().map(|(seed, what)| json!({"seed": seed, "what": what}));
+        json!({
+            "scenario": what.name(),
+            "seeds": self.seeds,
+            "seeds_per_s": self.rate(),
+            "violations": self.violations.len(),
+            "found": found.collect::<Vec<_>>(),
+            "faults": self.faults,
+            "counts": self.counts,
+            "marks": self.marks,
+            "acked": self.acked,
+            "checked": self.checked,
+        })
+    }
+}
+
+/// All scenarios of a long run.
+pub(crate) type Tallies = Vec<(What, Tally)>;

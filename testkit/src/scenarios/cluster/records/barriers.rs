@@ -1,0 +1,93 @@
+//! Arrivals at the barrier, as recorded during a run.
+
+use crate::{
+    scenarios::cluster::history::Moment,
+    simulator::{
+        machines::{Process, Site},
+        rng::Rng,
+    },
+};
+use duractor::{CoordinationError, Node};
+use duractor_journal::NodeId;
+use futures_util::future::join_all;
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// All who came.
+#[derive(Default)]
+pub(crate) struct Barriers {
+    pub(crate) inner: Mutex<Vec<Party>>,
+}
+
+/// One that came.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Party {
+    pub(crate) came: Moment,
+    /// When it heard of its generation, which that is, and whether it passed. `None` where it does not
+    /// know: it may have been counted.
+    pub(crate) heard: Option<(Moment, u64, bool)>,
+}
+
+impl Barriers {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<Party>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn come(&self, came: Moment) -> usize {
+        let mut all = self.lock();
+        all.push(Party { came, heard: None });
+        all.len() - 1
+    }
+
+    pub(crate) fn heard(&self, party: usize, now: Moment, generation: u64, passed: bool) {
+        if let Some(party) = self.lock().get_mut(party) {
+            party.heard = Some((now, generation, passed));
+        }
+    }
+}
+
+/// Whether everybody heard what may be.
+pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
+    let mut opened: BTreeMap<u64, Vec<(Moment, Moment)>> = BTreeMap::new();
+    let mut heard = Vec::new();
+    for party in all {
+        let Some((at, generation, passed)) = party.heard else { continue };
+        heard.push((at, generation));
+        if passed {
+            opened.entry(generation).or_default().push((party.came, at));
+        }
+    }
+    heard.sort_unstable();
+    for party in all {
+        let Some((_, generation, passed)) = party.heard else { continue };
+        if !passed && opened.contains_key(&generation) {
+            return Err(format!("W: generation {generation} of a barrier was broken, and passes"));
+        }
+        let before = heard.iter().take_while(|(at, _)| *at < party.came);
+        if let Some((_, last)) =
+            before.max_by_key(|(_, of)| *of).filter(|(_, of)| *of >= generation)
+        {
+            return Err(format!("W: generation {generation} of a barrier comes after {last}"));
+        }
+    }
+    // Who does not know what became of it was counted once at most.
+    let mut unclear = 0;
+    for (generation, passed) in &opened {
+        let first = passed.iter().map(|(_, at)| *at).min().unwrap_or_default();
+        let late = passed.iter().any(|(came, _)| *came > first);
+        unclear += parties.saturating_sub(passed.len());
+        let may = all.iter().filter(|party| party.heard.is_none() && party.came < first).count();
+        if passed.len() > parties || late || unclear > may {
+            return Err(format!(
+                "W: {passed:?} pass as generation {generation} of a barrier for {parties}, and {may} \
+                 others came before"
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! Calls to the leader, as recorded during a run.
+
+use crate::simulator::{
+    machines::{Boot, Process, Site},
+    rng::Rng,
+};
+use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder, TookEffect};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// What became of all calls.
+#[derive(Default)]
+pub(crate) struct Calls {
+    pub(crate) inner: Mutex<BTreeMap<u64, Call>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Call {
+    pub(crate) begun: bool,
+    pub(crate) ended: bool,
+    /// Its caller was told that nothing was done.
+    pub(crate) refused: bool,
+}
+
+impl Calls {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Call>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn new_call(&self) -> u64 {
+        let mut all = self.lock();
+        let call = all.len() as u64;
+        all.insert(call, Call::default());
+        call
+    }
+
+    pub(crate) fn begin(&self, number: u64) -> Result<(), String> {
+        let mut all = self.lock();
+        let call = all.entry(number).or_default();
+        if std::mem::replace(&mut call.begun, true) {
+            return Err(format!("L: call {number} to the leader is done twice"));
+        }
+        if call.refused {
+            return Err(format!("L: call {number} to the leader was refused, and is done"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn end(&self, number: u64) {
+        self.lock().entry(number).or_default().ended = true;
+    }
+
+    /// Its caller hears of a reply (`None`), or of this effect.
+    pub(crate) fn answer(&self, number: u64, effect: Option<TookEffect>) -> Result<(), String> {
+        let mut all = self.lock();
+        let call = all.entry(number).or_default();
+        call.refused = effect == Some(TookEffect::None);
+        match effect {
+            None if !call.ended => Err(format!("L: call {number} has a reply and was not done")),
+            Some(TookEffect::None) if call.begun => {
+                Err(format!("L: call {number} to the leader was refused, and was begun"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Deliveries and reminders that clients requested, as recorded during a run.
+
+use self::{
+    check::All,
+    entities::{Begin, Receiver, Send, Sender, Set, Watch},
+};
+use crate::simulator::{machines::Site, rng::Rng};
+use duractor::{Command, EntityRef, EventSourced, Handle, Node, Seq, testing::is_active};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::IntoFuture,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// What clients heard.
+#[derive(Default)]
+pub(crate) struct Errands {
+    pub(crate) inner: Mutex<Heard>,
+}
+
+#[derive(Default)]
+pub(crate) struct Heard {
+    pub(crate) next: u64,
+    /// Operations that were acknowledged, by their sender.
+    pub(crate) acked: BTreeMap<u64, usize>,
+    /// Watches that answered.
+    pub(crate) watches: BTreeSet<usize>,
+}
+
+impl Errands {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Heard> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,162 @@
+//! Lock and semaphore holders, as recorded during a run.
+
+use crate::{
+    scenarios::cluster::history::Moment,
+    simulator::{
+        machines::{Boot, Process, Site},
+        rng::Rng,
+    },
+};
+use duractor::{CoordinationError, Guard, Node, Session, SessionOptions};
+use duractor_journal::NodeId;
+use futures_util::future::join_all;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+/// All that is taken, and what is protected by it.
+#[derive(Default)]
+pub(crate) struct Locks {
+    pub(crate) inner: Mutex<BTreeMap<String, One>>,
+    /// By token and number of the lock that is held: the lock that its holder waits for.
+    pub(crate) nested: Mutex<BTreeMap<(usize, u64), usize>>,
+}
+
+#[derive(Default)]
+pub(crate) struct One {
+    /// The tokens that were given, and when that was heard.
+    pub(crate) given: BTreeMap<u64, Moment>,
+    pub(crate) holders: BTreeMap<u64, (Arc<Guard>, Boot)>,
+    /// The highest token that the resource has seen.
+    pub(crate) highest: u64,
+}
+
+/// What a client uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Thing {
+    pub(crate) number: usize,
+    /// 1 of a lock.
+    pub(crate) permits: u32,
+}
+
+impl Thing {
+    pub(crate) fn draw(world: &World, rng: &mut Rng) -> Self {
+        let number = rng.index(world.plan.locks);
+        Self { number, permits: if rng.chance(0.8) { 1 } else { 3 } }
+    }
+
+    pub(crate) fn name(self) -> String {
+        format!("{}-{}", if self.permits == 1 { "lock" } else { "semaphore" }, self.number)
+    }
+
+    pub(crate) async fn take(
+        self,
+        session: Session,
+        permits: u32,
+        wait: Duration,
+    ) -> Result<Guard, CoordinationError> {
+        match self.permits {
+            1 => session.lock(&self.name())?.try_acquire(wait).await,
+            all => session.semaphore(&self.name(), all)?.try_acquire(permits, wait).await,
+        }
+    }
+}
+
+impl Locks {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, One>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A client that asked at `begun` hears that it holds.
+    pub(crate) fn given(
+        &self,
+        thing: Thing,
+        guard: &Arc<Guard>,
+        boot: Boot,
+        (begun, now): (Moment, Moment),
+    ) -> Result<(), String> {
+        let (name, token) = (thing.name(), guard.token());
+        let mut all = self.lock();
+        let one = all.entry(name.clone()).or_default();
+        let later = one.given.range(token..).find(|(_, heard)| **heard < begun);
+        if let Some((later, _)) = later {
+            return Err(format!(
+                "W: {name} was given with token {token} after it had been given with {later}"
+            ));
+        }
+        if one.given.insert(token, now).is_some() {
+            return Err(format!("W: {name} was given twice with token {token}"));
+        }
+        one.holders.insert(token, (guard.clone(), boot));
+        Self::alone(thing, one)
+    }
+
+    /// At no instant more believe to hold than may.
+    pub(crate) fn alone(thing: Thing, one: &One) -> Result<(), String> {
+        let held = one.holders.values().filter(|(guard, _)| guard.is_held());
+        let held: Vec<_> =
+            held.map(|(guard, boot)| (guard.token(), guard.permits(), *boot)).collect();
+        let permits: u32 = held.iter().map(|(_, permits, _)| permits).sum();
+        if permits <= thing.permits {
+            return Ok(());
+        }
+        Err(format!("W: {} is held by tokens, permits, processes {held:?} at once", thing.name()))
+    }
+
+    /// A holder writes. Whether the resource took it.
+    pub(crate) fn write(&self, thing: Thing, guard: &Guard) -> Result<bool, String> {
+        let mut all = self.lock();
+        let one = all.entry(thing.name()).or_default();
+        Self::alone(thing, one)?;
+        let (token, highest) = (guard.token(), one.highest);
+        one.highest = highest.max(token);
+        if token < highest && thing.permits == 1 && guard.is_held() {
+            return Err(format!(
+                "W: {} is held for sure with token {token}, and the resource saw {highest}",
+                thing.name()
+            ));
+        }
+        Ok(token >= highest)
+    }
+
+    pub(crate) fn nested(&self) -> MutexGuard<'_, BTreeMap<(usize, u64), usize>> {
+        self.nested.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the holder of a lock, which waits for another, waits for itself in the end.
+    pub(crate) fn is_circle(&self, held: (usize, u64)) -> bool {
+        let nested = self.nested();
+        let Some(wanted) = nested.get(&held) else { return false };
+        let mut reached = std::collections::BTreeSet::from([*wanted]);
+        loop {
+            let next = nested.iter().filter(|((lock, _), _)| reached.contains(lock));
+            let next: Vec<_> = next.map(|(_, wanted)| *wanted).collect();
+            let before = reached.len();
+            reached.extend(next);
+            if reached.len() == before {
+                return reached.contains(&held.0);
+            }
+        }
+    }
+
+    /// What became of the wait of a lock's holder for another one. What a session or a process that has ended
+    /// waited for, others may still see, until its lease is over.
+    pub(crate) fn waited(
+        &self,
+        held: (usize, u64),
+        taken: Option<&Result<Guard, CoordinationError>>,
+    ) {
+        if matches!(taken, Some(Ok(_) | Err(CoordinationError::Deadlock { .. }))) {
+            self.nested().remove(&held);
+        }
+    }
+
+    pub(crate) fn gone(&self, thing: Thing, token: u64) {
+        if let Some(one) = self.lock().get_mut(&thing.name()) {
+            one.holders.remove(&token);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The in-memory state of a process for each shard that it owns.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::AtomicU64,
+};
+
+use duractor_journal::{Position, Seq, ShardId, Term};
+use tokio::sync::Mutex;
+
+/// The owners of all shards at one process.
+pub(crate) struct Owners {
+    pub(crate) shards: Vec<Slot>,
+}
+
+pub(crate) struct Slot {
+    /// Grows whenever the ownership changes.
+    pub(crate) changes: AtomicU64,
+    pub(crate) owner: Mutex<Owner>,
+}
+
+#[derive(Default)]
+pub(crate) struct Owner {
+    pub(crate) epoch: Option<Term>,
+    pub(crate) entities: BTreeMap<usize, Hot>,
+}
+
+/// An entity that is written to.
+pub(crate) struct Hot {
+    /// Its newest event, submitted ones counted in.
+    pub(crate) head: Seq,
+    /// Requests that took effect.
+    pub(crate) done: BTreeMap<usize, (Seq, Position)>,
+    pub(crate) flying: BTreeSet<usize>,
+    /// Tells this reading of the entity from a later one.
+    pub(crate) generation: u64,
+}
+
+impl Owners {
+    pub(crate) fn new(shards: u16) -> Self {
+        let slot = || Slot { changes: AtomicU64::new(0), owner: Mutex::default() };
+        Self { shards: (0..shards).map(|_| slot()).collect() }
+    }
+
+    pub(crate) fn slot(&self, shard: ShardId) -> &Slot {
+        &self.shards[usize::from(shard.0)]
+    }
+
+    /// The epoch under which this process writes, if it may.
+    pub(crate) async fn epoch(&self, shard: ShardId) -> Option<Term> {
+        self.slot(shard).owner.lock().await.epoch
+    }
+}
