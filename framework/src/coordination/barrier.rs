@@ -87,16 +87,19 @@ impl Gathering {
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Gathered {
     /// A party arrived.
+    #[event(name = "Arrived")]
     Arrived { session: u128, era: u32, number: u64, parties: u32, ttl_ms: u64 },
     /// All were there.
+    #[event(name = "Opened")]
     Opened {},
     /// A party gave up or died.
+    #[event(name = "Broken")]
     Broken {},
 }
 
 /// Arrives, and waits for the others.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Outcome)]
+#[command(name = "Arrive", reply = Outcome)]
 pub(crate) struct Arrive {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -107,7 +110,7 @@ pub(crate) struct Arrive {
 
 /// Gives up. Replies whether the generation is broken by it.
 #[derive(Debug, Clone, Command)]
-#[command(reply = bool)]
+#[command(name = "Leave", reply = bool)]
 pub(crate) struct Leave {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -116,7 +119,7 @@ pub(crate) struct Leave {
 
 /// Waits for what becomes of a party that has arrived.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Outcome)]
+#[command(name = "Await", reply = Outcome)]
 pub(crate) struct Await {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -125,7 +128,7 @@ pub(crate) struct Await {
 
 /// Looks whether a party has died, on behalf of the others.
 #[derive(Debug, Clone, Command)]
-#[command(reply = ())]
+#[command(name = "Sweep", reply = ())]
 pub(crate) struct Sweep {}
 
 /// What became of a party. New ones are added at the end.

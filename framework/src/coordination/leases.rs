@@ -43,11 +43,12 @@ impl Leases {
 
 /// It is never written.
 #[derive(Debug, Event)]
+#[event(name = "Nothing")]
 pub(crate) struct Nothing {}
 
 /// Renews the lease of a session, or begins it.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Standing)]
+#[command(name = "Renew", reply = Standing)]
 pub(crate) struct Renew {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -67,7 +68,7 @@ pub(crate) enum Standing {
 
 /// Ends a session: what it holds is free.
 #[derive(Debug, Clone, Command)]
-#[command(reply = ())]
+#[command(name = "End", reply = ())]
 pub(crate) struct End {
     pub(crate) session: u128,
 }

@@ -38,6 +38,8 @@ mod ids;
 mod lease;
 mod leases;
 mod lock;
+#[cfg(test)]
+mod name_tests;
 mod options;
 mod permits;
 mod semaphore;

@@ -120,6 +120,7 @@ impl Table {
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Changed {
     /// A session took permits.
+    #[event(name = "Acquired")]
     Acquired {
         session: u128,
         era: u32,
@@ -132,14 +133,16 @@ pub(crate) enum Changed {
         since_ms: u64,
     },
     /// It gave them back, or lost them with its lease.
+    #[event(name = "Released")]
     Released { session: u128, era: u32, number: u64, lost: bool },
     /// There are so many from now on.
+    #[event(name = "Sized")]
     Sized { permits: u32 },
 }
 
 /// Takes permits, or waits for them.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Acquired)]
+#[command(name = "Acquire", reply = Acquired)]
 pub(crate) struct Acquire {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -169,7 +172,7 @@ pub(crate) enum Acquired {
 
 /// Gives permits back, or gives up to wait for them. Replies whether they were held.
 #[derive(Debug, Clone, Command)]
-#[command(reply = bool)]
+#[command(name = "Release", reply = bool)]
 pub(crate) struct Release {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -178,7 +181,7 @@ pub(crate) struct Release {
 
 /// Asks who holds, and how many wait.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Holding)]
+#[command(name = "Look", reply = Holding)]
 pub(crate) struct Look {}
 
 /// Who holds, and how many wait.
@@ -191,7 +194,7 @@ pub(crate) struct Holding {
 
 /// Looks whether a holder has died, on behalf of those who wait.
 #[derive(Debug, Clone, Command)]
-#[command(reply = ())]
+#[command(name = "Sweep", reply = ())]
 pub(crate) struct Sweep {}
 
 impl<F: Flavor> EventSourced for Permits<F> {
@@ -419,7 +422,7 @@ impl<F: Flavor> Handle<Sweep> for Permits<F> {
 
 /// Asks who holds, and what those who hold wait for.
 #[derive(Debug, Clone, Command)]
-#[command(reply = Vec<Blocker>)]
+#[command(name = "Blocked", reply = Vec<Blocker>)]
 pub(crate) struct Blocked {}
 
 /// A holder, what it waits for, and how many milliseconds ago it said so.
