@@ -172,7 +172,7 @@ mod tests {
     /// Nodes of different releases talk to each other: these bytes never change.
     #[test]
     fn questions_and_answers_keep_their_bytes() {
-        golden_command(&[(&History { from: 300 }, 1, "ac02")]);
+        golden_command(&[(&History { from: 300 }, 1, "duractor.history:ac02")]);
         let line = Line {
             seq: 7,
             position: 5,

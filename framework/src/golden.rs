@@ -68,6 +68,19 @@ pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
 /// golden_command(&[(&Add { by: 2 }, 1, "04")]);
 /// ```
 ///
+/// # Checking the name
+///
+/// Prefix the bytes with the command's name and a colon to check the name too. Without
+/// `#[command(name = "...")]`, the name is the struct's identifier, so renaming the struct breaks
+/// pending deliveries, reminders and calls from older nodes. A row without a name does not detect
+/// this.
+///
+/// ```
+/// # use duractor::{Command, golden_command};
+/// # #[derive(Command)] #[command(reply = ())] struct Add { by: i64 }
+/// golden_command(&[(&Add { by: 2 }, 1, "Add:04")]);
+/// ```
+///
 /// # Panics
 /// As [`golden()`].
 #[track_caller]
@@ -181,7 +194,21 @@ fn check_row<E: Event>(events: &[E], name: &str, version: u16, hex: &str) -> Res
     ))
 }
 
-fn check_command<C: Command>(command: &C, version: u16, hex: &str) -> Result<(), String> {
+/// Checks the optional `name:` prefix of a command's row, and returns the bytes that follow it.
+fn check_command_name<'a>(name: &str, row: &'a str) -> Result<&'a str, String> {
+    // A name can contain colons, but hexadecimal digits cannot.
+    match row.rsplit_once(':') {
+        None => Ok(row),
+        Some((expected, hex)) if expected == name => Ok(hex),
+        Some((expected, _)) => Err(format!(
+            "the command's name changed from {expected:?} to {name:?}. Keep the old name with \
+             `#[command(name = {expected:?})]`, or update the row if that name was never released."
+        )),
+    }
+}
+
+fn check_command<C: Command>(command: &C, version: u16, row: &str) -> Result<(), String> {
+    let hex = check_command_name(C::NAME, row)?;
     let bytes = command.encode().map_err(|error| error.to_string())?;
     if version == C::VERSION {
         check_bytes(&bytes, version, hex)?;

@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn questions_and_answers_keep_their_bytes() {
         let keys = Keys { kind: "k".into(), after: Some(id("k", "1")), max: 300 };
-        golden_command(&[(&keys, 1, "01016b0131016bac02")]);
+        golden_command(&[(&keys, 1, "duractor.keys:01016b0131016bac02")]);
         let found = Found { keys: vec!["1".into()], next: Some(id("k", "1")) };
         let found = encode_reply::<Keys>(&found).expect("encodes");
         let bytes = b"\x0dduractor.keys\x01\x01\x011\x01\x01k\x011";

@@ -44,24 +44,28 @@ fn commands_are_as_they_were() {
     let label = "me".to_owned();
     let acquire =
         Acquire { session, era, number, permits: 2, of: 3, wait_ms: 0, ttl_ms, label, node: NODE };
-    golden_command(&[(&acquire, 1, "01026d658180808020ac02030282808080808080808002904e00")]);
-    golden_command(&[(&Release { session, era, number }, 1, "01ac0282808080808080808002")]);
-    golden_command(&[(&Look {}, 1, "")]);
-    golden_command(&[(&Sweep {}, 1, "")]);
-    golden_command(&[(&Blocked {}, 1, "")]);
+    golden_command(&[(
+        &acquire,
+        1,
+        "Acquire:01026d658180808020ac02030282808080808080808002904e00",
+    )]);
+    golden_command(&[(&Release { session, era, number }, 1, "Release:01ac0282808080808080808002")]);
+    golden_command(&[(&Look {}, 1, "Look:")]);
+    golden_command(&[(&Sweep {}, 1, "Sweep:")]);
+    golden_command(&[(&Blocked {}, 1, "Blocked:")]);
     let waits = vec![("duractor.lock".to_owned(), "a".to_owned(), 299, 5)];
     let renew = Renew { session, era, ttl_ms, next: 300, wanted: vec![1, 299], waits };
     golden_command(&[(
         &renew,
         1,
-        "01ac0282808080808080808002904e010d6475726163746f722e6c6f636b0161ab02050201ab02",
+        "Renew:01ac0282808080808080808002904e010d6475726163746f722e6c6f636b0161ab02050201ab02",
     )]);
-    golden_command(&[(&End { session }, 1, "82808080808080808002")]);
+    golden_command(&[(&End { session }, 1, "End:82808080808080808002")]);
     golden_command(&[(
         &Arrive { session, era, number, parties: 3, ttl_ms },
         1,
-        "01ac020382808080808080808002904e",
+        "Arrive:01ac020382808080808080808002904e",
     )]);
-    golden_command(&[(&Leave { session, era, number }, 1, "01ac0282808080808080808002")]);
-    golden_command(&[(&Await { session, era, number }, 1, "01ac0282808080808080808002")]);
+    golden_command(&[(&Leave { session, era, number }, 1, "Leave:01ac0282808080808080808002")]);
+    golden_command(&[(&Await { session, era, number }, 1, "Await:01ac0282808080808080808002")]);
 }

@@ -100,11 +100,15 @@ mod tests {
         golden_command(&[(
             &DoTogether { parts: vec![part], request_id: Some("r".into()) },
             1,
-            "01016b01310143020170010172",
+            "duractor.together:01016b01310143020170010172",
         )]);
         let prepare = Prepare { tx: tx.clone(), command, version, payload, patience_ms: 5 };
-        golden_command(&[(&prepare, 1, "01430501700174ac0202")]);
-        golden_command(&[(&Decide { tx, number: Some(7), commit: true }, 1, "0101070174ac02")]);
+        golden_command(&[(&prepare, 1, "duractor.prepare:01430501700174ac0202")]);
+        golden_command(&[(
+            &Decide { tx, number: Some(7), commit: true },
+            1,
+            "duractor.decide:0101070174ac02",
+        )]);
     }
 
     #[test]

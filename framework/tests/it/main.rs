@@ -20,6 +20,7 @@ mod durable_state;
 mod entities;
 mod exactly_once;
 mod follow_ups;
+mod golden_names;
 mod leader;
 mod lifecycle;
 mod link_contract;
