@@ -39,6 +39,8 @@ mod lease;
 mod lease_manager;
 mod leases;
 mod lock;
+#[cfg(test)]
+mod name_tests;
 mod options;
 mod permits;
 mod semaphore;
