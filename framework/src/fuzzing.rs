@@ -1,7 +1,9 @@
-//! What reads bytes that come from other nodes or from disk, for fuzzers: a function takes any bytes and
-//! must not panic. Where they can be read, what was read is written and read again, and must be the same.
+//! Fuzz targets for the code that decodes bytes from other nodes or from disk.
 //!
-//! `duractor_testkit::fuzz` has the table of all these functions, and what calls them.
+//! Each function accepts arbitrary bytes and must not panic. If the bytes decode, the value must
+//! survive a round trip unchanged.
+//!
+//! `duractor_testkit::fuzz` lists these functions and contains their drivers.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -19,42 +21,42 @@ use crate::{
     net::link::fuzzing,
 };
 
-/// What a peer says in the handshake of a link.
+/// Fuzzes a peer's link handshake.
 pub fn link_handshake(data: &[u8]) {
     fuzzing::handshake(data);
 }
 
-/// The certificate that a peer shows.
+/// Fuzzes the certificate that a peer presents.
 pub fn link_certificate(data: &[u8]) {
     fuzzing::certificate(data);
 }
 
-/// What a peer sends over the connections of a link that stands.
+/// Fuzzes the records that a peer sends on an established link.
 pub fn link_records(data: &[u8]) {
     fuzzing::records(data);
 }
 
-/// Commands on their way between nodes, and their answers.
+/// Fuzzes routed commands and their replies.
 pub fn routed_command(data: &[u8]) {
     crate::sharding::router::any_bytes(data);
 }
 
-/// What members of a cluster say to each other.
+/// Fuzzes messages between cluster members.
 pub fn cluster_message(data: &[u8]) {
     crate::cluster::any_bytes(data);
 }
 
-/// Snapshots on their way between nodes.
+/// Fuzzes snapshot replication messages.
 pub fn snapshot_message(data: &[u8]) {
     crate::sharding::snapshot_replication::any_bytes(data);
 }
 
-/// Calls to the cluster's leader, and their answers.
+/// Fuzzes calls to the cluster leader and their responses.
 pub fn leader_message(data: &[u8]) {
     crate::services::leader::any_bytes(data);
 }
 
-/// The steps of a transaction, and what answers them. The first byte says which.
+/// Fuzzes transaction steps and their replies. The first byte selects the step.
 pub fn transaction_step(data: &[u8]) {
     match data.split_first() {
         Some((0, payload)) => command::<DoTogether>(payload),
@@ -69,38 +71,39 @@ pub fn transaction_step(data: &[u8]) {
 
 fn command<C: Command>(payload: &[u8]) {
     if let Ok(command) = C::decode(C::VERSION, payload) {
-        let bytes = command.encode().expect("what was read can be written");
+        let bytes = command.encode().expect("a decoded value can be encoded");
         let again = C::decode(C::VERSION, &bytes).and_then(|command| command.encode());
         assert_eq!(again, Ok(bytes));
     }
     if let Ok(reply) = decode_reply::<C>(payload) {
-        let bytes = encode_reply::<C>(&reply).expect("what was read can be written");
+        let bytes = encode_reply::<C>(&reply).expect("a decoded value can be encoded");
         let again = decode_reply::<C>(&bytes).and_then(|reply| encode_reply::<C>(&reply));
         assert_eq!(again, Ok(bytes));
     }
 }
 
-/// The framework's own events: in an entity's stream, and of the cluster's state. The first byte says
-/// which.
+/// Fuzzes the framework's own events, both in entity streams and in the cluster state. The first
+/// byte selects the event.
 pub fn framework_event(data: &[u8]) {
     events::<Reserved>(data);
     events::<ClusterEvent>(data);
 }
 
-/// An event of a type: the first byte says which name, the second which version.
+/// Fuzzes the event type `E`. The first byte selects the name, and the second the version.
 pub fn events<E: Event + Debug + PartialEq>(data: &[u8]) {
     let Some((&[name, version], payload)) = data.split_first_chunk() else { return };
     let schemas = E::schemas();
     let name = schemas[usize::from(name) % schemas.len()].name;
     for event in E::decode(name, u16::from(version), payload).unwrap_or_default() {
-        let (schema, bytes) = (event.schema(), event.encode().expect("what was read is written"));
+        let (schema, bytes) =
+            (event.schema(), event.encode().expect("a decoded value can be encoded"));
         assert_eq!(E::decode(schema.name, schema.version, &bytes), Ok(vec![event]));
     }
 }
 
-/// A snapshot of an entity, as the framework packs it.
+/// Fuzzes the encoding of entity snapshots.
 pub fn entity_image(data: &[u8]) {
-    // Requests that are too old are forgotten with each reading: here none is.
+    // Decoding drops expired request ids, so disable expiry.
     let settings = EntitySettings::default().dedup_age(Duration::from_millis(u64::MAX));
     let read = |bytes: &[u8]| {
         let read = image::decode(&Coordinator, &settings, settings.state_version, bytes);

@@ -1,7 +1,8 @@
 //! Durable, event-sourced actors for Rust.
 //!
-//! An *entity* has a key, a state, and commands that it takes. What a command changes is written as
-//! *events* before anybody hears of it; after a crash the entity is made anew from them.
+//! An *entity* has a key, a state and a set of commands that it handles. The changes that a command
+//! makes are written as *events* before any reply is sent. After a crash, the entity recovers its
+//! state from those events.
 //!
 //! ```
 //! use duractor::prelude::*;
@@ -60,7 +61,7 @@
 //! # }
 //! ```
 //!
-//! A handler that does not answer does not compile:
+//! A handler that does not reply fails to compile:
 //!
 //! ```compile_fail,E0308
 //! # use duractor::prelude::*;
@@ -83,81 +84,39 @@
 //!
 //! # Where to look
 //!
-//! | you want | look at |
+//! | To | See |
 //! |---|---|
-//! | to write an entity | [`EventSourced`], [`Handle`], [`Effect`]; [`DurableState`] for one that keeps only its newest state |
-//! | its events and commands | [`Event`] and [`event`], [`Command`]; [`golden`], [`golden_state`] for tests |
-//! | to send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
-//! | to send them from a process that is no node of the cluster | [`Client`] |
-//! | to go through all entities of a kind | [`Node::keys`] |
-//! | a read model over all of them | [`Projection`], [`NodeBuilder::projection`] |
-//! | one task in the whole cluster, or several | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
-//! | one that runs at certain times | [`NodeBuilder::scheduled`], [`Schedule`] |
-//! | what only the leader does | [`Leader`], [`NodeBuilder::leader_handler`] |
-//! | locks of the cluster | [`Node::lock`], [`Guard`]; [`Semaphore`], [`Barrier`], [`Session`] |
-//! | to know whether a failed command took effect, and whether to try again | [`AskError::effect`], [`AskError::may_pass`] |
-//! | to set limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
-//! | to be sure that simulated tests take a rare way | [`sometimes!`] |
+//! | define an entity | [`EventSourced`], [`Handle`], [`Effect`]; [`DurableState`] to store only the latest state |
+//! | define its events and commands | [`Event`] and [`event`](codec::event), [`Command`]; [`golden`](entity::golden) and [`golden_state`] to test their encoding |
+//! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
+//! | send commands from a process outside the cluster | [`Client`] |
+//! | list all entities of a kind | [`Node::keys`] |
+//! | build a read model over all entities of a kind | [`Projection`], [`NodeBuilder::projection`] |
+//! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
+//! | run a task on a schedule | [`NodeBuilder::scheduled`], [`Schedule`] |
+//! | run work only on the leader | [`Leader`], [`NodeBuilder::leader_handler`] |
+//! | use distributed locks | [`Node::lock`], [`Guard`]; [`Semaphore`], [`Barrier`], [`Session`] |
+//! | check whether a failed command took effect, and whether to retry | [`AskError::effect`], [`AskError::may_pass`] |
+//! | configure limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
+//! | check that simulation tests reach a rare code path | [`sometimes!`] |
 //!
-//! # The way of a command
+//! # How a command is processed
 //!
-//! The modules, in an order in which each uses only those above it:
+//! `ask` puts the command in the entity's mailbox and wakes or starts the entity's actor. If
+//! another node of the cluster runs the entity, the command is first routed to that node.
 //!
-//! ```text
-//! marks, planted            marks of coverage; bugs for simulations to find
-//! task, settings            tasks that end with their owner; how a kind of entity behaves
-//! codec, event, command     names, versions and bytes
-//! pending, frames, load     questions that wait; frames of other nodes; how much is asked of which entity
-//! link/, config/            the transport of real nodes; the one configuration
-//! cluster/                  which nodes there are, and which of them keep what
-//! replica/                  snapshots on their way to other nodes, and from them
-//! error                     what can go wrong, and whether the command may have taken effect
-//! meta/                     what is kept of an entity beside its state, as reserved events
-//! history, follow_ups       the events that made an entity; what it has yet to do
-//! step/                     commands of the framework itself: steps of transactions
-//! entity, intent, effect    what a user writes, and what a handler decides; context: what it knows
-//! durable_state             entities that keep their newest state, and not how they came to it
-//! golden                    tests of bytes that are stored
-//! outcome                   what came of a command to another entity
-//! delivery, commands        a command with its caller; one that arrives as bytes
-//! route/                    commands on their way to other nodes, and from them
-//! stepping, coordinator     a step on its way through an entity; the entity that keeps what was decided
-//! core/                     decisions: state, pipeline, dedup window; no actors, no clock, no journal
-//! hold, runs                who owns a shard; whether its singletons are to finish
-//! ledger, idle              what became of every command; who was idle longest
-//! shadow                    states of entities that run elsewhere, from this node's replica
-//! shared, slot/             what all of a node's parts share; where commands wait
-//! look, kind                looks at an entity; which entities are in memory
-//! post                      a command from one entity to another, wherever that is
-//! afar                      what any node may ask of an entity beside its own commands
-//! lifecycle/                the actor: permit, snapshot, replay, running, persisting, stopping
-//! gauges                    what the node counts, for the application's metrics
-//! shard, follow             the actors above: spawning, supervising, sweeping; claiming and letting go
-//! tenant                    what the cluster asks of a node's entities before it changes a group
-//! agenda/                   per shard: who is woken without being called, and when
-//! keys                      which entities of a kind there are
-//! entity_ref, parts         the way in; what effects may have beside events and an answer
-//! singleton, schedule/      tasks of which one runs in the cluster; those that run at certain times
-//! projection/               read models that follow the events of a kind
-//! transact/                 commands on several entities, all carried out or none
-//! coordination/, leader/    locks and the like as entities; the owner of shard 0
-//! node/                     all of it together
-//! client                    the way in for processes that are no nodes
-//! testing, fuzzing          hooks of the test kits and of fuzzers
-//! ```
+//! The actor handles the command against a state that includes uncommitted events, applies the new
+//! events, and submits them to the journal immediately. It then takes the next command without
+//! waiting for the commit. Once the journal has committed the events, their replies, side effects,
+//! timers and snapshots are released.
 //!
-//! `ask` puts the command into its entity's slot (on the node that runs the entity: in a cluster that
-//! may be another one, and `route` brings it there), and wakes or starts the entity's actor. The actor
-//! handles it on a state that includes uncommitted events, applies its events, and submits them to
-//! the journal at once; the next command follows without waiting. When the journal has committed the
-//! events, everything that waited for them goes out: replies, side effects, timers, snapshots. If the
-//! journal refuses them, the incarnation is dropped with all that was uncommitted, and the next one
-//! recovers and goes on with the commands that wait.
+//! If the journal rejects the events, the incarnation is dropped together with all uncommitted
+//! changes. The next incarnation recovers from the journal and continues with the queued commands.
 
-// What the derives generate says `::duractor`, within this crate too.
+// Lets derive-generated `::duractor` paths resolve inside this crate.
 extern crate self as duractor;
 
-/// Whether this bug is planted: never in builds without the feature.
+/// Returns whether the given bug is planted. Always `false` without the `planted` feature.
 #[cfg(feature = "planted")]
 macro_rules! planted {
     ($bug:ident) => {
@@ -242,7 +201,7 @@ pub use duractor_journal::{
 };
 pub use duractor_snapshot::SnapshotStore;
 
-/// Everything that an entity's source file needs.
+/// The types and traits needed to define an entity.
 pub mod prelude {
     pub use crate::{
         AskError, Command, Context, Effect, EntityRef, EntitySettings, Event, EventSourced, Handle,
@@ -250,7 +209,7 @@ pub mod prelude {
     };
 }
 
-/// What the derives' code refers to. Not for use by hand.
+/// Items used by derive-generated code. Not public API.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::codec::{Decoder, Encoder, event::upcast, unknown};

@@ -1,4 +1,5 @@
-//! What the entity test kit needs and applications do not: a look at an entity's state from outside.
+//! Hooks for the entity test kit, such as inspecting an entity's state. Not intended for
+//! applications.
 
 use std::sync::Arc;
 
@@ -31,12 +32,15 @@ use crate::{
     runtime::{entity_ref::EntityRef, system_commands::look},
 };
 
-/// Reads the state by a closure that comes to the entity as a command does: after the commands
-/// before it, and the answer waits for the commit of what it saw. It starts an entity that is not in
-/// memory, and does not count as use of one that is.
+/// Reads the state with a closure that is queued like a command.
+///
+/// The closure runs after earlier commands, and the result waits for the commit of the events that
+/// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
+/// that is.
 ///
 /// # Errors
-/// As a command.
+///
+/// Fails like an ask.
 pub async fn inspect<E: EventSourced, T: Send + 'static>(
     entity: &EntityRef<E>,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
@@ -44,27 +48,27 @@ pub async fn inspect<E: EventSourced, T: Send + 'static>(
     look(&entity.kind, &entity.id, read).await
 }
 
-/// Whether the entity is in memory and takes commands, or will at once.
+/// Returns whether the entity is in memory and accepts commands, or is about to.
 #[must_use]
 pub fn is_active<E: EventSourced>(entity: &EntityRef<E>) -> bool {
     entity.kind.find(&entity.id).is_some_and(|slot| slot.is_active())
 }
 
-/// A node whose entities do nothing without being called: it only looks.
+/// Configures a node for inspection only: its entities do no background work.
 pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
     builder.quiet()
 }
 
-/// Whether an event is the framework's.
+/// Returns whether a record is one of the framework's own events.
 #[must_use]
 pub fn is_kept(record: &EventRecord) -> bool {
     is_reserved(&record.event.name)
 }
 
-/// A command that is kept, with its name and version.
+/// A stored command: its name, version and payload.
 pub type Kept = (String, u16, Bytes);
 
-/// Where this event is that a command is to be delivered: to whom, and which.
+/// Returns the receiver and the command if the record stores a delivery.
 #[must_use]
 pub fn delivery(record: &EventRecord) -> Option<(EntityId, Kept)> {
     match reserved(record)? {
@@ -73,7 +77,7 @@ pub fn delivery(record: &EventRecord) -> Option<(EntityId, Kept)> {
     }
 }
 
-/// Where this event is that a reminder was set: its name, when it is due, and its command.
+/// Returns the name, due time and command if the record stores a reminder.
 #[must_use]
 pub fn reminder(record: &EventRecord) -> Option<(String, Timestamp, Kept)> {
     match reserved(record)? {
@@ -91,36 +95,40 @@ fn kept(Call { command, version, payload }: Call) -> Kept {
     (command, version, payload)
 }
 
-/// [`NodeBuilder::register`] of an entity that several nodes share, one after the other.
+/// Like [`NodeBuilder::register`], for an entity value that successive nodes share.
 pub fn register_shared<E: EventSourced>(builder: NodeBuilder, entity: Arc<E>) -> NodeBuilder {
     builder.register_arc(entity)
 }
 
-/// A state as snapshots hold it, with an empty dedup window.
+/// Encodes a state as a snapshot with an empty deduplication window.
 ///
 /// # Errors
-/// Where the state does not encode.
+///
+/// Returns an error if the state cannot be encoded.
 pub fn snapshot_image<S: Serialize>(state: &S) -> Result<Bytes, CodecError> {
     image::encode(state, &Window::default(), &Meta::default())
         .map_err(|error| CodecError::Encode { name: "state".to_owned(), reason: error })
 }
 
-/// What a handler decides, without a node.
+/// The result of running a handler without a node.
 pub struct Decided<E: EventSourced> {
-    /// The events that it wants written.
+    /// The events to persist.
     pub events: Vec<E::Event>,
-    /// Its reply as the journal keeps it; `None` where the command is stashed.
+    /// The reply as the journal stores it, or `None` if the command is stashed.
     pub reply: Option<Bytes>,
-    /// Whether it wants deliveries or reminders, which are written as the framework's own events.
+    /// Whether the effect changes deliveries or reminders, which are written as framework events.
     pub follow_ups: bool,
-    /// Whether it writes something in any case: to cancel a reminder that there is not writes nothing.
+    /// Whether the effect is certain to write. Cancelling a reminder that does not exist writes
+    /// nothing.
     pub writes: bool,
 }
 
-/// Has an entity handle a command on a state. Nothing comes of it but what is returned.
+/// Runs an entity's handler on a state and returns the result without executing it.
 ///
 /// # Errors
-/// Where state or reply do not survive their encoding.
+///
+/// Returns an error if the state does not survive an encoding round trip, or the reply cannot be
+/// encoded.
 pub fn decide<E: Handle<C>, C: Command>(
     entity: &E,
     state: &E::State,
@@ -146,7 +154,7 @@ pub fn decide<E: Handle<C>, C: Command>(
     Ok(Decided { events: intent.events, reply, follow_ups, writes })
 }
 
-/// What a handler knows beside state and command.
+/// Creates a handler context.
 #[must_use]
 pub fn context(
     entity: EntityId,
@@ -157,53 +165,59 @@ pub fn context(
     Context { entity, revision, now, request_id, origin: None }
 }
 
-/// How the entities of a kind behave.
+/// Returns the settings of the entity's kind.
 #[must_use]
 pub fn settings<E: EventSourced>(entity: &EntityRef<E>) -> &EntitySettings {
     entity.kind.settings()
 }
 
-/// The value that all entities of a kind share.
+/// Returns the value that all entities of the kind share.
 #[must_use]
 pub fn shared<E: EventSourced>(entity: &EntityRef<E>) -> Arc<E> {
     entity.kind.rules.entity.clone()
 }
 
-/// All that an entity's journal has, the framework's events too, once this node has everything that was
-/// committed before. Where it has no replica they come from another node, without epochs, tags, metadata and
-/// the answers to requests.
+/// Returns all of an entity's records, including framework events, once this node has everything
+/// committed before the call.
+///
+/// Without a local replica, the records come from another node and lack epochs, tags, metadata and
+/// stored replies.
 ///
 /// # Errors
-/// As [`EntityRef::history`].
+///
+/// See [`EntityRef::history`].
 pub async fn records<E: EventSourced>(entity: &EntityRef<E>) -> Result<Vec<EventRecord>, AskError> {
     let chunks: Vec<Vec<EventRecord>> = entity.records(Seq(1)).await?.try_collect().await?;
     Ok(chunks.concat())
 }
 
-/// The number of the entity's last event, and the state in memory, encoded: at the node that runs the
-/// entity.
+/// Returns the sequence number of the entity's last event and its encoded in-memory state. Must be
+/// called on the node that runs the entity.
 ///
 /// # Errors
-/// As a command; [`AskError::NotOwner`] where another node runs it.
+///
+/// Fails like an ask, and with [`AskError::NotOwner`] if another node runs the entity.
 pub async fn state_bytes<E: EventSourced>(entity: &EntityRef<E>) -> Result<(Seq, Bytes), AskError> {
     let (last, state) = inspect(entity, |state, last| (last, encode_state::<E>(state))).await?;
     Ok((last, state.map_err(AskError::Codec)?))
 }
 
-/// A state as bytes.
+/// Encodes a state.
 ///
 /// # Errors
-/// Where it does not encode.
+///
+/// Returns an error if the state cannot be encoded.
 pub fn encode_state<E: EventSourced>(state: &E::State) -> Result<Bytes, CodecError> {
     let encoded = postcard::to_allocvec(state).map(Bytes::from);
     let reason = |error: postcard::Error| error.to_string();
     encoded.map_err(|error| CodecError::Encode { name: "state".to_owned(), reason: reason(error) })
 }
 
-/// A state back from [`encode_state`].
+/// Decodes a state encoded by [`encode_state`].
 ///
 /// # Errors
-/// Where the bytes do not decode.
+///
+/// Returns an error if the bytes cannot be decoded.
 pub fn decode_state<E: EventSourced>(bytes: &[u8]) -> Result<E::State, CodecError> {
     postcard::from_bytes(bytes).map_err(|error| CodecError::Malformed {
         name: "state".to_owned(),

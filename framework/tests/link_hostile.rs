@@ -1,9 +1,12 @@
-//! A port that strangers knock at: silent ones, garbage, wrong certificates, recorded handshakes. A
-//! node that belongs here links in time meanwhile, nothing is delivered, and each refusal is counted
-//! and logged with its reason.
+//! Tests of a link port under hostile traffic: silent connections, garbage, wrong certificates and
+//! replayed handshakes.
 //!
-//! A program of its own: it reads the log of the whole process, and how much memory that has.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! A legitimate node must still connect in time, nothing may be delivered, and each rejection must
+//! be counted and logged with its reason.
+//!
+//! This is a separate test binary because it reads the logs and the memory usage of the whole
+//! process.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "it/link_kit/mod.rs"]
 mod link_kit;
@@ -32,7 +35,7 @@ use tokio::{
 };
 use tracing::field::{Field, Visit};
 
-/// Reasons that were logged, over all tests of this process.
+/// Number of times each rejection reason was logged, across all tests in this process.
 static LOGGED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
 struct Log;
@@ -74,7 +77,7 @@ fn logged(reason: Refusal) -> u64 {
 }
 
 fn watch_log() {
-    // The first test of the process sets it for all.
+    // The first test to run sets the subscriber for the whole process.
     let _ = tracing::subscriber::set_global_default(Log);
 }
 
@@ -84,7 +87,7 @@ fn resident_bytes() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// Starts a node that is to be attacked, and what it hears.
+/// Starts the target node and a recorder of the events it receives.
 async fn start_victim(config: LinkConfig) -> (Arc<Links>, Arc<Heard>) {
     let links = Links::start(config).await.unwrap();
     let heard = Arc::new(Heard::default());
@@ -98,14 +101,15 @@ async fn connect(to: SocketAddr) -> TcpStream {
     TcpStream::connect(to).await.unwrap()
 }
 
-/// Garbage that looks like nothing, like TLS, and like this protocol with a lie in it.
+/// Returns one of four kinds of garbage: noise, HTTP, truncated TLS, or a link handshake with a
+/// false length.
 fn garbage(number: usize) -> Vec<u8> {
     match number % 4 {
         0 => (0..4096).map(|at| (at * 31 + number) as u8).collect(),
         1 => b"GET / HTTP/1.1\r\nHost: node\r\n\r\n".to_vec(),
         // A TLS record that announces 16 KiB of handshake.
         2 => [&[0x16, 3, 1, 0x3f, 0xff, 1, 0, 0x3f, 0xfb][..], &[7; 3000]].concat(),
-        // A first message of this protocol of 65535 bytes.
+        // A link handshake message that announces 65,535 bytes.
         _ => [&b"DURALINK"[..], &[1, 1, 0, 1, 0, 0xff, 0xff], &[0; 2000]].concat(),
     }
 }
@@ -120,7 +124,7 @@ async fn crowd_does_not_keep_a_node_out(site: Site) {
     for number in 0..200 {
         crowd.push(connect(victim.address()).await);
         let mut noisy = connect(victim.address()).await;
-        // It may be refused while it still speaks.
+        // The connection may be rejected in the middle of the write.
         let _ = noisy.write_all(&garbage(number)).await;
         crowd.push(noisy);
     }
@@ -128,22 +132,26 @@ async fn crowd_does_not_keep_a_node_out(site: Site) {
     friend.reach(&victim.address().to_string());
     let session = heard.up(friend.me()).await;
     let took = begun.elapsed();
-    assert!(took < Duration::from_secs(2), "the link took {took:?}");
+    assert!(took < Duration::from_secs(2), "connecting took {took:?}");
 
     let refused = || victim.refusals().by_us.values().sum::<u64>();
-    wait_until("all 400 were refused", || refused() >= 400).await;
+    wait_until("all 400 connections were rejected", || refused() >= 400).await;
     let grown = resident_bytes().saturating_sub(before);
     assert!(grown <= 64 << 20, "{} MiB", grown >> 20);
-    println!("linked in {took:?}, grew by {} KiB, {:?}", grown >> 10, victim.refusals().by_us);
+    println!(
+        "connected in {took:?}, memory grew by {} KiB, {:?}",
+        grown >> 10,
+        victim.refusals().by_us
+    );
     let up = Event::Up { peer: friend.me(), session };
     let events = heard.events.lock().unwrap().clone();
     assert!(events.iter().all(|event| *event == up), "something was delivered: {events:?}");
 
-    // All of the crowd were told to go.
+    // All hostile connections were closed.
     for stream in &mut crowd {
         let mut rest = Vec::new();
         let gone = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest));
-        assert!(gone.await.is_ok(), "a stranger is still connected");
+        assert!(gone.await.is_ok(), "a hostile connection is still open");
     }
     for (reason, count) in victim.refusals().by_us {
         assert!(logged(reason) >= count.min(100), "{reason}: {count}, logged {}", logged(reason));
@@ -153,16 +161,16 @@ async fn crowd_does_not_keep_a_node_out(site: Site) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_does_not_keep_a_node_out_with_tls() {
+async fn connection_flood_does_not_block_node_with_tls() {
     crowd_does_not_keep_a_node_out(Site::tls()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_does_not_keep_a_node_out_without_tls() {
+async fn connection_flood_does_not_block_node_without_tls() {
     crowd_does_not_keep_a_node_out(Site::insecure()).await;
 }
 
-/// Both sides refuse, with the same reason, and nothing is delivered.
+/// Asserts that both sides record the same rejection reason and that nothing is delivered.
 async fn is_refused(victim: LinkConfig, intruder: LinkConfig, reason: Refusal) {
     watch_log();
     let (victim, heard) = start_victim(victim).await;
@@ -173,7 +181,10 @@ async fn is_refused(victim: LinkConfig, intruder: LinkConfig, reason: Refusal) {
         let of = |side: &BTreeMap<Refusal, u64>| side.get(&reason).copied().unwrap_or(0);
         of(&counts.by_us) + of(&counts.by_peer)
     };
-    wait_until(&format!("{reason} at both"), || count(&victim) > 0 && count(&intruder) > 0).await;
+    wait_until(&format!("{reason} is counted on both sides"), || {
+        count(&victim) > 0 && count(&intruder) > 0
+    })
+    .await;
     assert!(logged(reason) > 0, "{reason} was not logged");
     assert!(victim.peers().is_empty() && intruder.peers().is_empty());
     assert!(heard.events.lock().unwrap().is_empty(), "something was delivered");
@@ -182,14 +193,14 @@ async fn is_refused(victim: LinkConfig, intruder: LinkConfig, reason: Refusal) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_ca_is_refused() {
+async fn certificate_from_other_ca_is_rejected() {
     let (site, other) = (Site::tls(), Site::tls());
     is_refused(site.config(1), other.config(2), Refusal::Certificate).await;
 }
 
 /// A CA may serve several clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_of_the_same_ca_is_refused() {
+async fn other_cluster_with_same_ca_is_rejected() {
     let site = Site::tls();
     let files = DevCa::create(site.dir.path(), "other").unwrap().node(2).unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
@@ -198,16 +209,16 @@ async fn another_cluster_of_the_same_ca_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_is_refused_without_certificates_too() {
+async fn other_cluster_is_rejected_without_tls() {
     let site = Site::insecure();
     let mut intruder = site.config(2);
     intruder.cluster = "other".to_owned();
     is_refused(site.config(1), intruder, Refusal::Cluster).await;
 }
 
-/// No node starts with another node's certificate, so the claim is made by hand.
+/// A node fails to start with another node's certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_cannot_claim_to_be_another() {
+async fn node_cannot_impersonate_another() {
     let site = Site::tls();
     let mut wrong = site.config(3);
     wrong.security = site.security(2);
@@ -216,22 +227,22 @@ async fn a_node_cannot_claim_to_be_another() {
     assert!(error.to_string().contains("duractor://tests/node/2"), "{error}");
 }
 
-/// The node's own number is taken.
+/// The peer has the same node number as this node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_cannot_be_the_same_node() {
+async fn duplicate_node_number_is_rejected() {
     let site = Site::insecure();
     is_refused(site.config(1), site.config(1), Refusal::Myself).await;
 }
 
 #[tokio::test]
-async fn insecure_links_stay_on_loopback() {
+async fn insecure_links_require_loopback() {
     let mut config = Site::insecure().config(1);
     config.listen = "0.0.0.0:0".parse().unwrap();
     let error = Links::start(config).await.err().unwrap();
     assert!(matches!(error, LinkError::InsecureNotLoopback { .. }), "{error}");
 }
 
-/// What a legitimate node once sent is sent again, by somebody else.
+/// Replays the recorded traffic of a legitimate node on new connections.
 async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
     watch_log();
     let (victim, heard) = start_victim(site.config(1)).await;
@@ -239,18 +250,18 @@ async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
     let proxy = Proxy::start(victim.address()).await;
     friend.reach(&proxy.address.to_string());
     heard.up(friend.me()).await;
-    wait_until("both know of the link", || friend.peers() == [victim.me()]).await;
+    wait_until("the link is up on both sides", || friend.peers() == [victim.me()]).await;
     let secret = Bytes::from_static(b"an acknowledged frame");
     friend.send(victim.me(), Channel::Journal, Class::Data, secret.clone()).unwrap();
     heard
         .until(|events| events.iter().any(|e| matches!(e, Event::Frame { .. })).then_some(()))
         .await;
     let mut tapes = proxy.tapes();
-    // Another test of this process looks for open ports, and finds the proxy's.
+    // Another test in this process probes the process's open ports, including the proxy's.
     tapes.retain(|tape| !tape.is_empty());
     assert!(tapes.len() >= 3 && tapes.iter().all(|tape| tape.len() > 60));
     friend.shutdown().await;
-    // The end is heard on each of the four channels.
+    // Each of the four channels reports the link going down.
     let ends = |events: &[Event]| events.iter().filter(|e| matches!(e, Event::Down { .. })).count();
     heard.until(|events| (ends(events) == 4).then_some(())).await;
     let before = heard.events.lock().unwrap().len();
@@ -266,7 +277,7 @@ async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
         let mut answer = Vec::new();
         let _ = replay.read_to_end(&mut answer).await;
     }
-    wait_until("each recording is refused", || refused(&victim) >= refusals + tapes.len() as u64)
+    wait_until("every replay is rejected", || refused(&victim) >= refusals + tapes.len() as u64)
         .await;
     assert!(victim.peers().is_empty());
     assert_eq!(heard.events.lock().unwrap().len(), before, "something was delivered");
@@ -275,20 +286,20 @@ async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recorded_handshake_gets_nowhere_with_tls() {
+async fn replayed_handshake_is_rejected_with_tls() {
     recording_gets_nowhere(Site::tls(), &[Refusal::Tls]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recorded_handshake_gets_nowhere_without_tls() {
+async fn replayed_handshake_is_rejected_without_tls() {
     recording_gets_nowhere(Site::insecure(), &[Refusal::Replay]).await;
 }
 
 #[tokio::test]
-async fn keys_are_for_their_owners_eyes_only() {
+async fn private_keys_are_readable_only_by_owner() {
     use std::os::unix::fs::PermissionsExt;
     let site = Site::tls();
-    let Security::Tls(files) = site.security(1) else { panic!("no files") };
+    let Security::Tls(files) = site.security(1) else { panic!("expected TLS files") };
     let ca_key = site.dir.path().join("ca.key");
     for key in [&files.key, &ca_key] {
         let mode = std::fs::metadata(key).unwrap().permissions().mode();
@@ -304,9 +315,9 @@ fn client(site: &Site, number: u32) -> LinkConfig {
     LinkConfig::new(Member::new(FIRST_CLIENT + number, 1), CLUSTER, listen, files)
 }
 
-/// A client is let in where clients are, and no more than may be.
+/// Clients are accepted only if enabled, and only up to `max_clients`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_are_let_in_up_to_a_number() {
+async fn clients_are_accepted_up_to_the_limit() {
     let site = Site::tls();
     is_refused(site.config(1), client(&site, 1), Refusal::Clients).await;
     let mut config = site.config(1);
@@ -319,9 +330,9 @@ async fn clients_are_let_in_up_to_a_number() {
     let second = Links::start(client(&site, 2)).await.unwrap();
     second.reach(&node.address().to_string());
     let refused = |links: &Links| links.refusals().by_peer.get(&Refusal::Clients).copied();
-    wait_until("the second is refused", || refused(&second).is_some()).await;
-    assert_eq!(node.peers(), [], "a client is no peer");
-    // A node comes: of the client nothing was said.
+    wait_until("the second client is rejected", || refused(&second).is_some()).await;
+    assert_eq!(node.peers(), [], "a client is not a peer");
+    // A node connects. It is the first membership event, so the client produced none.
     let friend = site.start(2).await;
     friend.reach(&node.address().to_string());
     let first_said = membership.next().await;
@@ -333,10 +344,11 @@ async fn clients_are_let_in_up_to_a_number() {
     }
 }
 
-/// With a client's certificate nobody is a node, and with a node's nobody a client. That each refuses to
-/// start so is the first barrier; what the other side refuses is tested where it is decided.
+/// A client certificate cannot be used by a node, nor a node certificate by a client. The startup
+/// check is the first line of defense; rejection by the peer is tested next to the code that
+/// decides it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_of_the_other_kind_is_refused_at_the_start() {
+async fn wrong_certificate_kind_is_rejected_at_startup() {
     let site = Site::tls();
     let mut node = site.config(3);
     node.security = client(&site, 1).security;
@@ -348,7 +360,7 @@ async fn a_certificate_of_the_other_kind_is_refused_at_the_start() {
     assert!(error.to_string().contains("this is duractor://tests/client/NAME"), "{error}");
 }
 
-/// The ports of 127.0.0.1 at which this process listens.
+/// Returns the ports on 127.0.0.1 that this process listens on.
 #[cfg(target_os = "linux")]
 fn own_ports() -> Vec<u16> {
     let fds = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
@@ -365,19 +377,19 @@ fn own_ports() -> Vec<u16> {
     table.lines().filter_map(port).collect()
 }
 
-/// Cause: each link has a server of ractor_cluster's, which listens, and the end of any session there counted as the
-/// link's. Consequence: whoever looked for open ports on the machine cut all links of a node. Fix: only the link's own
-/// session counts.
+/// Cause: each link has a listening ractor_cluster server, and the end of any session on that
+/// server was treated as the end of the link. Consequence: a port scan on the machine dropped all
+/// of a node's links. Fix: only the link's own session counts.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_looks_for_open_ports_cuts_no_link() {
+async fn port_scan_does_not_drop_links() {
     let site = Site::tls();
     let (victim, heard) = start_victim(site.config(1)).await;
     let friend = site.start(2).await;
     friend.reach(&victim.address().to_string());
     heard.up(friend.me()).await;
     let ports = own_ports();
-    assert!(ports.len() >= 4, "two nodes, and a link at each: {ports:?}");
+    assert!(ports.len() >= 4, "expected two node ports and two link ports: {ports:?}");
     for port in ports {
         drop(TcpStream::connect(("127.0.0.1", port)).await);
     }

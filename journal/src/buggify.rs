@@ -1,12 +1,13 @@
-//! Rare ways through the code, taken often.
+//! Forces rare code paths to run often in simulations.
 //!
-//! Some ways are taken only where several unlikely things come together, so that hardly any simulation gets there.
-//! [`buggify`] stands at such places and says that it is so now. Whatever it says, all promises hold: a place
-//! changes when and how something is done, never what comes of it. (The word is that of FoundationDB's simulation.)
+//! Some code paths run only when several unlikely conditions coincide, so simulations would almost
+//! never reach them. A [`buggify`] call at such a point randomly forces the path. All guarantees
+//! must hold whatever it returns: a point may change when and how something is done, but never the
+//! outcome. The name comes from FoundationDB's simulator.
 //!
-//! Builds without the feature `planted` have none of this: it is always false there, and the compiler leaves it out.
+//! Without the `planted` feature, it always returns `false` and is optimized away.
 
-/// Whether the rare thing at this place is to happen now.
+/// Returns whether to take the rare code path at this point.
 #[cfg(not(feature = "planted"))]
 #[must_use]
 #[inline(always)]
@@ -23,7 +24,7 @@ mod on {
 
     use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-    /// A run on this thread.
+    /// State of the simulation run on this thread.
     struct Run {
         seed: u64,
         asked: u64,
@@ -34,18 +35,18 @@ mod on {
         static RUN: RefCell<Option<Run>> = const { RefCell::new(None) };
     }
 
-    /// From now on rare things happen on this thread. The seed decides where, how often and when: about half of the
-    /// places have their turn in a run.
+    /// Enables rare code paths on this thread. The seed determines which points fire, how often and
+    /// when. About half of the points are active in a run.
     pub fn begin(seed: u64) {
         RUN.set(Some(Run { seed, asked: 0, taken: BTreeMap::new() }));
     }
 
-    /// Nothing of it happens any more. Returns how often each thing did.
+    /// Disables rare code paths and returns how often each point fired.
     pub fn end() -> BTreeMap<&'static str, u64> {
         RUN.take().map(|run| run.taken).unwrap_or_default()
     }
 
-    /// Whether the rare thing at this place is to happen now.
+    /// Returns whether to take the rare code path at this point.
     #[must_use]
     pub fn buggify(place: &'static str) -> bool {
         RUN.with_borrow_mut(|run| run.as_mut().is_some_and(|run| run.draw(place)))
@@ -54,7 +55,7 @@ mod on {
     impl Run {
         fn draw(&mut self, place: &'static str) -> bool {
             let of_place = xxh3_64_with_seed(place.as_bytes(), self.seed);
-            // One time of so many; never in every other run.
+            // The point fires once in `every` calls on average. In half of the runs it never fires.
             let every = [0, 0, 0, 3, 20, 100][(of_place % 6) as usize];
             if every == 0 {
                 return false;
@@ -74,21 +75,21 @@ mod on {
         use super::*;
 
         #[test]
-        fn a_seed_decides_what_happens() {
+        fn seed_determines_which_points_fire() {
             let places = ["one", "another", "a third"];
             let run = |seed| {
                 begin(seed);
                 let said: Vec<_> = (0..900).map(|n| buggify(places[n % 3])).collect();
                 (said, end())
             };
-            assert!(!buggify("one"), "not before it begins");
+            assert!(!buggify("one"), "must not fire before `begin`");
             assert_eq!(run(7), run(7));
             let runs: Vec<_> = (0..40).map(run).collect();
             for place in places {
                 let with = runs.iter().filter(|(_, taken)| taken.contains_key(place)).count();
-                assert!((8..32).contains(&with), "{place} happened in {with} of 40 runs");
+                assert!((8..32).contains(&with), "{place} fired in {with} of 40 runs");
             }
-            assert!(!buggify("one"), "not after its end");
+            assert!(!buggify("one"), "must not fire after `end`");
         }
     }
 }

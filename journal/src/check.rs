@@ -1,7 +1,7 @@
-//! Is a batch fit to be written? One answer for every implementation of the port.
+//! Batch validation, shared by all journal implementations.
 //!
-//! It looks at the batch alone; what the journal holds (epoch, expected sequence number) is checked
-//! by the journal itself, after this.
+//! These checks consider only the batch. The journal then checks the epoch and the expected
+//! sequence number against its own state.
 
 use std::collections::BTreeSet;
 
@@ -11,28 +11,30 @@ use crate::{
     record::{AppendBatch, Limits, MAX_NAME_BYTES, MAX_TOGETHER, NewEvent, Request},
 };
 
-/// What [`batch_bytes`] counts for a batch besides its texts: numbers, lengths and flags.
+/// Bytes that [`batch_bytes`] counts for a batch's numbers, lengths and flags.
 const BATCH_OVERHEAD: usize = 96;
-/// What [`batch_bytes`] counts for an event besides its texts and its payload.
+/// Bytes that [`batch_bytes`] counts for an event in addition to its strings and payload.
 const EVENT_OVERHEAD: usize = 48;
-/// What [`batch_bytes`] counts for the length of a text or of a payload.
+/// Bytes that [`batch_bytes`] counts for the length prefix of a string or payload.
 const LENGTH_OVERHEAD: usize = 5;
 
-/// Checks a batch before anything of it is written.
+/// Validates a batch before any of it is written.
 ///
-/// A batch has 1 to [`Limits::max_batch_events`] events (never more than
-/// [`Position::MAX_RECORDS_PER_ENTRY`]); event names have 1 to [`MAX_NAME_BYTES`] bytes; tags,
-/// metadata keys and metadata values at most as many; payloads and the whole batch keep to the
-/// limits in bytes.
+/// A batch must have 1 to [`Limits::max_batch_events`] events, and never more than
+/// [`Position::MAX_RECORDS_PER_ENTRY`]. Event names must have 1 to [`MAX_NAME_BYTES`] bytes, and
+/// the same maximum applies to tags, metadata keys and metadata values. Each payload and the whole
+/// batch must be within the byte limits.
 ///
 /// # Errors
-/// [`JournalError::InvalidBatch`] for counts and texts, [`JournalError::TooLarge`] for bytes.
+///
+/// - [`JournalError::InvalidBatch`] if the event count or a string is invalid.
+/// - [`JournalError::TooLarge`] if a payload or the batch exceeds its byte limit.
 pub fn check_batch(batch: &AppendBatch, limits: &Limits) -> Result<(), JournalError> {
     let most = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
     match batch.events.len() {
         0 => return Err(invalid(batch, "it has no events".into())),
         n if n > most => {
-            return Err(invalid(batch, format!("it has {n} events, and at most {most} fit")));
+            return Err(invalid(batch, format!("it has {n} events, but the limit is {most}")));
         }
         _ => {}
     }
@@ -43,13 +45,16 @@ pub fn check_batch(batch: &AppendBatch, limits: &Limits) -> Result<(), JournalEr
     check_size(batch, "batch", batch_bytes(batch), limits.max_batch_bytes)
 }
 
-/// Checks batches that are to be written together, before anything of them is written: each as
-/// [`check_batch`] does, all of one of `shards` shards, each of another entity, at most
-/// [`MAX_TOGETHER`] of them. Together they have at most [`Limits::max_batch_bytes`] bytes and, where there
-/// are several, at most [`Limits::max_batch_events`] events, counting one more for what binds them.
+/// Validates the batches of an atomic append before any of them is written.
+///
+/// Each batch must pass [`check_batch`]. There may be at most [`MAX_TOGETHER`] batches, all for
+/// different entities in the same shard, out of `shards` shards. In total they may have at most
+/// [`Limits::max_batch_bytes`] bytes and, if there are several, at most
+/// [`Limits::max_batch_events`] events, counting one extra for the record that links them.
 ///
 /// # Errors
-/// As [`check_batch`], for the batch that is too much.
+///
+/// The same as [`check_batch`]. The error names the first batch that violates a limit.
 pub fn check_together(
     batches: &[AppendBatch],
     limits: &Limits,
@@ -61,21 +66,22 @@ pub fn check_together(
     for (n, batch) in batches.iter().enumerate() {
         check_batch(batch, limits)?;
         if n >= MAX_TOGETHER {
-            let reason = format!("at most {MAX_TOGETHER} batches are written together");
+            let reason = format!("an atomic append is limited to {MAX_TOGETHER} batches");
             return Err(invalid(batch, reason));
         }
         if batch.entity.shard(shards) != batches[0].entity.shard(shards) {
-            let reason = format!("it is of another shard than {}", batches[0].entity);
+            let reason = format!("it belongs to a different shard than {}", batches[0].entity);
             return Err(invalid(batch, reason));
         }
         if !entities.insert(&batch.entity) {
-            return Err(invalid(batch, "the entity has two of the batches".into()));
+            return Err(invalid(batch, "the atomic append has two batches for this entity".into()));
         }
         events += batch.events.len();
-        // One alone may have as many as by itself, as far as an entry has positions.
+        // A single batch keeps its usual event limit, bounded by the number of positions in an
+        // entry.
         let most = if batches.len() > 1 { most } else { Position::MAX_RECORDS_PER_ENTRY };
         if events > most {
-            let reason = format!("with those before it there are more than {most} events");
+            let reason = format!("the atomic append has more than {most} events in total");
             return Err(invalid(batch, reason));
         }
         bytes += batch_bytes(batch);
@@ -84,16 +90,17 @@ pub fn check_together(
     Ok(())
 }
 
-/// How many bytes a batch takes at most, encoded: its texts and payloads, the reply of its request,
-/// and a fixed allowance for the numbers and lengths of the batch, of each event and of each text.
+/// Returns an upper bound on the encoded size of a batch: its strings, its payloads, its request's
+/// reply, and a fixed overhead for the batch, each event and each string.
 ///
-/// An encoding may take less and must never take more; frame headers and padding come on top.
+/// An encoding may use fewer bytes but must never use more. Frame headers and padding are not
+/// included.
 #[must_use]
 pub fn batch_bytes(batch: &AppendBatch) -> usize {
     bytes_of(&batch.entity, batch.request.as_ref(), &batch.events)
 }
 
-/// [`batch_bytes`] of a batch that is not put together yet.
+/// Computes [`batch_bytes`] from the parts of a batch that is not yet assembled.
 #[must_use]
 pub fn bytes_of<'a>(
     entity: &EntityId,
@@ -118,9 +125,9 @@ fn event_bytes(event: &NewEvent) -> usize {
 
 fn check_texts(event: &NewEvent) -> Result<(), String> {
     if event.name.is_empty() {
-        return Err("an event's name is empty".into());
+        return Err("an event name is empty".into());
     }
-    check_text("event's name", &event.name)?;
+    check_text("event name", &event.name)?;
     event.tags.iter().try_for_each(|tag| check_text("tag", tag))?;
     event.metadata.iter().try_for_each(|(key, value)| {
         check_text("metadata key", key)?;
@@ -132,7 +139,7 @@ fn check_text(what: &str, text: &str) -> Result<(), String> {
     if text.len() <= MAX_NAME_BYTES {
         return Ok(());
     }
-    Err(format!("a {what} has {} bytes, and at most {MAX_NAME_BYTES} are allowed", text.len()))
+    Err(format!("{what} has {} bytes, but the limit is {MAX_NAME_BYTES}", text.len()))
 }
 
 fn check_size(
@@ -176,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn counts() {
+    fn event_count_is_limited() {
         assert!(matches!(
             check_batch(&batch(vec![]), &limits()),
             Err(JournalError::InvalidBatch { .. })
@@ -192,13 +199,13 @@ mod tests {
             check_batch(&batch(vec![event("a", 0); more]), &wide),
             Err(JournalError::InvalidBatch { .. })
         ));
-        // What binds batches takes a position, also where there is only one.
+        // The record that links batches takes a position, even for a single batch.
         let together = check_together(&[batch(vec![event("a", 0); more - 1])], &wide, 1);
         assert!(matches!(together, Err(JournalError::InvalidBatch { .. })), "{together:?}");
     }
 
     #[test]
-    fn texts() {
+    fn string_lengths_are_limited() {
         let longest = "x".repeat(MAX_NAME_BYTES);
         let too_long = "x".repeat(MAX_NAME_BYTES + 1);
         let with = |name: &str, tag: &str, key: &str, value: &str| {
@@ -221,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn payload_and_batch_sizes_are_limited() {
         assert!(check_batch(&batch(vec![event("a", 100)]), &limits()).is_ok());
         assert!(matches!(
             check_batch(&batch(vec![event("a", 101)]), &limits()),

@@ -1,6 +1,6 @@
-//! The suite that every implementation of the [`Journal`] port passes.
+//! The contract test suite that every implementation of [`Journal`] must pass.
 //!
-//! A test file implements [`Provider`] and makes one test of each case:
+//! A test file implements [`Provider`] and generates one test per case:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -18,19 +18,19 @@
 //! # fn main() {}
 //! ```
 //!
-//! A case panics where the implementation breaks a guarantee. Cases wait for commits and records,
-//! never for time; one that waits for ever is ended after [`GIVE_UP_AFTER`].
+//! A case panics if the implementation violates a guarantee. Cases wait for commits and records,
+//! never for a fixed time. A case that hangs fails after [`GIVE_UP_AFTER`].
 //!
-//! | module | guarantees |
+//! | Module | Guarantees |
 //! |---|---|
-//! | `kit` | none: what the cases are written with |
-//! | `append` | order, atomicity, expected sequence numbers, epochs |
-//! | `together` | batches of several entities that are written together |
-//! | `limits` | what a batch may hold |
-//! | `read` | replay, head, delete, and that records come back as written |
-//! | `tail` | commit order, once each, live; the end |
-//! | `restart` | everything is there after reopening (skipped where nothing persists) |
-//! | `model` | random operations against a model |
+//! | `kit` | none; helpers for the cases |
+//! | `append` | ordering, atomicity, expected sequence numbers, epochs |
+//! | `together` | atomic appends to several entities |
+//! | `limits` | batch limits |
+//! | `read` | replay, head, delete, and that records are read back as written |
+//! | `tail` | live, exactly-once delivery in commit order; shutdown |
+//! | `restart` | durability across reopening (skipped if the journal is not persistent) |
+//! | `model` | random operations checked against a model |
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -55,74 +55,78 @@ pub use restart::*;
 pub use tail::*;
 pub use together::*;
 
-/// How long a case may take before it counts as hanging, on tokio's clock.
+/// The timeout after which a case is considered hung, measured on Tokio's clock.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(180);
 
-/// Makes the journals that the suite tries.
+/// A factory for the journals under test.
 ///
-/// They need at least 2 shards, and limits of at least 1 KiB a payload and 8 events a batch; a
-/// largest payload must fit into a batch, and 1 MiB must be able to wait to be written. Small limits
-/// make a fast suite.
+/// A journal needs at least 2 shards, and its limits must allow at least 1 KiB per payload and 8
+/// events per batch. A maximum-size payload must fit in a batch, and the write queue must hold
+/// 1 MiB. Small limits make the suite run faster.
 pub trait Provider: Send + Sync {
-    /// Whether [`reopen`](Provider::reopen) finds again what was written. Where not, the cases of
-    /// restarts are skipped, and say so.
+    /// Whether written data survives [`reopen`](Provider::reopen). If not, the restart cases are
+    /// skipped with a message.
     const PERSISTS: bool = false;
 
-    /// A new, empty journal.
+    /// Opens a new, empty journal.
     fn open(&self) -> impl Future<Output = Arc<dyn Journal>> + Send;
 
-    /// Ends a journal, by [`shutdown`](Journal::shutdown) or less gently, and opens again what it
-    /// has written. It is the one opened last, and the suite has no other handle to it and no
-    /// stream of it. Everything acknowledged must be there.
+    /// Stops a journal, with [`shutdown`](Journal::shutdown) or abruptly, and reopens its data.
+    /// `old` is the most recently opened journal, and the suite holds no other handle or stream for
+    /// it. All acknowledged writes must survive.
     fn reopen(&self, old: Arc<dyn Journal>) -> impl Future<Output = Arc<dyn Journal>> + Send {
         async { old }
     }
 
-    /// Does whatever the journal otherwise does in the background (sealing, clustering, compacting
-    /// of files), now. Nothing that a reader sees may change by it.
+    /// Immediately runs the journal's background maintenance, such as sealing, clustering and
+    /// compacting files. This must not change anything that readers see.
     fn maintain(&self, journal: &Arc<dyn Journal>) -> impl Future<Output = ()> + Send {
         let _ = journal;
         async {}
     }
 }
 
-/// One case of the suite, as a value: for test files that bring their own way of running them.
+/// One case of the suite, for test files that use their own runner.
 pub struct Case<P> {
-    /// The name of its function.
+    /// The name of the case's function.
     pub name: &'static str,
     run: for<'p> fn(&'p P) -> BoxFuture<'p, ()>,
 }
 
 impl<P: Provider> Case<P> {
-    /// Tries the implementation.
+    /// Runs the case against the implementation.
     ///
     /// # Panics
-    /// Where it breaks the guarantee.
+    ///
+    /// Panics if the implementation violates the guarantee.
     pub async fn run(&self, provider: &P) {
         guard(self.name, (self.run)(provider)).await;
     }
 }
 
-/// Runs a case, and panics where it hangs.
+/// Runs a case with a timeout.
 ///
 /// # Panics
-/// After [`GIVE_UP_AFTER`].
+///
+/// Panics if the case has not finished after [`GIVE_UP_AFTER`].
 pub async fn guard(name: &str, case: impl Future<Output = ()>) {
     let in_time = tokio::time::timeout(GIVE_UP_AFTER, case).await;
-    assert!(in_time.is_ok(), "{name} waits for something that does not come");
+    assert!(in_time.is_ok(), "{name} timed out");
 }
 
-/// Runs all cases one after the other, on journals of their own.
+/// Runs all cases sequentially, each on its own journal.
 ///
 /// # Panics
-/// At the first guarantee that is broken.
+///
+/// Panics at the first violated guarantee.
 pub async fn run_all<P: Provider>(provider: &P) {
     for case in cases::<P>() {
         case.run(provider).await;
     }
 }
 
-/// Hands the names of all cases to a macro, after what it is given itself: the one list of them.
+/// Invokes a macro with the given arguments followed by the names of all cases. This is the only
+/// list of cases.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! journal_contract_cases {
@@ -189,9 +193,10 @@ macro_rules! journal_contract_cases {
     };
 }
 
-/// Makes one test of each case of the [suite](crate::contract), in the module where it stands. The
-/// argument makes a [`Provider`](crate::contract::Provider); it is evaluated once for each test.
-/// Attributes before it take the place of `#[tokio::test]`.
+/// Generates one test per case of the [suite](crate::contract) in the current module.
+///
+/// The argument is an expression that yields a [`Provider`](crate::contract::Provider), and is
+/// evaluated once per test. Attributes placed before it replace `#[tokio::test]`.
 #[macro_export]
 macro_rules! journal_contract {
     ($(#[$attribute:meta])+ $provider:expr) => {
@@ -204,7 +209,7 @@ macro_rules! journal_contract {
     };
 }
 
-/// The tests of [`journal_contract`].
+/// Generates the tests of [`journal_contract`].
 #[doc(hidden)]
 #[macro_export]
 macro_rules! journal_contract_tests {
@@ -229,7 +234,7 @@ macro_rules! journal_contract_tests {
 
 macro_rules! case_values {
     (; $($case:ident)+) => {
-        /// All cases, in the order to try them in.
+        /// Returns all cases in the order in which they should run.
         #[must_use]
         pub fn cases<P: Provider>() -> Vec<Case<P>> {
             vec![$(Case { name: stringify!($case), run: |provider| Box::pin($case(provider)) }),+]

@@ -1,9 +1,10 @@
-//! The seams: everything through which the outside world reaches Duractor.
+//! Injectable dependencies through which Duractor accesses the outside world.
 //!
-//! Time, entropy, disk and offload are here; the transport joins them when nodes talk. Production
-//! uses [`Env::production`]; a simulation brings its own, and then a whole run follows from one
-//! seed. Code of Duractor never goes around them (`clippy.toml` sees to that).
-//! Monotonic time is tokio's clock, which a simulation pauses.
+//! This module covers time, entropy, the disk and offloading of blocking work. Clustered nodes also
+//! use a transport. Production uses [`Env::production`]. A deterministic simulation supplies its
+//! own implementations, so that one seed determines a whole run. Duractor never bypasses these
+//! traits, which `clippy.toml` enforces. Monotonic time comes from Tokio's clock, which a
+//! simulation pauses.
 
 use std::{future::Future, sync::Arc, time::SystemTime};
 
@@ -15,43 +16,44 @@ use crate::{
     id::Timestamp,
 };
 
-/// Wall-clock time. Monotonic time (delays, deadlines) is tokio's.
+/// A source of wall-clock time. Delays and deadlines use Tokio's monotonic clock instead.
 pub trait Clock: Send + Sync + 'static {
-    /// Now, in milliseconds since 1970.
+    /// Returns the current time in milliseconds since the Unix epoch.
     fn now(&self) -> Timestamp;
 }
 
-/// Randomness.
+/// A source of randomness.
 pub trait Entropy: Send + Sync + 'static {
-    /// A random number, each value equally likely.
+    /// Returns a uniformly distributed random number.
     fn next_u64(&self) -> u64;
 }
 
-/// Where blocking work goes, so that it does not block an async worker thread.
+/// An executor for blocking work, which keeps it off the async worker threads.
 pub trait Offload: Send + Sync + 'static {
-    /// Runs a job that blocks for a while, as a read of a file.
+    /// Runs a short blocking job, such as a file read.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Runs a long-lived worker whose future blocks: on a thread of its own in production, as a
-    /// task in a simulation. It ends when the future does.
+    /// Runs a long-lived worker whose future may block, until that future completes. It gets a
+    /// dedicated thread in production and runs as a task in a simulation.
     fn worker(&self, name: &str, work: BoxFuture<'static, ()>);
 }
 
-/// The seams of one node, handed to everything that it is made of. Cheap to clone.
+/// A node's injectable dependencies, shared by all of its components. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
-    /// Wall-clock time.
+    /// The wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// The source of randomness.
     pub entropy: Arc<dyn Entropy>,
-    /// Files.
+    /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// Blocking work.
+    /// The executor for blocking work.
     pub offload: Arc<dyn Offload>,
 }
 
 impl Env {
-    /// The operating system's clock, randomness and files; tokio's blocking threads.
+    /// Returns an environment that uses the operating system's clock, randomness and file system,
+    /// and Tokio's blocking threads.
     #[must_use]
     pub fn production() -> Self {
         Self {
@@ -62,15 +64,17 @@ impl Env {
         }
     }
 
-    /// Runs `job` by the offload seam and hands back what it returned; `None` where the job
+    /// Runs `job` on the executor for blocking work and returns its result, or `None` if the job
     /// panicked or the runtime is shutting down.
+    ///
+    /// Dropping the future does not cancel the job.
     pub fn offload<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = Option<T>> + Send + 'static {
         let (tx, rx) = oneshot::channel();
         self.offload.run(Box::new(move || {
-            // The receiver may have lost interest; the job has run all the same.
+            // The job runs even if the receiver has been dropped.
             let _ = tx.send(job());
         }));
         async move { rx.await.ok() }
@@ -80,7 +84,7 @@ impl Env {
 struct SystemClock;
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods, reason = "this is the seam")]
+    #[allow(clippy::disallowed_methods, reason = "this is the production `Clock`")]
     fn now(&self) -> Timestamp {
         SystemTime::now().into()
     }
@@ -89,11 +93,11 @@ impl Clock for SystemClock {
 struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
-    #[allow(clippy::disallowed_types, reason = "this is the seam")]
+    #[allow(clippy::disallowed_types, reason = "this is the production `Entropy`")]
     fn next_u64(&self) -> u64 {
         use std::hash::{BuildHasher, RandomState};
-        // std seeds each thread's RandomState from the operating system and steps it on every use;
-        // hashing a changing value spreads the steps over all 64 bits.
+        // std seeds each thread's RandomState from the operating system and increments it on every
+        // use. Hashing spreads that increment over all 64 bits.
         RandomState::new().hash_one(std::thread::current().id())
     }
 }
@@ -101,7 +105,7 @@ impl Entropy for SystemEntropy {
 struct Threads;
 
 impl Offload for Threads {
-    #[allow(clippy::disallowed_methods, reason = "this is the seam")]
+    #[allow(clippy::disallowed_methods, reason = "this is the production `Offload`")]
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(job);
     }
@@ -110,7 +114,7 @@ impl Offload for Threads {
         let spawned =
             std::thread::Builder::new().name(name.to_owned()).spawn(move || block_on(work));
         if let Err(error) = spawned {
-            tracing::error!(%error, name, "no thread for a worker");
+            tracing::error!(%error, name, "failed to spawn a worker thread");
         }
     }
 }
@@ -119,6 +123,6 @@ impl Offload for Threads {
 fn block_on(work: BoxFuture<'static, ()>) {
     match tokio::runtime::Builder::new_current_thread().enable_time().build() {
         Ok(runtime) => runtime.block_on(work),
-        Err(error) => tracing::error!(%error, "no runtime for a worker"),
+        Err(error) => tracing::error!(%error, "failed to build the runtime for a worker thread"),
     }
 }

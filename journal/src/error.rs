@@ -1,4 +1,4 @@
-//! What can go wrong with a journal, and whether the write may have happened.
+//! Journal errors, and whether a failed write may have taken effect.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -7,23 +7,23 @@ use crate::{
     transport::Member,
 };
 
-/// Whether an operation that failed may have taken effect.
+/// Whether a failed operation may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Nothing was written, and nothing will be: the operation can be tried again.
+    /// Nothing was or will be written, so the operation can be retried.
     None,
-    /// It may have been written or not. Read back before trying again.
+    /// The write may or may not have happened. Read back before retrying.
     Unknown,
 }
 
-/// Where damage was found: enough to look at the bytes by hand.
+/// The location of corrupt data, precise enough to inspect the bytes manually.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corruption {
-    /// The file.
+    /// The corrupt file.
     pub file: PathBuf,
-    /// The first byte of the damaged part.
+    /// The offset of the first byte of the corrupt region.
     pub offset: u64,
-    /// What does not fit.
+    /// A description of the problem.
     pub what: String,
 }
 
@@ -33,90 +33,92 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// A failure of the journal. [`JournalError::effect`] says whether the write may have happened.
+/// A journal error. [`JournalError::effect`] returns whether the write may have taken effect.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
-    /// The batch has no events, too many, or a name, tag or metadata entry that is too long.
-    #[error("the batch for {entity} is refused: {reason}")]
+    /// The batch is empty, has too many events, or has a name, tag or metadata entry that is too
+    /// long.
+    #[error("invalid batch for {entity}: {reason}")]
     InvalidBatch {
-        /// Whose batch.
+        /// The batch's entity.
         entity: EntityId,
-        /// What is wrong with it.
+        /// Why the batch is invalid.
         reason: String,
     },
-    /// An event or the batch is larger than the journal's limits.
-    #[error("the {what} for {entity} has {bytes} bytes, and at most {limit} are allowed")]
+    /// An event or the batch exceeds the journal's size limits.
+    #[error("size of the {what} for {entity} is {bytes} bytes, but the limit is {limit}")]
     TooLarge {
-        /// Whose batch.
+        /// The batch's entity.
         entity: EntityId,
-        /// `"event payload"`, `"batch"`, or `"batches"` that are written together.
+        /// `"event payload"`, `"batch"`, or `"batches"` for an atomic append.
         what: &'static str,
-        /// Its size in bytes.
+        /// The size in bytes.
         bytes: usize,
-        /// The most that is allowed, in bytes.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The entity's highest sequence number is another than the writer expected: somebody else
-    /// wrote.
-    #[error("{entity} is at sequence number {actual}, not at the expected {expected}")]
+    /// The entity's highest sequence number differs from the expected one, because another writer
+    /// appended to it.
+    #[error("{entity} is at sequence number {actual}, but {expected} was expected")]
     WrongExpectedSeq {
-        /// Whose batch.
+        /// The batch's entity.
         entity: EntityId,
-        /// What the writer expected.
+        /// The sequence number that the writer expected.
         expected: Seq,
-        /// What it is, counting writes that are accepted and not yet committed.
+        /// The actual sequence number, including writes that are accepted but not yet committed.
         actual: Seq,
     },
-    /// A newer owner of the shard was installed: this writer must stop.
+    /// The shard has a newer owner, so this writer must stop.
     #[error("{shard} is owned under {current}; the writer's {stale} is stale")]
     StaleEpoch {
         /// The shard.
         shard: ShardId,
         /// The writer's epoch.
         stale: Term,
-        /// The epoch in force.
+        /// The current epoch.
         current: Term,
     },
-    /// There is no such shard.
+    /// The shard does not exist.
     #[error("{shard} does not exist: there are {shards} shards")]
     UnknownShard {
-        /// The shard that was asked for.
+        /// The requested shard.
         shard: ShardId,
-        /// How many there are.
+        /// The number of shards.
         shards: u16,
     },
-    /// Too much is waiting to be written. Nothing of this batch was; try again later.
+    /// The write queue is full (backpressure). The batch was not written; retry later.
     #[error("the journal is busy: {queued_bytes} bytes are waiting to be written")]
     Busy {
-        /// Bytes that wait.
+        /// The number of queued bytes.
         queued_bytes: usize,
     },
-    /// The disk has no room for another log segment. Reads go on; writes resume by themselves when
-    /// there is room again.
+    /// There is no disk space for another log segment. Reads continue to work, and writes resume
+    /// automatically once space is available.
     #[error("the disk is full: {message}")]
     DiskFull {
-        /// What the operating system said.
+        /// The operating system's error message.
         message: String,
     },
-    /// Stored bytes do not verify. They are never returned and never skipped.
+    /// Stored data failed verification. Corrupt data is never returned or skipped.
     #[error("the journal is corrupt: {0}")]
     Corrupt(Corruption),
-    /// Another process has the data directory open, or a node of this one that was not shut down.
+    /// The data directory is locked by another process, or by a node in this process that was not
+    /// shut down.
     #[error(
-        "{} is in use by another process, or by a node of this one that was not shut down",
+        "{} is in use by another process, or by a node in this process that was not shut down",
         .path.display()
     )]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
-    /// The directory holds something that this version cannot open.
+    /// The directory contains data that this version cannot open.
     #[error("{} cannot be opened: {reason}", .path.display())]
     Incompatible {
-        /// The file.
+        /// The incompatible file.
         path: PathBuf,
-        /// What does not fit.
+        /// Why the file is incompatible.
         reason: String,
     },
     /// A read failed.
@@ -124,65 +126,67 @@ pub enum JournalError {
     Read {
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error message.
         message: String,
     },
-    /// The journal could not be opened or a file could not be made.
+    /// Opening the journal or creating a file failed.
     #[error("{doing} {}: {message}", .path.display())]
     Io {
-        /// What was being done, as `"creating"`.
+        /// The operation that failed, such as `"creating"`.
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error message.
         message: String,
     },
-    /// This node does not lead the shard's group. Nothing was written; go to the leader.
-    #[error("this node does not lead {shard}{}", .leader.map(|l| format!("; {l} does")).unwrap_or_default())]
+    /// This node is not the leader of the shard's Raft group. Nothing was written; retry on the
+    /// leader.
+    #[error("this node is not the leader of {shard}{}", .leader.map(|l| format!("; the leader is {l}")).unwrap_or_default())]
     NotLeader {
         /// The shard.
         shard: ShardId,
-        /// Who leads it, if known. None right after a change, and where there is no quorum.
+        /// The leader, if known. `None` right after a leader change or without a quorum.
         leader: Option<Member>,
     },
-    /// The write was handed to the group, and then its leader changed or lost its quorum: it may
-    /// have been committed, or may still be. A retry with the same request id takes effect once.
-    #[error("whether the write to {shard} was committed is not known: {reason}")]
+    /// The write was proposed, and then the leader changed or lost its quorum. The write may have
+    /// been committed, or may still be. A retry with the same request id takes effect only once.
+    #[error("write to {shard} may or may not have been committed: {reason}")]
     OutcomeUnknown {
         /// The shard.
         shard: ShardId,
-        /// What happened.
+        /// Why the outcome is unknown.
         reason: String,
     },
-    /// The shard cannot be served now, as where no quorum of its replicas is reachable. Nothing was
-    /// written.
+    /// The shard is currently unavailable, for example because no quorum of its replicas is
+    /// reachable. Nothing was written.
     #[error("{shard} is not available: {reason}")]
     Unavailable {
         /// The shard.
         shard: ShardId,
-        /// Why.
+        /// Why the shard is unavailable.
         reason: String,
     },
-    /// A change of a group's members or leader was refused, or could not be finished.
-    #[error("the members of {shard} are not changed: {reason}")]
+    /// A membership change or leadership transfer was rejected or could not be completed.
+    #[error("membership change of {shard} failed: {reason}")]
     Membership {
         /// The shard.
         shard: ShardId,
-        /// Why.
+        /// Why the change failed.
         reason: String,
     },
-    /// The journal was shut down before the write was taken up.
+    /// The journal was shut down before it accepted the write.
     #[error("the journal is shut down")]
     Closed,
-    /// A write or an fsync failed: the log has stopped for good, and the node must. This write was
-    /// under way; whether it is on disk shows when the log is opened again.
-    #[error("the log failed while this write was under way: {cause}")]
+    /// A write or fsync failed while this write was in flight. The log has stopped permanently, and
+    /// the node must stop too. Whether this write reached the disk is known only after the log is
+    /// reopened.
+    #[error("the log failed while this write was in flight: {cause}")]
     FailedUnderWay {
         /// The first failure.
         cause: String,
     },
-    /// The log had already stopped for good after a failed write or fsync.
-    #[error("the log has stopped for good: {cause}")]
+    /// The log had already stopped permanently after a failed write or fsync.
+    #[error("the log has stopped permanently: {cause}")]
     Failed {
         /// The first failure.
         cause: String,
@@ -190,7 +194,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
-    /// Whether the operation may have taken effect.
+    /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn effect(&self) -> Effect {
         match self {
@@ -201,17 +205,17 @@ impl JournalError {
         }
     }
 
-    /// A failed read of `path`.
+    /// Creates an error for a failed read of `path`.
     pub fn read(path: impl Into<PathBuf>, error: &io::Error) -> Self {
         JournalError::Read { path: path.into(), message: error.to_string() }
     }
 
-    /// A failure to make or open a file.
+    /// Creates an error for a failure to create or open a file.
     pub fn io(doing: &'static str, path: impl Into<PathBuf>, error: &io::Error) -> Self {
         JournalError::Io { doing, path: path.into(), message: error.to_string() }
     }
 
-    /// A failure to write a file, which may be for want of room.
+    /// Creates an error for a failed write, distinguishing a full disk from other failures.
     pub(crate) fn write(doing: &'static str, path: impl Into<PathBuf>, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -221,7 +225,7 @@ impl JournalError {
         }
     }
 
-    /// Damaged bytes in `file`.
+    /// Creates an error for corrupt data in `file`.
     pub fn corrupt(file: impl Into<PathBuf>, offset: u64, what: impl Into<String>) -> Self {
         JournalError::Corrupt(Corruption { file: file.into(), offset, what: what.into() })
     }

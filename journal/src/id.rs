@@ -1,7 +1,7 @@
-//! Names and places: which entity, which shard, which place in a log.
+//! Identifiers for entities, shards and positions in a log.
 //!
-//! Every number here is a newtype, because a sequence number, a position and a term are all `u64`
-//! and mixing two of them up is the kind of mistake that loses data.
+//! Every number is a newtype. Sequence numbers, positions and terms are all `u64`, and confusing
+//! them could lose data.
 
 use std::{
     fmt,
@@ -12,49 +12,49 @@ use std::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Longest entity kind, in bytes of UTF-8.
+/// Maximum length of an entity kind, in UTF-8 bytes.
 pub const MAX_KIND_BYTES: usize = 64;
-/// Longest entity key, in bytes of UTF-8.
+/// Maximum length of an entity key, in UTF-8 bytes.
 pub const MAX_KEY_BYTES: usize = 255;
-/// Most shards that a cluster can be cut into.
+/// Maximum number of shards in a cluster.
 pub const MAX_SHARDS: u16 = 256;
-/// Shards of a cluster that was created without saying how many.
+/// Default number of shards in a new cluster.
 pub const DEFAULT_SHARDS: u16 = 12;
 
 /// Seed of [`EntityId::hash64`]. Changing it would move every entity to another shard.
 const HASH_SEED: u64 = 0x6475_7261_6374_6f72; // "duractor"
 
-/// Why a text is no entity kind or key.
+/// The reason that a string is not a valid entity kind or key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidId {
-    /// The kind or key has no characters.
+    /// The kind or key is empty.
     #[error("an entity's {part} must not be empty")]
     Empty {
         /// `"kind"` or `"key"`.
         part: &'static str,
     },
     /// The kind or key is longer than its limit.
-    #[error("an entity's {part} has {bytes} bytes, and at most {limit} are allowed")]
+    #[error("an entity's {part} has {bytes} bytes, but the limit is {limit}")]
     TooLong {
         /// `"kind"` or `"key"`.
         part: &'static str,
-        /// Its length in bytes.
+        /// The length in bytes.
         bytes: usize,
-        /// The most that is allowed, in bytes.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The kind or key has a control character, or the kind has a `/` (it ends the kind where an
-    /// id is written as `kind/key`).
+    /// The kind or key contains a control character, or the kind contains `/`, which is the
+    /// separator in `kind/key`.
     #[error("an entity's {part} must not contain the character {character:?}")]
     Character {
         /// `"kind"` or `"key"`.
         part: &'static str,
-        /// The first character that is not allowed.
+        /// The first invalid character.
         character: char,
     },
 }
 
-/// See [`EntityId::hash64`]. `None` where kind or key are longer than any entity's.
+/// Computes [`EntityId::hash64`]. Returns `None` if the kind or key exceeds its length limit.
 pub(crate) fn hash_of(kind: &str, key: &str) -> Option<u64> {
     let mut bytes = [0u8; 1 + MAX_KIND_BYTES + MAX_KEY_BYTES];
     if kind.len() > MAX_KIND_BYTES || key.len() > MAX_KEY_BYTES {
@@ -67,10 +67,13 @@ pub(crate) fn hash_of(kind: &str, key: &str) -> Option<u64> {
     Some(xxh3_64_with_seed(&bytes[..end], HASH_SEED))
 }
 
-/// Which entity: its kind (the type of entity, as `"order"`) and its key (which one of them).
+/// The identifier of an entity: its kind (the entity type, such as `"order"`) and its key (the
+/// instance).
 ///
-/// Both are UTF-8: a kind of 1 to [`MAX_KIND_BYTES`] bytes without `/`, a key of 1 to
-/// [`MAX_KEY_BYTES`] bytes; neither has control characters. Cheap to clone.
+/// Both are UTF-8 without control characters. A kind has 1 to [`MAX_KIND_BYTES`] bytes and no `/`.
+/// A key has 1 to [`MAX_KEY_BYTES`] bytes. Cheap to clone.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_journal::EntityId;
@@ -89,10 +92,11 @@ pub struct EntityId {
 }
 
 impl EntityId {
-    /// Checks and joins a kind and a key.
+    /// Creates an id from a kind and a key.
     ///
     /// # Errors
-    /// [`InvalidId`] says what is wrong with which part.
+    ///
+    /// Returns [`InvalidId`] if either part is empty, is too long or contains an invalid character.
     pub fn new(kind: &str, key: &str) -> Result<Self, InvalidId> {
         check_kind(kind)?;
         check("key", key, MAX_KEY_BYTES, |c| c.is_control())?;
@@ -103,36 +107,38 @@ impl EntityId {
         Ok(Self { text: text.into(), kind_len: kind.len() as u8 })
     }
 
-    /// The type of entity.
+    /// Returns the entity type.
     #[must_use]
     pub fn kind(&self) -> &str {
         &self.text[..usize::from(self.kind_len)]
     }
 
-    /// Which entity of its kind.
+    /// Returns the key that identifies the entity within its kind.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.text[usize::from(self.kind_len) + 1..]
     }
 
-    /// The entity's hash: xxh3_64 of the kind's length (one byte), the kind and the key, with a
-    /// fixed seed. It decides the shard and the order within sealed log files, so it never changes.
+    /// Returns the entity's hash: xxh3_64 of the kind's length (one byte), the kind and the key,
+    /// with a fixed seed. The hash determines the shard and the order within sealed log files, so
+    /// it never changes.
     #[must_use]
     pub fn hash64(&self) -> u64 {
         hash_of(self.kind(), self.key()).unwrap_or_default()
     }
 
-    /// The shard that holds this entity, where there are `shards` of them.
+    /// Returns the shard that holds this entity in a cluster with `shards` shards.
     #[must_use]
     pub fn shard(&self, shards: u16) -> ShardId {
         ShardId((self.hash64() % u64::from(shards.max(1))) as u16)
     }
 }
 
-/// Checks an entity kind by itself, as when a kind is registered.
+/// Validates an entity kind on its own, for example at registration.
 ///
 /// # Errors
-/// [`InvalidId`] says what is wrong with it.
+///
+/// Returns [`InvalidId`] if the kind is empty, is too long or contains an invalid character.
 pub fn check_kind(kind: &str) -> Result<(), InvalidId> {
     check("kind", kind, MAX_KIND_BYTES, |c| c == '/' || c.is_control())
 }
@@ -181,7 +187,7 @@ impl From<EntityId> for (String, String) {
     }
 }
 
-/// One of the fixed number of parts that the key space is cut into, counted from 0.
+/// The zero-based index of a shard, one of a fixed number of partitions of the key space.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -193,25 +199,25 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// A sequence number: the place of an event in its entity's stream. The first event has 1.
+/// A sequence number: the index of an event in its entity's stream, starting at 1.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// Before the first event: the sequence number of an entity that has no events.
+    /// The sequence number of an entity that has no events.
     pub const ZERO: Seq = Seq(0);
-    /// Past every event.
+    /// A sequence number after every event.
     pub const MAX: Seq = Seq(u64::MAX);
 
-    /// The sequence number that follows.
+    /// Returns the next sequence number.
     #[must_use]
     pub fn next(self) -> Seq {
         self.plus(1)
     }
 
-    /// The sequence number `n` places on.
+    /// Returns this sequence number plus `n`, saturating on overflow.
     #[must_use]
     pub fn plus(self, n: u64) -> Seq {
         Seq(self.0.saturating_add(n))
@@ -224,51 +230,51 @@ impl fmt::Display for Seq {
     }
 }
 
-/// A position: the place of a record in its shard's commit order.
+/// The position of a record in its shard's commit order.
 ///
-/// It is the Raft log index of the entry that holds the record, and the record's place within that
-/// entry: later records have greater positions, and there are gaps. Only its order means anything
-/// to a user; keep it as an opaque number.
+/// A position consists of the Raft log index of the record's entry and the record's offset within
+/// that entry. Later records have greater positions, and there are gaps. Treat it as an opaque
+/// number of which only the ordering is meaningful.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position(u64);
 
 impl Position {
-    /// Before the first record.
+    /// A position before the first record.
     pub const ZERO: Position = Position(0);
-    /// Past every record.
+    /// A position after every record.
     pub const MAX: Position = Position(u64::MAX);
-    /// Most records in one log entry.
+    /// Maximum number of records in one log entry.
     pub const MAX_RECORDS_PER_ENTRY: usize = 1 << 16;
-    /// The greatest log index that a position can hold: 2^48 - 1, enough for 8 years at a million
-    /// entries a second in one shard.
+    /// The highest log index that a position can hold: 2^48 - 1, enough for 8 years at a million
+    /// entries per second in one shard.
     pub const MAX_INDEX: u64 = (1 << 48) - 1;
 
-    /// The record number `offset` of the log entry at `index`.
+    /// Returns the position of record `offset` in the log entry at `index`.
     #[must_use]
     pub fn new(index: u64, offset: u16) -> Self {
         debug_assert!(index <= Self::MAX_INDEX);
         Position((index << 16) | u64::from(offset))
     }
 
-    /// The log index of the entry.
+    /// Returns the log index of the entry.
     #[must_use]
     pub fn index(self) -> u64 {
         self.0 >> 16
     }
 
-    /// The place within the entry, from 0.
+    /// Returns the zero-based offset within the entry.
     #[must_use]
     pub fn offset(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 
-    /// As one number, to store it. Keeps the order.
+    /// Converts the position to a number for storage, preserving the ordering.
     #[must_use]
     pub fn to_u64(self) -> u64 {
         self.0
     }
 
-    /// Back from [`Position::to_u64`].
+    /// The inverse of [`Position::to_u64`].
     #[must_use]
     pub fn from_u64(raw: u64) -> Self {
         Position(raw)
@@ -287,8 +293,8 @@ impl fmt::Debug for Position {
     }
 }
 
-/// A term: the Raft epoch. The term under which a shard's owner was installed is its *writer
-/// epoch*; the journal refuses appends of every earlier one.
+/// A Raft term. The term in which a shard's owner was installed is its *writer epoch*, and the
+/// journal rejects appends from all earlier epochs.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -300,24 +306,24 @@ impl fmt::Display for Term {
     }
 }
 
-/// Wall-clock time, in milliseconds since 1970-01-01T00:00:00Z. For people and for retention by
-/// age: nothing in the journal is ordered by it.
+/// Wall-clock time in milliseconds since 1970-01-01T00:00:00Z. It is used for display and for
+/// age-based retention; the journal never orders by it.
 ///
-/// Clocks of nodes differ, so that what happened later may have the earlier time: take
-/// [`since`](Self::since), and not the difference of the numbers.
+/// Node clocks differ, so a later event may have an earlier timestamp. Use [`since`](Self::since)
+/// instead of subtracting the numbers.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// How long after `earlier` this is; zero where it is before it.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// The time so much later, in whole milliseconds.
+    /// Returns this timestamp plus `time`, truncated to whole milliseconds.
     #[must_use]
     pub fn plus(self, time: Duration) -> Timestamp {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -325,7 +331,7 @@ impl Timestamp {
     }
 }
 
-/// What is before 1970 becomes 0.
+/// Times before 1970 become 0.
 impl From<SystemTime> for Timestamp {
     fn from(time: SystemTime) -> Self {
         Timestamp(0).plus(time.duration_since(UNIX_EPOCH).unwrap_or_default())
@@ -343,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_and_keys_are_checked() {
+    fn kinds_and_keys_are_validated() {
         let long = "x".repeat(256);
         assert_eq!(EntityId::new("", "k"), Err(InvalidId::Empty { part: "kind" }));
         assert_eq!(EntityId::new("k", ""), Err(InvalidId::Empty { part: "key" }));
@@ -369,10 +375,10 @@ mod tests {
         assert_eq!((id.kind(), id.key()), ("заказ", "日/本 "));
     }
 
-    /// These values are on users' disks: a failure here means that every entity would move to
-    /// another shard. Never change the expectations.
+    /// These values are on users' disks. If this test fails, every entity would move to another
+    /// shard. Never change the expected values.
     #[test]
-    fn the_hash_is_golden() {
+    fn hash_matches_golden_values() {
         let hash = |kind, key| EntityId::new(kind, key).expect("valid").hash64();
         let rows: Vec<_> = [("order", "1"), ("order", "2"), ("o", "rder1"), ("заказ", "日本")]
             .map(|(kind, key)| {
@@ -398,10 +404,10 @@ mod tests {
         assert_eq!(Position::from_u64(p.to_u64()), p);
     }
 
-    /// Cause: times could only be subtracted as numbers. Consequence: after a failover to a node whose clock
-    /// is behind, the difference wrapped around. Fix: it is no time at all.
+    /// Cause: timestamps could only be subtracted as numbers. Consequence: the difference wrapped
+    /// around after a failover to a node whose clock was behind. Fix: `since` saturates at zero.
     #[test]
-    fn no_time_is_before_an_earlier_one() {
+    fn timestamp_arithmetic_saturates() {
         let (early, late) = (Timestamp(1_000), Timestamp(1_003));
         assert_eq!(late.since(early), Duration::from_millis(3));
         assert_eq!(early.since(late), Duration::ZERO);

@@ -1,8 +1,8 @@
-//! The `Journal` port: what the framework asks of a journal, whichever it is.
+//! The `Journal` trait: the framework's interface to event storage.
 //!
-//! [`MemoryJournal`](crate::memory::MemoryJournal) keeps everything in memory and
-//! [`LogJournal`](crate::LogJournal) in files. Both pass the suite in [`crate::contract`], and so
-//! must any other implementation.
+//! [`MemoryJournal`](crate::memory::MemoryJournal) stores events in memory, and
+//! [`LogJournal`](crate::LogJournal) stores them in files. Both pass the suite in
+//! [`crate::contract`], as must any other implementation.
 
 use futures_util::{
     StreamExt,
@@ -18,43 +18,43 @@ use crate::{
     transport::Member,
 };
 
-/// When a batch is acknowledged.
+/// The durability level at which a batch is acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Ack {
-    /// When it is on the disks of a quorum of the shard's voters. Nothing acknowledged is ever lost
-    /// while a quorum of disks survives.
+    /// Acknowledge once the batch is on the disks of a quorum of the shard's voters. An
+    /// acknowledged batch is never lost as long as a quorum of disks survives.
     #[default]
     Quorum,
-    /// When it is on the disks of all the shard's voters. While one of them is away, appends end in
-    /// an error whose effect is unknown.
+    /// Acknowledge once the batch is on the disks of all of the shard's voters. While any voter is
+    /// unreachable, appends fail with an error whose outcome is unknown.
     All,
-    /// When it is on this node's disk, before any other node has it. What was acknowledged within
-    /// the last moments is **lost** when this node dies before the others have it. Only for what may
-    /// be lost.
+    /// Acknowledge once the batch is on this node's disk, without waiting for replication. Recently
+    /// acknowledged batches are **lost** if this node dies before other nodes have them. Use this
+    /// only for data that you can afford to lose.
     Leader,
 }
 
-/// Who runs the entities of a shard, as this node sees it.
+/// The owner of a shard, which runs its entities, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ownership {
-    /// This node: it may [`claim`](Journal::claim) the shard, and write once it has. A new leadership
-    /// comes with a greater term.
+    /// This node owns the shard. It may [`claim`](Journal::claim) the shard and then write to it.
+    /// Each new leadership has a higher term.
     Mine {
         /// The term of the leadership.
         term: Term,
     },
-    /// Another node, or none that is known now (an election goes on, or this node has lost touch
-    /// with the quorum).
+    /// Another node owns the shard, or no owner is known because an election is in progress or this
+    /// node has lost contact with the quorum.
     Other {
-        /// Where to go, if known.
+        /// The current leader, if known.
         leader: Option<Member>,
     },
 }
 
-/// Changes of ownership; first comes what holds now, for every shard.
+/// A stream of ownership changes that starts with the current state of every shard.
 pub type Ownerships = BoxStream<'static, (ShardId, Ownership)>;
 
-/// Where a batch was committed.
+/// The location of a committed batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// The sequence number of the batch's last event.
@@ -63,55 +63,58 @@ pub struct Appended {
     pub position: Position,
 }
 
-/// How little room a journal has for now: see [`Journal::shortage`].
+/// A temporary limit on the batch size that a journal accepts (backpressure). See
+/// [`Journal::shortage`].
 #[derive(Debug, Clone)]
 pub struct Shortage {
-    /// Bytes of the largest batch that it takes, as [`batch_bytes`](crate::check::batch_bytes) counts them.
+    /// Size of the largest batch that is currently accepted, as counted by
+    /// [`batch_bytes`](crate::check::batch_bytes).
     pub bytes: usize,
-    /// What it says to a larger one, of which nothing is written.
+    /// The error returned for a larger batch, which is not written.
     pub error: JournalError,
 }
 
 impl Shortage {
-    /// Whether the disk gives no more room, and not only too much waits to be written.
+    /// Returns whether the cause is a lack of disk space rather than a full write queue.
     #[must_use]
     pub fn is_of_room(&self) -> bool {
         !matches!(self.error, JournalError::Busy { .. })
     }
 }
 
-/// Hears what became of a batch. Called once, in commit order for the batches of one shard, on the
-/// journal's own thread: it must be quick and must not block.
+/// A callback that receives the result of a batch. It is called once, in commit order within a
+/// shard, on the journal's own thread, so it must be fast and must not block.
 pub type AppendDone = Box<dyn FnOnce(Result<Appended, JournalError>) + Send>;
 
-/// Hears what became of batches that were to be committed together: where each was committed, in their
-/// order, or why none was. Called as [`AppendDone`].
+/// A callback that receives the result of an atomic append: the location of each batch in
+/// submission order, or the reason that none was committed. The rules of [`AppendDone`] apply.
 pub type AllDone = Box<dyn FnOnce(Result<Vec<Appended>, JournalError>) + Send>;
 
-/// Records in pieces of bounded size; never an empty piece. An error ends the stream.
+/// A stream of records in non-empty chunks of bounded size. An error ends the stream.
 pub type RecordChunks = BoxStream<'static, Result<Vec<EventRecord>, JournalError>>;
 
-/// Entities with how far their events are deleted, in pieces of bounded size; never an empty piece. An
-/// error ends the stream.
+/// A stream of entities, each with the sequence number up to which its events are deleted, in
+/// non-empty chunks of bounded size. An error ends the stream.
 pub type Deletions = BoxStream<'static, Result<Vec<(EntityId, Seq)>, JournalError>>;
 
-/// What the journal knows of an entity without reading its events.
+/// Metadata of an entity's stream that is available without reading its events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Head {
-    /// The sequence number of its newest event, deleted or not; zero where it never had one.
+    /// The sequence number of the newest event, even if it is deleted. Zero if the entity never had
+    /// an event.
     pub last_seq: Seq,
-    /// Its events up to and including this one are deleted.
+    /// Events up to and including this sequence number are deleted.
     pub deleted_to: Seq,
 }
 
-/// Which events of an entity to replay.
+/// The range of an entity's events to replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplayRange {
-    /// The first one.
+    /// The first sequence number.
     pub from: Seq,
-    /// The last one, inclusive.
+    /// The last sequence number, inclusive.
     pub to: Seq,
-    /// How many at most.
+    /// The maximum number of events.
     pub max: u64,
 }
 
@@ -119,69 +122,74 @@ impl ReplayRange {
     /// All events.
     pub const ALL: ReplayRange = ReplayRange { from: Seq(1), to: Seq::MAX, max: u64::MAX };
 
-    /// All events from `from` on.
+    /// Returns the range of all events starting at `from`.
     #[must_use]
     pub fn from(from: Seq) -> Self {
         ReplayRange { from, ..Self::ALL }
     }
 }
 
-/// A journal of entities' events.
+/// Storage for the events of entities.
 ///
-/// Guarantees, whoever implements it:
-/// - A batch is acknowledged after it is durable (for the in-memory one: after it is stored), whole
-///   or not at all, and its events follow the expected sequence number without a gap.
-/// - Batches of one entity take effect in the order of the calls to [`submit`](Journal::submit):
-///   the next may be submitted before the first is acknowledged. Where one fails, those submitted
-///   after it for the same entity fail too (with [`JournalError::WrongExpectedSeq`] or the same
-///   error).
-/// - A batch under an epoch older than the shard's newest [`claim`](Journal::claim) is refused.
-/// - Reads see what was committed before they were called, and no more than what is committed.
+/// Every implementation guarantees the following:
+///
+/// - A batch is written atomically and acknowledged only after it is durable (or stored, for the
+///   in-memory journal). Its events follow the expected sequence number without a gap.
+/// - Batches of one entity take effect in the order of the calls to [`submit`](Journal::submit),
+///   and may be pipelined. If one fails, later batches for the same entity also fail, with
+///   [`JournalError::WrongExpectedSeq`] or the same error.
+/// - A batch whose epoch is older than the shard's latest [`claim`](Journal::claim) is rejected.
+/// - A read sees everything that was committed before it was called, and never sees uncommitted
+///   data.
 pub trait Journal: Send + Sync + 'static {
-    /// What a batch may hold.
+    /// Returns the limits on a batch.
     fn limits(&self) -> Limits;
 
-    /// How many shards there are.
+    /// Returns the number of shards.
     fn shards(&self) -> u16;
 
-    /// Installs a new writer epoch for a shard and returns it: 1 or more. Writers with an earlier one are
-    /// refused from then on, by the journal itself.
+    /// Installs and returns a new writer epoch for a shard, which is at least 1. From then on, the
+    /// journal rejects writers that use an earlier epoch.
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>>;
 
-    /// How much room there is now, where it is short, as on a full disk or while too much waits to be written.
-    /// Whoever goes on with a state before it is committed asks this first, as a refusal after that costs it the
-    /// state. It asks for each command: `None`, which is the rule, must come without a lock. What is submitted then
-    /// may be refused all the same.
+    /// Returns the current backpressure, if the disk or the write queue is full.
+    ///
+    /// A caller that advances its state speculatively checks this first, because a later rejection
+    /// forces it to discard that state. It is called for every command, so the common `None` case
+    /// must be lock-free. A batch may still be rejected after `None` was returned.
     fn shortage(&self, shard: ShardId) -> Option<Shortage> {
         let _ = shard;
         None
     }
 
-    /// Takes a batch to write; `done` hears when it is committed or refused (it may be called
-    /// before this returns). The order of calls is the order of the batches.
+    /// Submits a batch and calls `done` when it is committed or rejected, possibly before this
+    /// method returns. Batches are ordered by call order.
     fn submit(&self, batch: AppendBatch, done: AppendDone) {
         self.submit_with(batch, Ack::Quorum, done);
     }
 
-    /// [`submit`](Journal::submit) with another moment of acknowledgement. A journal on one node
-    /// takes all of them for the same.
+    /// Like [`submit`](Journal::submit), with a chosen acknowledgement level. A single-node journal
+    /// treats all levels the same.
     fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone);
 
-    /// Takes batches of several entities of one shard to write **together**: all of them are committed,
-    /// in one entry of the shard's log, or none is. Where one of them does not fit (its epoch, its
-    /// expected sequence number), all are refused, on every replica alike, and `done` hears why that
-    /// one is. Otherwise as [`submit`](Self::submit): each batch takes its place in the order of its
-    /// entity's batches, and where all are refused, what was submitted after them for these entities
-    /// is refused too.
+    /// Submits batches for several entities of one shard as an **atomic append**: either all are
+    /// committed, in one entry of the shard's log, or none is.
     ///
-    /// At most [`MAX_TOGETHER`](crate::record::MAX_TOGETHER) batches, each of another entity;
-    /// together they keep to the limits of one batch (see
-    /// [`check_together`](crate::check::check_together)). A repeat of a request is not recognised
-    /// here: it ends in [`JournalError::WrongExpectedSeq`]. No batches at all are committed at once.
+    /// If any batch has a stale epoch or a wrong expected sequence number, every replica rejects
+    /// all of them, and `done` receives that batch's error. Otherwise this behaves like
+    /// [`submit`](Self::submit): each batch is ordered among its entity's other batches, and if the
+    /// append is rejected, so are later batches for these entities.
+    ///
+    /// There may be at most [`MAX_TOGETHER`](crate::record::MAX_TOGETHER) batches, each for a
+    /// different entity, and together they must be within the limits of one batch (see
+    /// [`check_together`](crate::check::check_together)). Duplicate requests are not detected here,
+    /// and fail with [`JournalError::WrongExpectedSeq`]. An empty list succeeds immediately.
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone);
 
-    /// [`submit_all`](Journal::submit_all) as a future. The batches are taken up by the call, not by
-    /// the first poll.
+    /// Like [`submit_all`](Journal::submit_all), but returns a future.
+    ///
+    /// The batches are submitted by the call, not by the first poll, and dropping the future does
+    /// not cancel them.
     fn append_all(
         &self,
         batches: Vec<AppendBatch>,
@@ -190,7 +198,7 @@ pub trait Journal: Send + Sync + 'static {
         self.submit_all(
             batches,
             Box::new(move |result| {
-                // A caller that stopped waiting does not undo the writes.
+                // The writes stand even if the caller has stopped waiting.
                 let _ = tx.send(result);
             }),
         );
@@ -201,23 +209,28 @@ pub trait Journal: Send + Sync + 'static {
         })
     }
 
-    /// Waits until reads on this node see everything that was committed anywhere before the call:
-    /// then they are linearizable. Returns the position that they reflect at least. Without it,
-    /// reads may be stale.
+    /// Waits until reads on this node see everything that was committed on any node before the
+    /// call, which makes them linearizable. Returns a lower bound on the position that they
+    /// reflect. Without a barrier, reads may be stale.
     fn barrier(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
         let _ = shard;
         Box::pin(future::ready(Ok(Position::ZERO)))
     }
 
-    /// Waits until it is certain that at some moment after the call `epoch` was in force and this
-    /// node had everything that was committed. Then what the shard's owner under `epoch` has in
-    /// memory is what is committed, and it may answer a question that came before the call: nobody
-    /// else has written since.
+    /// Confirms that, at some point after the call, `epoch` was current and this node had all
+    /// committed entries.
     ///
-    /// An implementation whose leader can change must look at the epoch *after* its
-    /// [`barrier`](Journal::barrier): the leadership may have been lost and won again in between.
+    /// No other node has then written to the shard, so the in-memory state of the owner under
+    /// `epoch` matches the committed state. The owner may use it to serve a read that arrived
+    /// before the call.
     ///
-    /// Errors: [`JournalError::StaleEpoch`] where another owner was installed, and those of the
+    /// An implementation whose leader can change must check the epoch *after* its
+    /// [`barrier`](Journal::barrier), because leadership may have been lost and regained in
+    /// between.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JournalError::StaleEpoch`] if another owner was installed, or any error of the
     /// barrier.
     fn confirm(&self, shard: ShardId, epoch: Term) -> BoxFuture<'static, Result<(), JournalError>> {
         let _ = epoch;
@@ -225,41 +238,45 @@ pub trait Journal: Send + Sync + 'static {
         Box::pin(async move { barrier.await.map(|_| ()) })
     }
 
-    /// Whether a [`confirm`](Journal::confirm) that is called now would succeed, where that is known without
-    /// asking anybody. `false` says nothing.
+    /// Returns `true` if a call to [`confirm`](Journal::confirm) is known to succeed without
+    /// contacting another node. `false` is inconclusive.
     fn is_confirmed(&self, shard: ShardId, epoch: Term) -> bool {
         let _ = (shard, epoch);
         false
     }
 
-    /// Whether this node has a replica of the shard, so that reading it here shows what was committed up to
-    /// some moment.
+    /// Returns whether this node has a replica of the shard, in which case local reads reflect the
+    /// committed state as of some point in time.
     fn has_replica(&self, shard: ShardId) -> bool {
         shard.0 < self.shards()
     }
 
-    /// Who runs the shards' entities, now and in future. On one node always this one, under term 0,
-    /// which says that it never changes.
+    /// Returns a stream of the current and future owners of all shards. A single-node journal
+    /// always reports this node with term 0, which means that ownership never changes.
     fn ownerships(&self) -> Ownerships {
         let mine = (0..self.shards()).map(|n| (ShardId(n), Ownership::Mine { term: Term(0) }));
         stream::iter(mine.collect::<Vec<_>>()).chain(stream::pending()).boxed()
     }
 
-    /// Waits until this journal has stopped for good, and says why: a write or an fsync failed, or it
-    /// was closed. Whoever uses a journal stops with it, also where nothing is asked of it just then:
-    /// a replica that only follows answers nobody, and would be missed by the quorum alone.
+    /// Waits until the journal has stopped permanently and returns the reason: a failed write or
+    /// fsync, or a shutdown.
+    ///
+    /// The journal's user must stop too, even if it is idle. A replica that only follows serves no
+    /// requests, so its failure would otherwise show only as a missing member of the quorum.
     fn stopped(&self) -> BoxFuture<'static, JournalError> {
         Box::pin(future::pending())
     }
 
-    /// [`submit`](Journal::submit) as a future. The batch is taken up by the call, not by the first
-    /// poll.
+    /// Like [`submit`](Journal::submit), but returns a future.
+    ///
+    /// The batch is submitted by the call, not by the first poll, and dropping the future does not
+    /// cancel it.
     fn append(&self, batch: AppendBatch) -> BoxFuture<'static, Result<Appended, JournalError>> {
         let (tx, rx) = oneshot::channel();
         self.submit(
             batch,
             Box::new(move |result| {
-                // A caller that stopped waiting does not undo the write.
+                // The write stands even if the caller has stopped waiting.
                 let _ = tx.send(result);
             }),
         );
@@ -270,15 +287,17 @@ pub trait Journal: Send + Sync + 'static {
         })
     }
 
-    /// The events of an entity in order, without the deleted ones. An entity without events gives
-    /// an empty stream.
+    /// Returns an entity's events in order, excluding deleted ones. The stream is empty if the
+    /// entity has no events.
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks;
 
-    /// The entity's highest sequence number and how far it is deleted.
+    /// Returns the entity's highest sequence number and the sequence number up to which its events
+    /// are deleted.
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>>;
 
-    /// Deletes the entity's events up to and including `to` (or its last one, where `to` is
-    /// greater), durably; the highest sequence number stays. Their space is reclaimed later.
+    /// Durably deletes the entity's events up to and including `to`, or up to its last event if
+    /// `to` is greater. The highest sequence number is preserved, and disk space is reclaimed
+    /// later.
     fn delete_to(
         &self,
         entity: &EntityId,
@@ -286,13 +305,17 @@ pub trait Journal: Send + Sync + 'static {
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>>;
 
-    /// The entities of a shard of which events were deleted, each with how far, in any order: their state
-    /// cannot be made from events alone. What is deleted while this is read may be missing.
+    /// Returns the entities of a shard that have deleted events, in any order, each with the
+    /// sequence number up to which they are deleted. These entities cannot be recovered from events
+    /// alone. Concurrent deletions may be missing.
     fn deletions(&self, shard: ShardId) -> Deletions;
 
-    /// The next entities of a shard after this one, which need not exist, or the first ones: at most `max`,
-    /// and fewer only where there are no more. They come in the order of [`hash64`](EntityId::hash64) and id.
-    /// An entity counts from its first event on, and for ever, also where all are deleted.
+    /// Lists up to `max` entities of a shard, ordered by [`hash64`](EntityId::hash64) and then by
+    /// id.
+    ///
+    /// The list starts after `after`, which need not exist, or at the beginning. It is shorter than
+    /// `max` only if there are no more entities. An entity is listed from its first event onwards,
+    /// even if all its events are deleted.
     fn entities(
         &self,
         shard: ShardId,
@@ -300,12 +323,11 @@ pub trait Journal: Send + Sync + 'static {
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>>;
 
-    /// A shard's records in commit order, those after the position `after`, then those to come:
-    /// the stream waits for them, and ends when the journal is shut down. Each record is given
-    /// once. Deleted events may be missing.
+    /// Streams a shard's records after position `after`, once each and in commit order. The stream
+    /// waits for new records and ends when the journal shuts down. Deleted events may be missing.
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks;
 
-    /// Stops taking writes, finishes those that it took, and closes files. Later calls fail with
-    /// [`JournalError::Closed`].
+    /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
+    /// with [`JournalError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;
 }

@@ -1,20 +1,20 @@
-//! The event log of Duractor: bytes only, it never sees a user's type.
+//! Duractor's event log. It stores only bytes and never sees application types.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module depends only on those listed above it:
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`id`] | entities, shards, sequence numbers, positions, terms |
-//! | [`record`] | what is written and what is read back |
-//! | `wait`, `buggify` | waiting for a change; rare ways through the code, which simulations take often |
-//! | [`disk`], [`env`](mod@env), [`transport`] | the seams to the outside world |
-//! | [`error`] | what can go wrong, and whether the write may have happened |
-//! | [`port`] | the [`Journal`] trait: append, replay, head, delete, tail |
-//! | [`check`] | whether a batch is fit to be written |
-//! | [`memory`] | the port in memory |
-//! | [`log`] | the segmented log, and every byte of it on disk |
-//! | [`group`] | the journal groups, and [`LogJournal`]: the port in files, replicated |
-//! | [`contract`] | the suite that every implementation of the port passes |
+//! | [`id`] | identifiers: entities, shards, sequence numbers, positions, terms |
+//! | [`record`] | batches to write and records that are read back |
+//! | `wait`, `buggify` | waiting for a condition; forcing rare code paths in simulations |
+//! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
+//! | [`error`] | errors, and whether a failed write may have taken effect |
+//! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail |
+//! | [`check`] | batch validation |
+//! | [`memory`] | the in-memory journal |
+//! | [`log`] | the segmented log and its on-disk format |
+//! | [`raft`] | the Raft groups, and [`LogJournal`], the replicated file-backed journal |
+//! | [`contract`] | the test suite that every journal implementation must pass |
 
 #[doc(hidden)]
 pub mod buggify;

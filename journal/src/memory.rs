@@ -1,9 +1,9 @@
-//! The port in memory: for tests, and as the port's plainest reading.
+//! An in-memory journal, for tests and as the reference implementation.
 //!
-//! Everything that changes it (append, claim, delete) is *accepted* in the order of the calls, and
-//! *committed* in that order, at once unless commits are [held](MemoryJournal::hold). What is
-//! accepted decides what may be submitted next; what is committed is what reads see. One caller at
-//! a time commits for all, so that completions are heard in commit order.
+//! Mutations (append, claim, delete) are *accepted* in call order and *committed* in the same
+//! order, immediately unless commits are [held](MemoryJournal::hold). Accepted state determines
+//! what may be submitted next, and reads see committed state. One caller at a time commits on
+//! behalf of all, so completions are delivered in commit order.
 
 mod state;
 
@@ -34,14 +34,14 @@ use crate::{
     wait::until,
 };
 
-/// Records in one piece of a replay or a tail.
+/// Number of records per chunk of a replay or tail.
 const CHUNK: usize = 256;
 
-/// A [`Journal`] in memory. It keeps every guarantee of the port except durability: what it holds
-/// is gone when it is dropped.
+/// An in-memory [`Journal`]. It provides every guarantee of the trait except durability: its
+/// contents are lost when it is dropped.
 ///
-/// For tests it can be told to [hold](Self::hold) its commits, to have [no room](Self::set_full), and to
-/// fail the next [appends](Self::fail_appends), [acknowledgements](Self::lose_acks) or
+/// Tests can make it [hold](Self::hold) commits, simulate a [full disk](Self::set_full), and fail
+/// the next [appends](Self::fail_appends), [acknowledgements](Self::lose_acks) or
 /// [reads](Self::fail_reads).
 pub struct MemoryJournal {
     inner: Arc<Inner>,
@@ -52,12 +52,12 @@ struct Inner {
     shards: u16,
     state: Mutex<State>,
     full: AtomicBool,
-    /// Wakes the tails: there are new records, or the end.
+    /// Wakes tail readers on new records and on shutdown.
     changed: Notify,
 }
 
 impl MemoryJournal {
-    /// An empty journal with `shards` shards (at least one).
+    /// Creates an empty journal with `shards` shards (at least one).
     #[must_use]
     pub fn new(shards: u16, limits: Limits) -> Arc<MemoryJournal> {
         let shards = shards.max(1);
@@ -75,45 +75,47 @@ impl MemoryJournal {
         Arc::new(MemoryJournal { inner: Arc::new(inner) })
     }
 
-    /// From now on, appends, claims and deletes are accepted (or refused) as ever and are not
-    /// committed: nobody hears of them and reads do not see them until
-    /// [`release`](Self::release).
+    /// Pauses commits. Appends, claims and deletes are accepted or rejected as usual, but they do
+    /// not complete and are invisible to reads until [`release`](Self::release) is called.
     pub fn hold(&self) {
         self.inner.lock().held = true;
     }
 
-    /// Commits what was held, in order, and goes on as usual.
+    /// Commits the held operations in order and resumes normal operation.
     pub fn release(&self) {
         self.inner.lock().held = false;
         self.inner.commit_queue();
     }
 
-    /// How many appends, claims and deletes are accepted and not committed.
+    /// Returns the number of appends, claims and deletes that are accepted but not committed.
     #[must_use]
     pub fn held(&self) -> usize {
         self.inner.lock().queue.len()
     }
 
-    /// From now on it is as on a full disk, or has room again. Meanwhile batches are refused with
-    /// [`JournalError::DiskFull`], which it [says before](Journal::shortage); what it has accepted is
-    /// committed, and reads go on.
+    /// Starts or stops simulating a full disk.
+    ///
+    /// While the disk is full, batches are rejected with [`JournalError::DiskFull`], which
+    /// [`shortage`](Journal::shortage) reports in advance. Accepted writes still commit, and reads
+    /// still work.
     pub fn set_full(&self, full: bool) {
         self.inner.full.store(full, Ordering::Release);
     }
 
-    /// The next `n` batches to be committed fail with `error` instead, and nothing of them is
-    /// written. Batches that fail for a reason of their own do not count.
+    /// Makes the next `n` batches fail with `error` at commit time, without being written. Batches
+    /// that fail for another reason are not counted.
     pub fn fail_appends(&self, n: usize, error: JournalError) {
         self.inner.add_faults(n, error, false);
     }
 
-    /// The next `n` batches to be committed are committed, and their writers hear `error`: use one
-    /// whose effect is [unknown](crate::Effect::Unknown).
+    /// Commits the next `n` batches but reports `error` to their writers. Use an error whose
+    /// outcome is [unknown](crate::Effect::Unknown).
     pub fn lose_acks(&self, n: usize, error: JournalError) {
         self.inner.add_faults(n, error, true);
     }
 
-    /// The next `n` calls of [`replay`](Journal::replay) and [`head`](Journal::head) give `error`.
+    /// Makes the next `n` calls to [`replay`](Journal::replay) and [`head`](Journal::head) return
+    /// `error`.
     pub fn fail_reads(&self, n: usize, error: JournalError) {
         self.inner.lock().read_faults.extend(std::iter::repeat_n(error, n));
     }
@@ -225,7 +227,7 @@ impl Journal for MemoryJournal {
     }
 }
 
-/// Accepting: everything that is decided when the call is made.
+/// Acceptance: the decisions made at call time.
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -242,7 +244,7 @@ impl Inner {
         if !self.full.load(Ordering::Acquire) {
             return Ok(());
         }
-        Err(JournalError::DiskFull { message: "there is no room in memory".into() })
+        Err(JournalError::DiskFull { message: "simulated full disk".into() })
     }
 
     fn accept_claim(&self, shard: ShardId) -> Result<oneshot::Receiver<Term>, JournalError> {
@@ -271,7 +273,8 @@ impl Inner {
         Ok(committed)
     }
 
-    /// Gives back the completion of a batch that is refused, to be called outside the lock.
+    /// Accepts a batch, or returns the error and the callback so that it can be called outside the
+    /// lock.
     fn accept_append(
         &self,
         batch: AppendBatch,
@@ -292,7 +295,7 @@ impl Inner {
         None
     }
 
-    /// As [`accept_append`](Self::accept_append), for batches that go together.
+    /// Like [`accept_append`](Self::accept_append), for an atomic append.
     fn accept_together(
         &self,
         batches: Vec<AppendBatch>,
@@ -337,8 +340,8 @@ impl Inner {
 
 /// Committing, and waiting for commits.
 impl Inner {
-    /// Commits one entry after the other, each completion outside the lock. Returns at once where
-    /// another caller is at it, also where that is a completion that submits.
+    /// Commits the queued entries in order and runs each callback outside the lock. Returns
+    /// immediately if a commit loop is already running, including when a callback submits.
     fn commit_queue(&self) {
         let mut state = self.lock();
         if state.committing {
@@ -369,7 +372,8 @@ impl Inner {
         .await;
     }
 
-    /// The shard's next records after a position, waiting for them; none at the end.
+    /// Waits for the shard's next records after `after`. Returns an empty chunk once the journal
+    /// has closed.
     async fn next_records(&self, shard: ShardId, after: Position) -> Vec<EventRecord> {
         until(&self.changed, || {
             let state = self.lock();

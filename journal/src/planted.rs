@@ -1,37 +1,40 @@
-//! Bugs to plant in the log, for tests that must find them. Each holds for the thread that sets it.
+//! Deliberate bugs in the log, used to check that tests detect them. A bug affects only the thread
+//! that plants it.
 
 use std::cell::Cell;
 
-/// A bug.
+/// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Planted {
-    /// Whatever does not verify is cut off as a torn tail, whatever stands after it.
+    /// Data that fails verification is truncated as a torn tail, regardless of what follows it.
     CutAtDamage,
-    /// Checksums cover neither the file nor the place in it.
+    /// Checksums cover neither the file nor the offset within it.
     UnboundFrames,
-    /// What is left of a torn tail stays, and whatever verifies belongs to the log.
+    /// The remains of a torn tail are kept, and any data that verifies is treated as part of the
+    /// log.
     LeftoverTail,
     /// A writer's epoch is not checked when its batch is applied.
     EpochUnchecked,
     /// The expected sequence number is not checked when a batch is applied.
     SeqUnchecked,
-    /// Of batches that go together those that fit are written, whatever becomes of the others.
+    /// An atomic append writes its valid batches even if others fail.
     TogetherApart,
-    /// A repeat of a request is taken for another write.
+    /// A duplicate request is treated as a new write.
     DedupForgotten,
-    /// Writes are acknowledged when they are written, without an fsync.
+    /// Writes are acknowledged without an fsync.
     AckBeforeFsync,
-    /// A vote is given before it is durable.
+    /// A vote is granted before it is durable.
     VoteNotSynced,
-    /// A replica that was restarted votes at once, whatever it answered a leader before.
+    /// A restarted replica votes immediately, ignoring the lease it granted a leader before the
+    /// restart.
     PromiseForgotten,
-    /// Reads at a leader ask neither its lease nor a quorum.
+    /// Leader reads check neither the lease nor a quorum.
     StaleLeaderRead,
-    /// A leader that restarts goes on leading its old term.
+    /// A restarted leader resumes leadership in its old term.
     LeaderRestore,
-    /// The sender of a checkpoint ends it after the first piece.
+    /// The sender ends a checkpoint after its first chunk.
     HalfCheckpoint,
-    /// What is released to be purged is taken for deleted when its segment is sealed.
+    /// Entries released for purging are treated as deleted when their segment is sealed.
     PurgeRetained,
 }
 
@@ -39,7 +42,7 @@ thread_local! {
     static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
 }
 
-/// Plants a bug on this thread; `None` takes it away.
+/// Plants a bug on this thread, or removes it if `bug` is `None`.
 pub fn plant(bug: Option<Planted>) {
     PLANTED.set(bug);
 }

@@ -1,4 +1,4 @@
-//! What is written and what is read back: events and batches of them.
+//! Events and batches, as they are written and read back.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -7,35 +7,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{EntityId, Position, Seq, Term, Timestamp};
 
-/// Longest request id, in bytes of UTF-8.
+/// Maximum length of a request id, in UTF-8 bytes.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
-/// Longest event name, tag, metadata key and metadata value, in bytes of UTF-8.
+/// Maximum length of an event name, tag, metadata key or metadata value, in UTF-8 bytes.
 pub const MAX_NAME_BYTES: usize = 255;
 
-/// Most batches that are written together.
+/// Maximum number of batches in an atomic append.
 pub const MAX_TOGETHER: usize = 64;
 
-/// A request id: a command's idempotency key, chosen by the caller. A repeat of a command with the
-/// same request id takes effect once.
+/// A command's idempotency key, chosen by the caller. A command that is repeated with the same
+/// request id takes effect only once.
 ///
-/// 1 to [`MAX_REQUEST_ID_BYTES`] bytes of UTF-8, compared byte by byte.
+/// A request id has 1 to [`MAX_REQUEST_ID_BYTES`] bytes of UTF-8 and is compared bytewise.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(Arc<str>);
 
-/// A text that is no [`RequestId`].
+/// The error for a string that is not a valid [`RequestId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a request id has 1 to {MAX_REQUEST_ID_BYTES} bytes, and this one has {bytes}")]
+#[error("a request id must have 1 to {MAX_REQUEST_ID_BYTES} bytes, but this one has {bytes}")]
 pub struct InvalidRequestId {
-    /// Its length in bytes.
+    /// The string's length in bytes.
     pub bytes: usize,
 }
 
 impl RequestId {
-    /// Checks the length.
+    /// Creates a request id.
     ///
     /// # Errors
-    /// [`InvalidRequestId`] where it is empty or longer than [`MAX_REQUEST_ID_BYTES`].
+    ///
+    /// Returns [`InvalidRequestId`] if `id` is empty or longer than [`MAX_REQUEST_ID_BYTES`].
     pub fn new(id: &str) -> Result<Self, InvalidRequestId> {
         if id.is_empty() || id.len() > MAX_REQUEST_ID_BYTES {
             return Err(InvalidRequestId { bytes: id.len() });
@@ -43,7 +44,7 @@ impl RequestId {
         Ok(Self(id.into()))
     }
 
-    /// The text.
+    /// Returns the id as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -56,33 +57,33 @@ impl fmt::Debug for RequestId {
     }
 }
 
-/// The request that a batch answers: kept in the journal with its reply, so that a retry gets the
-/// first reply, after a restart or a failover too.
+/// The request that produced a batch. The journal stores it with its reply, so that a retry gets
+/// the original reply even after a restart or failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The caller's idempotency key.
     pub id: RequestId,
-    /// The encoded reply to it.
+    /// The encoded reply.
     pub reply: Bytes,
 }
 
 /// An event to append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEvent {
-    /// The event's stable name: what its payload is decoded by.
+    /// The event's stable name, which selects the decoder for its payload.
     pub name: Arc<str>,
     /// The version of the payload's schema.
     pub schema_version: u16,
-    /// Labels to find the event by in projections.
+    /// Labels by which projections can find the event.
     pub tags: Vec<String>,
-    /// Whatever else belongs to the event and not to its payload, as a trace id.
+    /// Additional data that is not part of the payload, such as a trace id.
     pub metadata: BTreeMap<String, String>,
     /// The encoded event. At most [`Limits::max_payload_bytes`].
     pub payload: Bytes,
 }
 
 impl NewEvent {
-    /// An event without tags and metadata.
+    /// Creates an event without tags or metadata.
     #[must_use]
     pub fn new(name: impl Into<Arc<str>>, schema_version: u16, payload: impl Into<Bytes>) -> Self {
         Self {
@@ -95,51 +96,53 @@ impl NewEvent {
     }
 }
 
-/// Events of one entity that are written together: all of them or none.
+/// Events of one entity that are written atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendBatch {
-    /// Whose events these are.
+    /// The entity that the events belong to.
     pub entity: EntityId,
-    /// The writer epoch: the term that [`claim`](crate::Journal::claim) gave.
+    /// The writer epoch: the term returned by [`claim`](crate::Journal::claim).
     pub epoch: Term,
-    /// The entity's highest sequence number before this batch. The batch is refused where it is
-    /// another.
+    /// The entity's highest sequence number before this batch. The batch is rejected if the actual
+    /// number differs.
     pub expected_seq: Seq,
     /// When the events happened, by the writer's clock.
     pub timestamp: Timestamp,
-    /// The request that these events answer, if it carries an id.
+    /// The request that produced these events, if it has an id.
     pub request: Option<Request>,
     /// 1 to [`Limits::max_batch_events`] events.
     pub events: Vec<NewEvent>,
 }
 
-/// An event as the journal keeps it.
+/// An event as stored in the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventRecord {
-    /// Whose event this is.
+    /// The entity that the event belongs to.
     pub entity: EntityId,
-    /// Its place in the entity's stream.
+    /// The event's index in the entity's stream.
     pub seq: Seq,
-    /// Its place in the shard's commit order.
+    /// The event's position in the shard's commit order.
     pub position: Position,
-    /// The writer epoch that it was written under.
+    /// The writer epoch under which the event was written.
     pub epoch: Term,
-    /// When it happened, by the writer's clock.
+    /// When the event happened, by the writer's clock.
     pub timestamp: Timestamp,
-    /// The request that the batch answers: on the last event of the batch only.
+    /// The request that produced the batch. Set only on the batch's last event.
     pub request: Option<Request>,
     /// The event itself.
     pub event: NewEvent,
 }
 
-/// What an append may hold at most. An append over a limit is refused before anything is written.
+/// Size limits for an append. An append that exceeds a limit is rejected before anything is
+/// written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one event's payload. 1 MiB unless set.
+    /// Maximum size of an event's payload in bytes. Defaults to 1 MiB.
     pub max_payload_bytes: usize,
-    /// Events in one batch. 4096 unless set; never more than [`Position::MAX_RECORDS_PER_ENTRY`].
+    /// Maximum number of events in a batch, capped at [`Position::MAX_RECORDS_PER_ENTRY`]. Defaults
+    /// to 4,096.
     pub max_batch_events: usize,
-    /// Bytes of one batch, encoded. 16 MiB unless set.
+    /// Maximum encoded size of a batch in bytes. Defaults to 16 MiB.
     pub max_batch_bytes: usize,
 }
 

@@ -1,8 +1,9 @@
-//! The `Transport` port: frames between the nodes of a cluster. The fifth seam.
+//! The `Transport` trait, an injectable dependency that carries frames between the nodes of a
+//! cluster.
 //!
-//! Production has links over mutual TLS (crate `duractor`), a simulation its own network. What is
-//! sent arrives at most once and may be lost; whoever needs an answer asks again. Frames of one
-//! class that arrive within one session arrive in the order in which they were sent.
+//! Production uses mutual TLS links (in the `duractor` crate), and simulations use a simulated
+//! network. Delivery is at most once, so a sender that needs a response must retry. Within one
+//! session, frames of the same priority that arrive do so in the order in which they were sent.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub mod contract;
 pub mod memory;
 
-/// A node's number within its cluster, chosen by whoever sets the cluster up; 1 or more.
+/// A node's number within its cluster, chosen by the operator. It must be at least 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u32);
@@ -24,30 +25,31 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A node with a certain disk: what votes in a journal group. A node whose disk was lost comes back
-/// with the next incarnation, for its old one has forgotten what it promised.
+/// A node together with a specific disk: the unit that votes in a Raft group. A node that has lost
+/// its disk rejoins with the next incarnation, because it no longer remembers its earlier votes and
+/// acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Which disk of the node, from 1.
+    /// The generation of the node's disk, starting at 1.
     pub incarnation: u32,
 }
 
 impl Member {
-    /// A member; incarnations count from 1.
+    /// Creates a member. Incarnations start at 1.
     #[must_use]
     pub const fn new(node: u32, incarnation: u32) -> Self {
         Self { node: NodeId(node), incarnation }
     }
 
-    /// As one number, which keeps the order.
+    /// Converts the member to a number, preserving the ordering.
     #[must_use]
     pub const fn to_u64(self) -> u64 {
         ((self.node.0 as u64) << 32) | self.incarnation as u64
     }
 
-    /// Back from [`to_u64`](Self::to_u64).
+    /// The inverse of [`to_u64`](Self::to_u64).
     #[must_use]
     pub const fn from_u64(number: u64) -> Self {
         Self { node: NodeId((number >> 32) as u32), incarnation: number as u32 }
@@ -60,9 +62,11 @@ impl fmt::Display for Member {
     }
 }
 
-/// A text that is no [`Member`].
+/// The error for a string that is not a valid [`Member`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no member: write the node's number, a dot, and its incarnation, as in 2.1")]
+#[error(
+    "{0:?} is not a valid member: expected a node number, a dot and an incarnation, such as 2.1"
+)]
 pub struct InvalidMember(String);
 
 impl FromStr for Member {
@@ -79,25 +83,25 @@ impl FromStr for Member {
     }
 }
 
-/// How urgent a frame is. Each class has its own order, and none waits for a lesser one longer than
-/// for the frame that is being sent.
+/// The priority of a frame. Each priority is ordered independently, and a frame waits for at most
+/// one lower-priority frame: the one that is already being sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Heartbeats, votes, answers: small.
+    /// Small frames: heartbeats, votes and responses.
     Control,
-    /// Log entries, short commands and answers.
+    /// Log entries, and small commands and replies.
     Data,
-    /// Checkpoints, snapshots, long commands and answers: as much as there is room for.
+    /// Checkpoints, snapshots, and large commands and replies. These use the remaining capacity.
     Bulk,
 }
 
-/// Whose frame it is: each part of a node listens on its own channel.
+/// The subsystem that a frame belongs to. Each subsystem of a node listens on its own channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Channel {
-    /// Journal groups.
+    /// The journal's Raft groups.
     Journal = 1,
-    /// Forming and changing the cluster.
+    /// Cluster formation and membership changes.
     Cluster = 2,
     /// Snapshots of entities.
     Snapshots = 3,
@@ -108,7 +112,7 @@ pub enum Channel {
 }
 
 impl Channel {
-    /// The channel with this number.
+    /// Returns the channel with this number, if there is one.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<Self> {
         [Self::Journal, Self::Cluster, Self::Snapshots, Self::Entities, Self::Leader]
@@ -117,74 +121,78 @@ impl Channel {
     }
 }
 
-/// Why a frame was not taken. It was not sent.
+/// The reason that a frame was not accepted. The frame was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// There is no session with this peer now.
+    /// There is currently no session with the peer.
     #[error("there is no link to the peer")]
     NotConnected,
-    /// As many bytes are under way to the peer as may be. Try again later.
+    /// The limit on bytes in flight to the peer has been reached. Retry later.
     #[error("the link to the peer is full")]
     Full,
-    /// Longer than [`Transport::max_frame_bytes`].
-    #[error("a frame has {bytes} bytes, and at most {limit} are allowed")]
+    /// The frame is longer than [`Transport::max_frame_bytes`].
+    #[error("frame has {bytes} bytes, but the limit is {limit}")]
     TooLarge {
-        /// Its length.
+        /// The frame's length in bytes.
         bytes: usize,
-        /// The longest that is allowed.
+        /// The maximum length in bytes.
         limit: usize,
     },
 }
 
-/// What happens on a transport. A session is one connection's life: it has a number, and a peer has
-/// at most one at a time. `Up` comes before any frame of a session, `Down` after all of them.
+/// An event on a transport.
+///
+/// A session is the lifetime of one connection. Sessions are numbered, and a peer has at most one
+/// at a time. `Up` precedes all frames of a session, and `Down` follows them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A peer can be reached.
+    /// A peer became reachable.
     Up {
-        /// Which.
+        /// The peer.
         peer: Member,
-        /// The session that begins.
+        /// The session that started.
         session: u64,
     },
-    /// A peer cannot be reached any more: the connection broke, or nothing was heard for too long.
+    /// A peer became unreachable, because the connection broke or was silent for too long.
     Down {
-        /// Which.
+        /// The peer.
         peer: Member,
         /// The session that ended.
         session: u64,
     },
     /// A frame arrived.
     Frame {
-        /// From whom.
+        /// The sender.
         from: Member,
-        /// In which session.
+        /// The session in which the frame arrived.
         session: u64,
-        /// What was sent.
+        /// The frame's contents.
         frame: Bytes,
     },
 }
 
-/// Hears what happens. Called one event after the other for each peer and class; must be quick and
-/// must not block.
+/// A handler for transport events. It is called sequentially for each peer and priority, and must
+/// be fast and must not block.
 pub trait Receiver: Send + Sync + 'static {
-    /// Takes an event.
+    /// Handles an event.
     fn event(&self, event: Event);
 }
 
-/// Frames to other nodes. See the module's page for what is promised.
+/// A transport for sending frames to other nodes. See the module documentation for its guarantees.
 pub trait Transport: Send + Sync + 'static {
-    /// This node.
+    /// Returns this node's identity.
     fn me(&self) -> Member;
 
-    /// The longest frame that can be sent, in bytes: at least 64 MiB for [`Class::Data`] and
+    /// Returns the maximum frame length in bytes, which is at least 64 MiB for [`Class::Data`] and
     /// [`Class::Bulk`].
     fn max_frame_bytes(&self) -> usize;
 
-    /// Sends a frame, at most once. Never blocks. `Ok` says only that it was taken.
+    /// Sends a frame at most once, without blocking. `Ok` means only that the frame was accepted.
     ///
     /// # Errors
-    /// [`SendError`]: it was not sent.
+    ///
+    /// Returns [`SendError`] if the peer is not connected, the link is full or the frame is too
+    /// large. The frame has then not been sent.
     fn send(
         &self,
         to: Member,
@@ -193,29 +201,31 @@ pub trait Transport: Send + Sync + 'static {
         frame: Bytes,
     ) -> Result<(), SendError>;
 
-    /// Sets who hears what arrives on a channel, instead of whoever did. Peers that are up are
-    /// announced to it at once. Not to be called by a receiver while it takes an event.
+    /// Sets the receiver for a channel, replacing any previous one. The receiver is notified
+    /// immediately of peers that are already up. A receiver must not call this while it is handling
+    /// an event.
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>);
 
-    /// Keeps a link to whoever is at this address (`host:port`), until [`forget`](Self::forget).
-    /// Who that is says the `Up` event.
+    /// Maintains a link to the node at `address` (`host:port`) until [`forget`](Self::forget) is
+    /// called. The `Up` event identifies that node.
     fn reach(&self, address: &str);
 
-    /// Gives up the link that [`reach`](Self::reach) asked for.
+    /// Drops the link requested by [`reach`](Self::reach).
     fn forget(&self, address: &str);
 
-    /// Who can be reached now, in order.
+    /// Returns the currently reachable peers in sorted order.
     fn peers(&self) -> Vec<Member>;
 
-    /// How likely it is that a peer that is still linked is gone: 10^-phi is the probability that it is
-    /// silent for so long by chance. `None` where there is no link, or nothing is measured.
+    /// Returns the phi accrual suspicion level of a connected peer: 10^-phi is the probability that
+    /// a live peer would be silent for this long. Returns `None` if there is no link or no
+    /// measurement.
     fn phi(&self, peer: Member) -> Option<f64> {
         let _ = peer;
         None
     }
 }
 
-/// The transport of a node alone: it reaches nobody.
+/// A transport for a single node, which has no peers.
 #[derive(Debug, Clone, Copy)]
 pub struct NoPeers(
     /// This node.

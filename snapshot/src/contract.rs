@@ -1,7 +1,7 @@
-//! The suite that every implementation of [`SnapshotStore`] passes.
+//! The contract test suite that every implementation of [`SnapshotStore`] must pass.
 //!
-//! Give [`snapshot_store_contract!`](crate::snapshot_store_contract) the name of a type that
-//! implements [`Subject`]; it makes one test per case.
+//! Pass a type that implements [`Subject`] to
+//! [`snapshot_store_contract!`](crate::snapshot_store_contract), which generates one test per case.
 
 use std::{future::Future, sync::Arc};
 
@@ -13,17 +13,17 @@ use crate::{
     port::{Criteria, MAX_STATE_BYTES, Retention, Saved, Snapshot, SnapshotStore},
 };
 
-/// An implementation under test, with the place where it keeps its snapshots.
+/// An implementation under test, together with its storage location.
 pub trait Subject: Sized {
-    /// A new, empty place.
+    /// Creates a new, empty storage location.
     fn new() -> Self;
 
-    /// Opens the store at this place. It is called again after the store was shut down.
+    /// Opens the store at this location. Called again after the store has been shut down.
     fn open(&self) -> impl Future<Output = Arc<dyn SnapshotStore>>;
 }
 
-/// Makes one test of each case of the contract for a type that implements
-/// [`Subject`](crate::contract::Subject). The caller needs tokio with its macros.
+/// Generates one test per contract case for a type that implements
+/// [`Subject`](crate::contract::Subject). The calling crate needs Tokio with its macros.
 #[macro_export]
 macro_rules! snapshot_store_contract {
     ($subject:ty) => {
@@ -52,7 +52,7 @@ fn id(key: &str) -> EntityId {
     EntityId::new("order", key).expect("a valid id")
 }
 
-/// A snapshot whose timestamp is ten times its sequence number.
+/// Returns a snapshot whose timestamp is ten times its sequence number.
 fn snap(entity: &EntityId, seq: u64) -> Snapshot {
     Snapshot {
         entity: entity.clone(),
@@ -64,10 +64,10 @@ fn snap(entity: &EntityId, seq: u64) -> Snapshot {
 }
 
 async fn save(store: &Arc<dyn SnapshotStore>, snapshots: Vec<Snapshot>) -> Vec<Saved> {
-    store.save(snapshots, Retention::All).await.expect("a save")
+    store.save(snapshots, Retention::All).await.expect("save should succeed")
 }
 
-/// A store with snapshots of one entity.
+/// Opens a store that holds snapshots of one entity at `seqs`.
 async fn store_with<S: Subject>(seqs: &[u64]) -> (S, Arc<dyn SnapshotStore>, EntityId) {
     let subject = S::new();
     let store = subject.open().await;
@@ -77,14 +77,14 @@ async fn store_with<S: Subject>(seqs: &[u64]) -> (S, Arc<dyn SnapshotStore>, Ent
 }
 
 async fn loaded(store: &Arc<dyn SnapshotStore>, entity: &EntityId, c: Criteria) -> Option<u64> {
-    let found = store.load(entity, c).await.expect("a load");
+    let found = store.load(entity, c).await.expect("load should succeed");
     found.map(|s| {
-        assert_eq!(s, snap(entity, s.seq.0), "what was saved comes back");
+        assert_eq!(s, snap(entity, s.seq.0), "the loaded snapshot should equal the saved one");
         s.seq.0
     })
 }
 
-/// All sequence numbers that the store has of an entity.
+/// Returns the sequence numbers of all of an entity's snapshots.
 async fn seqs(store: &Arc<dyn SnapshotStore>, entity: &EntityId) -> Vec<u64> {
     let mut seqs = Vec::new();
     let mut criteria = Criteria::ALL;
@@ -96,7 +96,7 @@ async fn seqs(store: &Arc<dyn SnapshotStore>, entity: &EntityId) -> Vec<u64> {
     seqs
 }
 
-/// An entity without snapshots has none, in an empty store and in a full one.
+/// Loading an unknown entity returns `None`, whether or not the store is empty.
 pub async fn none_for_unknown<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -105,7 +105,7 @@ pub async fn none_for_unknown<S: Subject>() {
     assert_eq!(loaded(&store, &id("2"), Criteria::ALL).await, None);
 }
 
-/// Criteria that are older than every snapshot find none.
+/// Criteria that are older than every snapshot match nothing.
 pub async fn none_for_too_old_criteria<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 9]).await;
     assert_eq!(loaded(&store, &entity, Criteria::up_to(Seq(4))).await, None);
@@ -113,13 +113,13 @@ pub async fn none_for_too_old_criteria<S: Subject>() {
     assert_eq!(loaded(&store, &entity, Criteria::between(Seq(9), Seq(5))).await, None);
 }
 
-/// Without bounds the newest is loaded, in whatever order they were saved.
+/// Without bounds, the newest snapshot is loaded, regardless of save order.
 pub async fn the_newest<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 300, 9]).await;
     assert_eq!(loaded(&store, &entity, Criteria::ALL).await, Some(300));
 }
 
-/// The newest within sequence numbers, both bounds included.
+/// The newest snapshot within inclusive sequence number bounds is loaded.
 pub async fn bounded_by_seq<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 9, 300]).await;
     assert_eq!(loaded(&store, &entity, Criteria::up_to(Seq(299))).await, Some(9));
@@ -129,7 +129,7 @@ pub async fn bounded_by_seq<S: Subject>() {
     assert_eq!(loaded(&store, &entity, Criteria::between(Seq(10), Seq(299))).await, None);
 }
 
-/// The newest within timestamps, both bounds included.
+/// The newest snapshot within inclusive timestamp bounds is loaded.
 pub async fn bounded_by_timestamp<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 9, 300]).await;
     let until = |time| Criteria::ALL.taken_until(Timestamp(time));
@@ -139,7 +139,7 @@ pub async fn bounded_by_timestamp<S: Subject>() {
     assert_eq!(loaded(&store, &entity, until(2999).taken_from(Timestamp(91))).await, None);
 }
 
-/// A save at the same sequence number replaces the snapshot there.
+/// A save at an existing sequence number replaces that snapshot.
 pub async fn overwrite_at_the_same_seq<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5]).await;
     let newer = Snapshot { timestamp: Timestamp(7), schema_version: 2, ..snap(&entity, 5) };
@@ -148,7 +148,7 @@ pub async fn overwrite_at_the_same_seq<S: Subject>() {
     assert_eq!(store.delete(&entity, Criteria::ALL).await, Ok(1));
 }
 
-/// Deleting one leaves the others.
+/// Deleting one snapshot leaves the others.
 pub async fn delete_one<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 9, 300]).await;
     assert_eq!(store.delete(&entity, Criteria::at(Seq(9))).await, Ok(1));
@@ -156,7 +156,7 @@ pub async fn delete_one<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [5, 300]);
 }
 
-/// Deleting a range takes both of its bounds.
+/// Deleting a range includes both bounds.
 pub async fn delete_a_range<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1, 5, 9, 300]).await;
     assert_eq!(store.delete(&entity, Criteria::between(Seq(5), Seq(299))).await, Ok(2));
@@ -167,7 +167,7 @@ pub async fn delete_a_range<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [300]);
 }
 
-/// All criteria must hold.
+/// A snapshot is deleted only if it matches all criteria.
 pub async fn a_mismatched_timestamp_deletes_nothing<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5, 9]).await;
     let wrong = Criteria::at(Seq(9)).taken_until(Timestamp(89));
@@ -177,25 +177,25 @@ pub async fn a_mismatched_timestamp_deletes_nothing<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [5, 9]);
 }
 
-/// Nothing to delete is no error.
+/// Deleting snapshots of an unknown entity is not an error.
 pub async fn delete_of_an_unknown_entity<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[5]).await;
     assert_eq!(store.delete(&id("2"), Criteria::ALL).await, Ok(0));
     assert_eq!(seqs(&store, &entity).await, [5]);
 }
 
-/// Retention removes the oldest, in the same call.
+/// Retention removes the oldest snapshots in the same call.
 pub async fn retention_keeps_the_newest<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1, 5, 9]).await;
-    store.save(vec![snap(&entity, 300)], Retention::newest(2)).await.expect("a save");
+    store.save(vec![snap(&entity, 300)], Retention::newest(2)).await.expect("save should succeed");
     assert_eq!(seqs(&store, &entity).await, [9, 300]);
-    store.save(vec![snap(&entity, 301)], Retention::newest(1)).await.expect("a save");
+    store.save(vec![snap(&entity, 301)], Retention::newest(1)).await.expect("save should succeed");
     assert_eq!(seqs(&store, &entity).await, [301]);
-    store.save(vec![snap(&entity, 302)], Retention::newest(0)).await.expect("a save");
-    assert_eq!(seqs(&store, &entity).await, [301, 302], "0 keeps all");
+    store.save(vec![snap(&entity, 302)], Retention::newest(0)).await.expect("save should succeed");
+    assert_eq!(seqs(&store, &entity).await, [301, 302], "a retention of 0 keeps all snapshots");
 }
 
-/// The answer names the oldest snapshot that is left.
+/// A save returns the oldest remaining snapshot.
 pub async fn retention_says_the_oldest_left<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1, 5]).await;
     let saved = store.save(vec![snap(&entity, 9)], Retention::All).await;
@@ -204,14 +204,14 @@ pub async fn retention_says_the_oldest_left<S: Subject>() {
     assert_eq!(saved, Ok(vec![Saved { oldest: Seq(9) }]));
 }
 
-/// Other entities' snapshots are not touched.
+/// Retention does not affect other entities' snapshots.
 pub async fn retention_is_per_entity<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1, 5]).await;
-    store.save(vec![snap(&id("2"), 9)], Retention::newest(1)).await.expect("a save");
+    store.save(vec![snap(&id("2"), 9)], Retention::newest(1)).await.expect("save should succeed");
     assert_eq!(seqs(&store, &entity).await, [1, 5]);
 }
 
-/// One save may hold many entities, and answers for each in order.
+/// One save can cover many entities, and returns one result per snapshot, in order.
 pub async fn many_entities_in_one_save<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -225,7 +225,7 @@ pub async fn many_entities_in_one_save<S: Subject>() {
     }
 }
 
-/// Retention is applied after all of a save's snapshots are in.
+/// Retention is applied after all of a save's snapshots are inserted.
 pub async fn one_entity_twice_in_one_save<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     let two = vec![snap(&entity, 9), snap(&entity, 5)];
@@ -234,15 +234,15 @@ pub async fn one_entity_twice_in_one_save<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [5, 9]);
 }
 
-/// A save of nothing is no error.
+/// An empty save is not an error.
 pub async fn an_empty_save<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     assert_eq!(save(&store, Vec::new()).await, []);
     assert_eq!(seqs(&store, &entity).await, [1]);
 }
 
-/// States of 0 bytes, around the sizes where compression and pages begin, and of 1 MiB; some that
-/// compress and some that do not.
+/// States round-trip at 0 bytes, around the compression and page size thresholds, and at 1 MiB,
+/// whether or not they compress.
 pub async fn states_of_all_sizes<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -261,7 +261,7 @@ pub async fn states_of_all_sizes<S: Subject>() {
     }
 }
 
-/// A state over the limit is refused before anything of the save is written.
+/// A state over the size limit is rejected before any part of the save is written.
 pub async fn a_state_that_is_too_large<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     let state = Bytes::from(vec![0; MAX_STATE_BYTES + 1]);
@@ -271,7 +271,7 @@ pub async fn a_state_that_is_too_large<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [1]);
 }
 
-/// Every field comes back, at its extremes too.
+/// Every field round-trips, including extreme values.
 pub async fn everything_round_trips<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -287,8 +287,8 @@ pub async fn everything_round_trips<S: Subject>() {
     }
 }
 
-/// Entities whose kinds and keys are prefixes of each other's, or as long as they may be, do not
-/// see each other's snapshots.
+/// Entities do not see each other's snapshots, even if their kinds and keys are prefixes of each
+/// other or have the maximum length.
 pub async fn entities_that_are_alike<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -322,7 +322,7 @@ pub async fn entities_that_are_alike<S: Subject>() {
     }
 }
 
-/// Sequence numbers at both ends of their range.
+/// Sequence numbers at both ends of their range work.
 pub async fn the_greatest_sequence_number<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -333,7 +333,7 @@ pub async fn the_greatest_sequence_number<S: Subject>() {
     assert_eq!(store.load(&id("1"), below).await, Ok(Some(at(0))));
 }
 
-/// Saves that are under way at once all take effect.
+/// Concurrent saves all take effect.
 pub async fn concurrent_saves<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
@@ -345,14 +345,15 @@ pub async fn concurrent_saves<S: Subject>() {
         }
     }
     for save in under_way {
-        save.await.expect("a save");
+        save.await.expect("save should succeed");
     }
     for id in &ids {
         assert_eq!(seqs(&store, id).await, [8, 9, 10]);
     }
 }
 
-/// Calls take effect in the order in which they were made, whichever is waited for first.
+/// Calls take effect in the order in which they were made, regardless of the order in which they
+/// are awaited.
 pub async fn calls_take_effect_in_order<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     let first = store.save(vec![snap(&entity, 5)], Retention::All);
@@ -364,11 +365,10 @@ pub async fn calls_take_effect_in_order<S: Subject>() {
     assert_eq!(seqs(&store, &entity).await, [3]);
 }
 
-/// What was saved is there after the store was shut down and opened again, and what was deleted is
-/// not.
+/// Saves and deletes persist after the store is shut down and reopened.
 pub async fn reopened<S: Subject>() {
     let (subject, store, entity) = store_with::<S>(&[1, 5, 9]).await;
-    store.delete(&entity, Criteria::at(Seq(5))).await.expect("a delete");
+    store.delete(&entity, Criteria::at(Seq(5))).await.expect("delete should succeed");
     store.shutdown().await;
     drop(store);
     let store = subject.open().await;
@@ -378,12 +378,12 @@ pub async fn reopened<S: Subject>() {
     assert_eq!(store.damaged(), 0);
 }
 
-/// A store that was shut down refuses calls, and a second shutdown is no error.
+/// A store that was shut down rejects calls, and a second shutdown is not an error.
 pub async fn closed<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     let under_way = store.save(vec![snap(&entity, 2)], Retention::All);
     store.shutdown().await;
-    assert!(under_way.await.is_ok(), "a save that was taken up is finished");
+    assert!(under_way.await.is_ok(), "an accepted save should be finished");
     store.shutdown().await;
     assert_eq!(store.load(&entity, Criteria::ALL).await, Err(SnapshotError::Closed));
     assert_eq!(store.delete(&entity, Criteria::ALL).await, Err(SnapshotError::Closed));

@@ -1,18 +1,18 @@
-//! What is written to a file between two syncs, kept until the disk has taken it.
+//! Buffer for the writes to a file between two syncs, kept until they are on disk.
 
 use std::collections::BTreeMap;
 
-/// What redb wrote between two syncs.
+/// The writes that redb made between two syncs.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Epoch {
-    /// Parts of the file, none overlapping another.
+    /// Non-overlapping written ranges, by offset.
     pub(crate) parts: BTreeMap<u64, Vec<u8>>,
-    /// The file's length, where it was changed: the least that it had, then the last.
+    /// If the file was resized: its smallest length, and its final length.
     pub(crate) resized: Option<(u64, u64)>,
 }
 
 impl Epoch {
-    /// Whether any byte from `from` to `to` was changed.
+    /// Returns whether any byte in `from..to` was changed.
     pub(crate) fn touches(&self, from: u64, to: u64) -> bool {
         let last = self.parts.range(..to).next_back();
         self.resized.is_some_and(|(least, _)| least < to)
@@ -23,7 +23,7 @@ impl Epoch {
         self.parts.is_empty() && self.resized.is_none()
     }
 
-    /// Lays this epoch's parts over `out`, which starts at `offset`.
+    /// Overlays this epoch's writes on `out`, which starts at `offset`.
     pub(crate) fn overlay(&self, offset: u64, out: &mut [u8]) {
         let end = offset + out.len() as u64;
         if let Some((least, _)) = self.resized {
@@ -51,7 +51,7 @@ impl Epoch {
         self.resized = Some((least, len));
     }
 
-    /// Takes the bytes from `from` to `to` out of the parts.
+    /// Removes the bytes in `from..to` from the buffered writes.
     pub(crate) fn clear(&mut self, from: u64, to: u64) {
         let first = self.parts.range(..from).next_back().map_or(from, |(start, _)| *start);
         let touched: Vec<u64> = self.parts.range(first..to).map(|(start, _)| *start).collect();

@@ -1,39 +1,41 @@
-//! What can go wrong, and whether the save may have happened.
+//! Snapshot store errors, and whether the save may have taken effect.
 
 use std::{io, path::PathBuf};
 
 use duractor_journal::{Effect, EntityId};
 
-/// Why a snapshot store refused or failed.
+/// Error returned by a snapshot store.
 ///
-/// A snapshot that does not verify is no error: it counts as absent.
+/// A snapshot that fails verification is not an error; it counts as absent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The state is larger than [`MAX_STATE_BYTES`](crate::MAX_STATE_BYTES).
-    #[error("the state of {entity} has {bytes} bytes, and at most {limit} are allowed")]
+    #[error("the state of {entity} is {bytes} bytes, but the snapshot limit is {limit}")]
     TooLarge {
-        /// Whose state.
+        /// The entity whose state is too large.
         entity: EntityId,
-        /// Its size in bytes.
+        /// The state's size in bytes.
         bytes: usize,
-        /// The most that is allowed, in bytes.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// Too much is waiting to be saved. Nothing of this save was; try again later.
+    /// The save queue is full. Nothing of this save was written; retry later.
     #[error("the snapshot store is busy: {queued_bytes} bytes are waiting to be saved")]
     Busy {
-        /// Bytes that wait.
+        /// Number of bytes queued.
         queued_bytes: usize,
     },
-    /// The disk has no room. Loads go on, and saves work again when there is room. What this call
-    /// was to change is not durable; it is kept in memory, and a later save may write it after all.
+    /// The disk is full. Loads continue to work, and saves work again once disk space is freed.
+    ///
+    /// This call's change is not durable. It is kept in memory, and a later save may still write
+    /// it.
     #[error("the disk is full: {message}")]
     DiskFull {
-        /// What the operating system said.
+        /// The operating system's error message.
         message: String,
     },
-    /// Another process has the store open, or a node of this one that was not shut down.
+    /// The store is open in another process, or in a node of this process that was not shut down.
     #[error(
         "{} is in use by another process, or by a node of this one that was not shut down",
         .path.display()
@@ -42,44 +44,46 @@ pub enum SnapshotError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The file was made by a version that this one cannot read.
+    /// The file was created by a version whose format this one cannot read.
     #[error("{} cannot be opened: {reason}", .path.display())]
     Incompatible {
         /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// Description of the incompatibility.
         reason: String,
     },
-    /// The file is damaged, and the store was told to refuse it rather than to set it aside.
+    /// The file is damaged, and the store is configured to fail rather than set it aside.
     #[error("{} is damaged: {reason}", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// Description of the damage.
         reason: String,
     },
-    /// A file could not be made, opened or read.
+    /// A file could not be created, opened or read.
     #[error("{doing} {}: {message}", .path.display())]
     Io {
-        /// What was being done, as `"creating"`.
+        /// The operation that failed, such as `"creating"`.
         doing: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error message.
         message: String,
     },
-    /// The store was shut down before the call was taken up.
+    /// The store was shut down before it accepted the call.
     #[error("the snapshot store is shut down")]
     Closed,
-    /// A write or an fsync failed while this save was under way: it may be on disk or not. The
-    /// store takes no more saves until it is opened again; loads go on.
-    #[error("the snapshot store failed while this save was under way: {cause}")]
+    /// A write or fsync failed while this save was in flight, so the save may or may not be on
+    /// disk.
+    ///
+    /// The store accepts no more saves until it is reopened. Loads continue to work.
+    #[error("the snapshot store failed while this save was in flight: {cause}")]
     FailedUnderWay {
-        /// What failed.
+        /// The failure.
         cause: String,
     },
-    /// The store had already stopped taking saves after a failed write or fsync.
-    #[error("the snapshot store takes no more saves: {cause}")]
+    /// The store had already stopped accepting saves after a failed write or fsync.
+    #[error("the snapshot store no longer accepts saves after an earlier failure: {cause}")]
     Failed {
         /// The first failure.
         cause: String,
@@ -87,7 +91,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// Whether the save or delete may have taken effect.
+    /// Returns whether the save or delete may have taken effect.
     #[must_use]
     pub fn effect(&self) -> Effect {
         match self {
@@ -98,7 +102,7 @@ impl SnapshotError {
         }
     }
 
-    /// A failure of the operating system.
+    /// Creates an error from a failed I/O operation.
     pub fn io(doing: &'static str, path: impl Into<PathBuf>, error: &io::Error) -> Self {
         SnapshotError::Io { doing, path: path.into(), message: error.to_string() }
     }

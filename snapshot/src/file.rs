@@ -1,12 +1,12 @@
-//! The store's files: made, opened, locked, and set aside where they are damaged.
+//! Creating, opening and locking the store's files, and setting damaged ones aside.
 //!
-//! | file | what it is |
+//! | file | purpose |
 //! |---|---|
 //! | `snapshots.redb` | the store, under the name that the caller chose |
 //! | `snapshots.redb.lock` | locked by the process that has the store open |
-//! | `snapshots.redb.new` | a store in the making; removed when the store is opened |
-//! | `snapshots.redb.salvaged` | what was saved of a damaged store; takes its place |
-//! | `snapshots.redb.damaged-1`, `-2`, … | stores that were set aside, for people to look at |
+//! | `snapshots.redb.new` | a store being created; removed when the store is opened |
+//! | `snapshots.redb.salvaged` | the data salvaged from a damaged store, which it replaces |
+//! | `snapshots.redb.damaged-1`, `-2`, … | damaged stores, kept for inspection |
 
 use std::{
     io,
@@ -24,19 +24,23 @@ use crate::{
     tables::{self, Fault, contained},
 };
 
-/// What to do with a store whose file is damaged.
+/// Policy for a store whose file is damaged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnDamage {
-    /// Copy what verifies to a new store, rename the damaged one to `….damaged-N` and log that at
-    /// error level: snapshots are copies of what the events say. An entity whose events below a snapshot were deleted cannot
-    /// be recovered then, and whoever recovers it must notice (see the crate's first page).
+    /// Copy the values that verify to a new store, rename the damaged file to `….damaged-N`, and
+    /// log an error.
+    ///
+    /// Snapshots can be rebuilt from events. However, an entity whose events were deleted below a
+    /// lost snapshot cannot be recovered, and the recovering caller must detect this (see the crate
+    /// documentation).
     #[default]
     SetAside,
-    /// Fail with [`SnapshotError::Damaged`] and leave the file as it is, for a person to decide.
+    /// Fail with [`SnapshotError::Damaged`] and leave the file unchanged, for an operator to
+    /// decide.
     Refuse,
 }
 
-/// Where the store is and how it is opened.
+/// The store's location and the options for opening it.
 pub(crate) struct Place {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
@@ -45,34 +49,34 @@ pub(crate) struct Place {
     pub(crate) verify_on_open: bool,
 }
 
-/// What was being done where a write or sync of the file failed.
+/// The operation reported when a write or sync of the file fails.
 pub(crate) const WRITING: &str = "writing";
 
-/// What is appended to the name of a store in the making, and of what was salvaged.
+/// File name suffixes of a store being created and of salvaged data.
 const NEW: &str = ".new";
 const SALVAGED: &str = ".salvaged";
 
-/// A transaction that fills the new store has about so many bytes.
+/// Approximate size of each transaction that fills a new store.
 const COPY_BYTES: usize = 4 << 20;
 
-/// A read that failed may work the next time; damage stays. This many times it is tried again
-/// before unreadable counts as damaged.
+/// Number of retries before an unreadable file counts as damaged. A read error may be transient,
+/// whereas damage is not.
 const READ_AGAIN: u32 = 3;
 
 /// An open store.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
-    /// None only while it is dropped.
+    /// `None` only while the file is being closed.
     db: Option<Database>,
     pub(crate) paged: Arc<PagedFile>,
-    /// Whether it had snapshots when it was opened.
+    /// Whether the store held snapshots when it was opened.
     pub(crate) had_snapshots: bool,
-    /// Snapshots that were lost with the damaged file whose place it took.
+    /// Number of snapshots lost with the damaged file that this one replaced.
     pub(crate) lost: u64,
 }
 
 impl OpenFile {
-    /// Works with the database. Panics of redb's become faults.
+    /// Runs `work` on the database, converting redb's panics to faults.
     pub(crate) fn with<T>(
         &self,
         work: impl FnOnce(&Database) -> Result<T, Fault>,
@@ -83,12 +87,12 @@ impl OpenFile {
         })
     }
 
-    /// Its size in bytes.
+    /// Returns the file's size in bytes.
     pub(crate) fn len(&self) -> u64 {
         redb::StorageBackend::len(&*self.paged).unwrap_or(0)
     }
 
-    /// Closes it without writing, because of damage.
+    /// Closes a damaged database without writing to it.
     pub(crate) fn let_go(&mut self) {
         if let Some(db) = self.db.take() {
             salvage::let_go(db, &self.paged);
@@ -101,20 +105,20 @@ impl Drop for OpenFile {
         if self.paged.read_errors() > 0 {
             self.let_go();
         }
-        // redb writes on close, and may panic where the file is damaged.
+        // redb writes on close, and may panic if the file is damaged.
         let db = self.db.take();
         let closed = contained(|| {
             drop(db);
             Ok(())
         });
         if let Err(fault) = closed {
-            tracing::warn!(%fault, "the snapshots were not closed well");
+            tracing::warn!(%fault, "the snapshot store did not close cleanly");
         }
     }
 }
 
 impl Place {
-    /// The file's path with something appended to its name.
+    /// Returns the file's path with `suffix` appended to its name.
     fn sibling(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(suffix);
@@ -137,12 +141,12 @@ impl Place {
         }
     }
 
-    /// Makes the folder and takes the lock.
+    /// Creates the directory and acquires the lock.
     pub(crate) fn lock(&self) -> Result<Box<dyn DiskLock>, SnapshotError> {
         create_dir_durably(&*self.disk, self.dir())
-            .map_err(|e| self.io("making the folder of", &e))?;
-        // A process that died may have left names that are not durable.
-        self.disk.sync_dir(self.dir()).map_err(|e| self.io("syncing the folder of", &e))?;
+            .map_err(|e| self.io("creating the directory of", &e))?;
+        // A crashed process may have left directory entries that are not durable.
+        self.disk.sync_dir(self.dir()).map_err(|e| self.io("syncing the directory of", &e))?;
         let path = self.sibling(".lock");
         self.disk.lock(&path).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => SnapshotError::Locked { path },
@@ -150,8 +154,8 @@ impl Place {
         })
     }
 
-    /// Opens the store; makes it where there is none, and anew where it is damaged. `verify` reads
-    /// all of it to find damage, whatever the options say.
+    /// Opens the store, creating it if it is missing and re-creating it if it is damaged. If
+    /// `verify` is true, checks the whole file for damage regardless of the options.
     pub(crate) fn open(&self, verify: bool) -> Result<OpenFile, SnapshotError> {
         self.remove_unfinished()?;
         let verify = verify || self.verify_on_open;
@@ -167,7 +171,7 @@ impl Place {
                 Err(error) => return Err(self.io("opening", &error)),
             };
             let paged = || {
-                // Nothing is written to a file before it is known to be sound.
+                // Nothing is written to a file until it is known to be intact.
                 let paged = PagedFile::new(file.clone()).map_err(|e| self.io("opening", &e))?;
                 paged.hold();
                 Ok(Arc::new(paged))
@@ -186,13 +190,13 @@ impl Place {
                 Err(Fault::Damaged(reason)) => reason,
             };
             if paged.read_errors() + probed.read_errors() > 0 && read_again < READ_AGAIN {
-                // What cannot be read may be sound: nothing is repaired for it.
+                // An unreadable page may still be intact, so retry before repairing anything.
                 read_again += 1;
                 continue;
             }
             if made {
-                // It was on disk a moment ago: the disk does not give back what it took.
-                let message = format!("the new store does not open: {reason}");
+                // The store was just written, so the disk is not returning what it stored.
+                let message = format!("the newly created store cannot be opened: {reason}");
                 return Err(SnapshotError::Io {
                     doing: "reading",
                     path: self.path.clone(),
@@ -205,7 +209,7 @@ impl Place {
     }
 
     fn probe(&self, paged: &Arc<PagedFile>) -> Result<(), Fault> {
-        // redb would make a new database of an empty file.
+        // redb would initialize an empty file as a new database.
         if redb::StorageBackend::len(&**paged)? == 0 {
             return Err(Fault::Damaged("the file is empty".into()));
         }
@@ -230,7 +234,8 @@ impl Place {
         }
     }
 
-    /// redb writes when it opens a file. A full disk is no reason not to load.
+    /// Finishes opening by flushing the writes that redb makes on open. A full disk is tolerated,
+    /// so that loads still work.
     fn opened(&self, file: OpenFile) -> Result<OpenFile, SnapshotError> {
         file.paged.strict(false);
         file.paged.release();
@@ -240,9 +245,10 @@ impl Place {
         }
     }
 
-    /// Makes an empty store under another name and renames it once it is durable: a crash leaves
-    /// no store or a whole one. What was salvaged from a damaged store waits where a crash came
-    /// between two renames, and goes first.
+    /// Creates an empty store under a temporary name and renames it once it is durable, so that a
+    /// crash leaves either no store or a complete one.
+    ///
+    /// If a crash between two renames left a salvaged store behind, that store is used instead.
     fn create(&self) -> Result<(), SnapshotError> {
         let salvaged = self.sibling(SALVAGED);
         let renamed = self.disk.rename(&salvaged, &self.path);
@@ -261,7 +267,8 @@ impl Place {
         named.map_err(|e| self.io("naming", &e))
     }
 
-    /// Makes a store at `path` with what `fill` puts there; it is durable, its name is not.
+    /// Creates a store at `path` and populates it with `fill`. Its contents are durable, but its
+    /// directory entry is not.
     fn make<T>(
         &self,
         path: &Path,
@@ -270,7 +277,7 @@ impl Place {
         let file = self.disk.create(path).map_err(|e| self.io("creating", &e))?;
         let result = self.fill(file, fill);
         if result.is_err() {
-            // It would be removed by the next open; on a full disk its space is wanted now.
+            // The next open would remove the file, but on a full disk its space is needed now.
             let _ = self.disk.remove(path);
         }
         result
@@ -296,7 +303,7 @@ impl Place {
         })
     }
 
-    /// Whether all that redb wrote is on disk.
+    /// Checks that everything redb wrote is on disk.
     fn settled(&self, paged: &PagedFile) -> Result<(), SnapshotError> {
         paged.settle().map_err(|unsettled| match unsettled {
             Unsettled::Full(message) => SnapshotError::DiskFull { message },
@@ -308,7 +315,7 @@ impl Place {
 
     fn remove_unfinished(&self) -> Result<(), SnapshotError> {
         self.remove(NEW)?;
-        // As long as the store is there, what was salvaged from it may not be whole.
+        // While the original store still exists, the data salvaged from it may be incomplete.
         match self.disk.open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             _ => self.remove(SALVAGED),
@@ -318,14 +325,14 @@ impl Place {
     fn remove(&self, suffix: &str) -> Result<(), SnapshotError> {
         match self.disk.remove(&self.sibling(suffix)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(self.io("removing an unfinished", &error))
+                Err(self.io("removing an unfinished copy of", &error))
             }
             _ => Ok(()),
         }
     }
 
     fn newer(&self, version: u32) -> SnapshotError {
-        let reason = format!("it has format {version}, made by a later version");
+        let reason = format!("it has format {version}, which was written by a newer version");
         SnapshotError::Incompatible { path: self.path.clone(), reason }
     }
 
@@ -333,8 +340,8 @@ impl Place {
         SnapshotError::Damaged { path: self.path.clone(), reason }
     }
 
-    /// Puts a store with what can be saved in the place of the damaged one. Returns how many
-    /// snapshots are known to be lost.
+    /// Replaces the damaged store with one that holds the salvageable snapshots. Returns the number
+    /// of snapshots known to be lost.
     fn set_aside(&self, reason: String) -> Result<u64, SnapshotError> {
         if self.on_damage == OnDamage::Refuse {
             return Err(self.damaged(reason));
@@ -344,7 +351,8 @@ impl Place {
         let copied = self.make(&salvaged, |db, paged| {
             let put = |rows: &[salvage::Row]| {
                 tables::put(db, rows)?;
-                // redb hears nothing of a full disk, and the rest would be copied into memory.
+                // redb is not notified of a full disk, so without this check the rest would be
+                // copied into memory.
                 paged.settle().map_err(|unsettled| Fault::Damaged(format!("{unsettled:?}")))
             };
             let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -363,13 +371,14 @@ impl Place {
         copied.map_err(|error| match error {
             SnapshotError::DiskFull { message } => {
                 let path = self.path.display();
-                let message = format!("no room for a copy of the damaged {path}: {message}");
+                let message =
+                    format!("not enough disk space for a copy of the damaged {path}: {message}");
                 SnapshotError::DiskFull { message }
             }
             error => error,
         })?;
-        // Each name is durable before the next one changes, so that a crash finds the damaged
-        // store or all that was saved of it.
+        // Sync each rename before the next, so that after a crash there is either the damaged store
+        // or the complete salvaged one.
         let sync = || self.disk.sync_dir(self.dir());
         let rename = |from: &Path, to: &Path| self.disk.rename(from, to).and_then(|()| sync());
         let renamed = sync()
@@ -382,21 +391,22 @@ impl Place {
             reason,
             saved,
             lost,
-            "the snapshot store is damaged: it is set aside, and a new one has what could be saved; \
-             entities whose events were deleted may not be recoverable"
+            "the snapshot store is damaged; it was set aside and replaced with the snapshots \
+             that could be salvaged; entities whose events were deleted may not be recoverable"
         );
         Ok(lost)
     }
 
-    /// The first `….damaged-N` that is not there yet.
+    /// Returns the first unused `….damaged-N` path.
     fn free_name(&self) -> Result<PathBuf, SnapshotError> {
-        let names = self.disk.list(self.dir()).map_err(|e| self.io("listing the folder of", &e))?;
+        let names =
+            self.disk.list(self.dir()).map_err(|e| self.io("listing the directory of", &e))?;
         let taken = |path: &Path| {
             path.file_name()
                 .is_some_and(|name| names.iter().any(|n| **n == *name.to_string_lossy()))
         };
         let mut candidates = (1u64..).map(|n| self.sibling(&format!(".damaged-{n}")));
-        // The range does not end before a name is free.
+        // A free name is always found before the range ends.
         Ok(candidates.find(|path| !taken(path)).unwrap_or_else(|| self.sibling(".damaged-0")))
     }
 }

@@ -1,14 +1,19 @@
-//! What reads stored values, for fuzzers: a function takes any bytes and must not panic.
-//! `duractor_testkit::fuzz` has the table of all such functions.
+//! Fuzz targets for the code that reads stored values. Each accepts arbitrary bytes and must not
+//! panic.
+//!
+//! `duractor_testkit::fuzz` lists all fuzz targets.
 
 use duractor_journal::{EntityId, Seq};
 
 use crate::value::{Compression, checksum, decode, encode, key, key_prefix, verify};
 
-/// A snapshot's value, under the key of sequence number 258. The checksum is stored as how far it is off,
-/// zero where it is right: so fuzzers get past it, and can spoil it.
+/// Decodes a snapshot value stored under the key for sequence number 258.
 ///
-/// Values that zstd compressed are left out: its decoder is given the room that the value asks for.
+/// The checksum bytes are XORed with the correct checksum, so zero means valid. This lets fuzzers
+/// both pass the check and corrupt it.
+///
+/// Values compressed with zstd are skipped, because its decoder allocates the buffer size that the
+/// value requests.
 pub fn snapshot_value(data: &[u8]) {
     let entity = EntityId::new("order", "17").expect("a valid id");
     let (prefix, key) = (key_prefix(&entity), key(&entity, Seq(258)));

@@ -1,25 +1,24 @@
-//! The snapshot store of Duractor: states of entities, so that recovery need not replay every
+//! Duractor's snapshot store, which holds entity states so that recovery need not replay every
 //! event.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`error`] | what can go wrong, and whether the save may have happened |
+//! | [`error`] | errors, and whether the save may have taken effect |
 //! | [`port`] | [`Snapshot`], [`Criteria`] and the [`SnapshotStore`] trait: save, load, delete |
-//! | [`memory`] | the port in memory |
-//! | `value` | a snapshot as a key and a value, and how they are verified |
-//! | `epoch` | what is written between two syncs |
-//! | `paged_file` | redb's storage on the disk seam: failures of the disk end here |
-//! | `tables` | what is done inside redb: saves, deletes, the lookup |
-//! | `salvage` | a file verified before redb acts on it; a damaged one read, and let go |
-//! | `file` | the file: made, opened, locked, set aside where it is damaged |
-//! | `worker` | the one writer: a transaction of all that is queued, and what follows a failure |
-//! | [`store`] | [`RedbSnapshots`]: the port in one redb file |
-//! | `contract` | the suite that every implementation of the port passes |
+//! | [`memory`] | the in-memory implementation |
+//! | `value` | encoding of a snapshot as a key and a value, and its verification |
+//! | `epoch` | the writes between two syncs |
+//! | `paged_file` | redb's storage backend on the disk trait, which absorbs disk failures |
+//! | `tables` | the operations inside redb: save, delete and lookup |
+//! | `salvage` | verifying a file before redb uses it, and reading and discarding a damaged one |
+//! | `file` | creating, opening and locking the file, and setting it aside if it is damaged |
+//! | `worker` | the single writer: group commit of all queued operations, and failure handling |
+//! | [`store`] | [`RedbSnapshots`], the implementation in one redb file |
+//! | `contract` | the test suite that every implementation must pass |
 //!
-//! On disk, one redb file holds the table `snapshots`, its entries in the order of entity and
-//! sequence number:
+//! On disk, one redb file holds the table `snapshots`, ordered by entity and sequence number:
 //!
 //! ```text
 //! snapshots.redb
@@ -28,30 +27,33 @@
 //!                → format · compression · schema version · crc32c · sequence number
 //!                  · timestamp · state length · state, compressed or not
 //! ```
-//! The bytes are drawn in full in `value.rs`. redb does not verify the pages that it reads, so the
-//! checksum in every value is what makes a damaged state impossible; it covers the key, so that a
-//! value in the wrong place does not verify either.
 //!
-//! # What losing a snapshot means
+//! `value.rs` documents the full byte layout. redb does not verify the pages that it reads, so the
+//! checksum in every value is what prevents a corrupted state from being returned. The checksum
+//! covers the key, so a misplaced value fails verification too.
 //!
-//! A snapshot is a copy: the events are the truth. So this crate never lets a damaged snapshot stop
-//! an entity. A value that does not verify counts as absent, and recovery goes on with an older
-//! snapshot or with all events.
+//! # Losing a snapshot
 //!
-//! A damaged file is never written to: redb trusts its pages, and acting on a spoilt one can end the
-//! process in a way that nothing can catch. So when the file is opened, all of its pages are
-//! verified ([`SnapshotOptions::verify_on_open`]), and from then on a page that changed by itself
-//! counts as one that cannot be read. Where damage is found, the values on sound pages are copied to a
-//! new file, which takes the place of the damaged one; that one is renamed to `….damaged-N` and kept
-//! as it was. How many snapshots were saved is logged, and the rest counts as absent.
-//! [`OnDamage::Refuse`] has the store refuse instead, and leave the file to a person.
+//! A snapshot is only a copy; the events are the source of truth. This crate therefore never lets a
+//! damaged snapshot stop an entity. A value that fails verification counts as absent, and recovery
+//! continues with an older snapshot or with all events.
 //!
-//! There is one case where absent snapshots cannot be made up for: **events at or below a snapshot
-//! were deleted, and then the snapshot is lost.** The events that are left do not make up the
-//! state. The store cannot see this, the one who recovers can: `Head::deleted_to` of the journal is
-//! above the sequence number of the snapshot that [`load`](SnapshotStore::load) returned (zero for
-//! none). That entity must be quarantined, never be started with the state that the remaining
-//! events happen to give.
+//! A damaged file is never written to. redb trusts its pages, and acting on a corrupted one can
+//! abort the process in a way that cannot be caught. All pages are therefore verified when the file
+//! is opened ([`SnapshotOptions::verify_on_open`]), and from then on a page that changes
+//! unexpectedly counts as unreadable.
+//!
+//! If damage is found, the values on intact pages are copied to a new file that replaces the
+//! damaged one, which is renamed to `….damaged-N` and kept unchanged. The number of salvaged
+//! snapshots is logged, and the rest count as absent. With [`OnDamage::Refuse`], the store fails
+//! instead and leaves the file to an operator.
+//!
+//! In one case a missing snapshot cannot be rebuilt: **the events at or below it were deleted, and
+//! then the snapshot is lost.** The remaining events do not add up to the state. The store cannot
+//! detect this, but the recovering caller can: the journal's `Head::deleted_to` is above the
+//! sequence number of the snapshot that [`load`](SnapshotStore::load) returned (zero if none). Such
+//! an entity must be quarantined, and never started with the state that the remaining events happen
+//! to produce.
 
 #[cfg(feature = "contract")]
 pub mod contract;

@@ -1,4 +1,5 @@
-//! The port in memory: for tests, and for entities whose state may be lost with the process.
+//! The in-memory snapshot store, for tests and for entities whose state may be lost with the
+//! process.
 
 use std::{
     collections::BTreeMap,
@@ -14,8 +15,8 @@ use crate::{
     port::{Criteria, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
 };
 
-/// Snapshots in memory. A clone of its `Arc` that outlives a node stands for the disk that
-/// outlives it.
+/// An in-memory snapshot store. A clone of its `Arc` that outlives a node plays the role of the
+/// node's disk.
 #[derive(Debug, Default)]
 pub struct MemorySnapshots {
     inner: Mutex<Inner>,
@@ -28,20 +29,19 @@ struct Inner {
 }
 
 impl MemorySnapshots {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes calls again after [`shutdown`](SnapshotStore::shutdown), as a file that is opened
-    /// again.
+    /// Accepts calls again after [`shutdown`](SnapshotStore::shutdown), like reopening a file.
     pub fn reopen(&self) {
         self.lock().closed = false;
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing between lock and unlock panics half-way through a change.
+        // Poisoning can be ignored, because nothing under the lock panics partway through a change.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,23 +1,24 @@
-//! redb's storage on the disk seam, with a different idea of failure.
+//! redb's storage backend on the disk trait, with its own failure handling.
 //!
-//! redb gives up for good after any failed read or write: not even reads go on until the database
-//! is opened again. A snapshot store must do better, so this adapter never shows it a failure:
+//! After any failed read or write, redb fails permanently: even reads stop until the database is
+//! reopened. A snapshot store must do better, so this adapter hides failures from redb:
 //!
-//! - What redb writes stays in memory until it asks for a sync. Then it goes to the file, and what
-//!   went there is synced. Where that fails, it stays in memory, so that redb's view remains whole
-//!   and reads go on; the caller asks [`PagedFile::settle`] after each commit whether it is durable.
-//! - **Disk full**: what could not be written is kept and tried again by the next `settle`, in the
-//!   order of the syncs, because redb relies on it.
-//! - **Any other failed write, or a failed sync**: nothing is written ever again. What the
-//!   operating system still has of it is unknown, so trying again could call lost data durable.
-//! - **A failed read, or one past the end**: zeros. No page of redb's starts with zeros, so it
-//!   finds that page damaged, and only that one. Only for loads, though: what redb writes follows
-//!   from what it reads, and what it repairs too. So while it opens the file or writes
-//!   ([`PagedFile::strict`]) it does hear of a failed read, and after any the file is opened again
-//!   before anything is written ([`PagedFile::refuse`]), for redb caches pages.
-//! - **A block that changed since it was read or written**: a failed read. redb compares checksums
-//!   only when it is asked to; so those of all blocks of 4 KiB are kept here (1 MiB for each GiB),
-//!   and what was sound when the file was opened is either still sound or does not reach redb.
+//! - redb's writes are buffered until it requests a sync, and are then written to the file and
+//!   synced. If that fails they stay in memory, so redb's view remains consistent and reads
+//!   continue. After each commit, the caller checks durability with [`PagedFile::settle`].
+//! - **Disk full**: unwritten data is kept and retried by the next `settle`, in sync order, which
+//!   redb relies on.
+//! - **Any other failed write, or a failed sync**: nothing is ever written again. It is unknown
+//!   what the operating system still has, so a retry could report lost data as durable.
+//! - **A failed read, or a read past the end**: returns zeros. No redb page starts with zeros, so
+//!   redb treats that page, and only that page, as damaged. This applies only to loads, because
+//!   redb's writes and repairs depend on what it reads. While it opens the file or writes
+//!   ([`PagedFile::strict`]), it does see read errors. After any failed read, the file is reopened
+//!   before anything is written ([`PagedFile::refuse`]), because redb caches pages.
+//! - **A block that has changed since it was read or written**: treated as a failed read. redb
+//!   verifies checksums only on request, so this adapter keeps one for every 4 KiB block (1 MiB per
+//!   GiB). Data that was intact when the file was opened is either still intact or never reaches
+//!   redb.
 
 use std::{
     collections::VecDeque,
@@ -32,22 +33,23 @@ use duractor_journal::disk::DiskFile;
 
 use crate::epoch::Epoch;
 
-/// Why what was written is not durable.
+/// Reason why written data is not durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unsettled {
-    /// The disk is full; it will be tried again.
+    /// The disk is full. The write will be retried.
     Full(String),
-    /// A write or sync failed: nothing is written any more.
+    /// A write or sync failed. Nothing more will be written.
     Failed(String),
 }
 
 #[derive(Debug, Default)]
 struct Pending {
-    /// Synced by redb, not yet by the disk; oldest first. More than one only where the disk fails.
+    /// Writes that redb has synced but that are not yet on disk, oldest first. There is more than
+    /// one epoch only if the disk fails.
     sealed: VecDeque<Arc<Epoch>>,
-    /// Not yet synced by redb.
+    /// Writes that redb has not synced yet.
     open: Epoch,
-    /// The file's length as redb knows it.
+    /// The file's length as redb sees it.
     len: u64,
     unsettled: Option<Unsettled>,
 }
@@ -58,19 +60,19 @@ pub(crate) struct PagedFile {
     pending: RwLock<Pending>,
     read_errors: AtomicU64,
     strict: AtomicBool,
-    /// Nothing goes to the file as long as this is set.
+    /// While set, nothing is written to the file.
     held: AtomicBool,
-    /// Every operation fails from now on.
+    /// Once set, every operation fails.
     refused: AtomicBool,
-    /// The header is shown with the marks of a crash in the middle of the last commit.
+    /// If set, the header is presented as if a crash had interrupted the last commit.
     distrusted: AtomicBool,
-    /// Checksums of the file's blocks; [`UNKNOWN`] for those not seen yet.
+    /// Checksums of the file's blocks, or [`UNKNOWN`] for blocks not seen yet.
     sums: Mutex<Vec<u32>>,
 }
 
 const BLOCK: usize = 4096;
 const UNKNOWN: u32 = 0;
-/// The byte of redb's header that holds these flags.
+/// Offset of the byte in redb's header that holds the flags below.
 const FLAGS_AT: usize = 9;
 const RECOVERY_REQUIRED: u8 = 2;
 const TWO_PHASE_COMMIT: u8 = 4;
@@ -83,7 +85,8 @@ fn sum(block: &[u8]) -> u32 {
 }
 
 impl PagedFile {
-    /// A file that redb is about to open: strict until [`PagedFile::strict`] says otherwise.
+    /// Wraps a file that redb is about to open. It is strict until [`PagedFile::strict`] changes
+    /// that.
     pub(crate) fn new(file: Arc<dyn DiskFile>) -> io::Result<Self> {
         let pending = Pending { len: file.len()?, ..Pending::default() };
         Ok(Self {
@@ -98,58 +101,59 @@ impl PagedFile {
         })
     }
 
-    /// What redb writes stays in memory until [`PagedFile::release`].
+    /// Keeps redb's writes in memory until [`PagedFile::release`].
     pub(crate) fn hold(&self) {
         self.held.store(true, Ordering::Release);
     }
 
-    /// What redb writes goes to the file when it syncs; what it has written goes with the next
+    /// Lets redb's writes reach the file when it syncs. Writes already buffered go with the next
     /// [`PagedFile::settle`].
     pub(crate) fn release(&self) {
         self.held.store(false, Ordering::Release);
     }
 
-    /// Has every operation fail from now on: nothing more is written.
+    /// Makes every later operation fail, so that nothing more is written.
     pub(crate) fn refuse(&self) {
         self.refused.store(true, Ordering::Release);
     }
 
-    /// Has redb verify the last commit when it opens the file, and go back to the one before it
-    /// where that does not verify, as after a crash.
+    /// Makes redb verify the last commit when it opens the file, and roll back to the previous one
+    /// if verification fails, as after a crash.
     pub(crate) fn distrust_last_commit(&self) {
         self.distrusted.store(true, Ordering::Release);
     }
 
-    /// Whether the header says that the last commit was made in two phases.
+    /// Returns whether the header marks the last commit as a two-phase commit.
     pub(crate) fn two_phase(&self) -> io::Result<bool> {
         let mut flags = [0; FLAGS_AT + 1];
         redb::StorageBackend::read(self, 0, &mut flags)?;
         Ok(flags[FLAGS_AT] & TWO_PHASE_COMMIT != 0)
     }
 
-    /// Takes over what another one knows of the same file, of which it has written nothing.
+    /// Takes over the block checksums from `other`, which wraps the same file and has written
+    /// nothing.
     pub(crate) fn inherit(&self, other: &PagedFile) {
         *self.sums() = std::mem::take(&mut *other.sums());
     }
 
     fn check_refused(&self) -> io::Result<()> {
         match self.refused.load(Ordering::Acquire) {
-            true => Err(io::Error::other("the file is given up")),
+            true => Err(io::Error::other("the file has been closed to further operations")),
             false => Ok(()),
         }
     }
 
-    /// Whether redb hears of failed reads from now on.
+    /// Sets whether read errors are reported to redb.
     pub(crate) fn strict(&self, on: bool) {
         self.strict.store(on, Ordering::Release);
     }
 
-    /// How many reads the disk failed.
+    /// Returns the number of failed reads.
     pub(crate) fn read_errors(&self) -> u64 {
         self.read_errors.load(Ordering::Relaxed)
     }
 
-    /// Writes what is left to write. Ok where everything that redb synced is durable.
+    /// Flushes the pending writes. Returns `Ok` if everything that redb has synced is durable.
     pub(crate) fn settle(&self) -> Result<(), Unsettled> {
         if self.held.load(Ordering::Acquire) {
             return Ok(());
@@ -157,7 +161,7 @@ impl PagedFile {
         if let Err(error) = self.check_refused() {
             return Err(Unsettled::Failed(error.to_string()));
         }
-        // redb has one writer, so nothing is added to `sealed` meanwhile; reads go on.
+        // redb has a single writer, so nothing is added to `sealed` meanwhile. Reads can continue.
         loop {
             let epoch = {
                 let pending = self.pending();
@@ -207,7 +211,7 @@ impl PagedFile {
         });
         if let Err(error) = read {
             self.read_errors.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(%error, offset, bytes = out.len(), "a snapshot page is unreadable");
+            tracing::warn!(%error, offset, bytes = out.len(), "cannot read a page of the snapshot store");
             if self.strict.load(Ordering::Acquire) {
                 return Err(error);
             }
@@ -218,12 +222,12 @@ impl PagedFile {
         Ok(())
     }
 
-    /// Compares the whole blocks of what was read with what they were before.
+    /// Checks the complete blocks in `bytes` against their known checksums.
     fn compare(&self, pending: &Pending, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut sums = self.sums();
         for (block, bytes) in whole_blocks(offset, bytes) {
             let from = block as u64 * BLOCK as u64;
-            // What is being written reads as anything, and what is pending lies over it.
+            // A block being written may contain anything, and the pending writes overlay it anyway.
             let mut epochs = pending.sealed.iter().map(|epoch| &**epoch).chain([&pending.open]);
             if epochs.any(|epoch| epoch.touches(from, from + BLOCK as u64)) {
                 continue;
@@ -234,13 +238,18 @@ impl PagedFile {
             match sums[block] {
                 UNKNOWN => sums[block] = sum(bytes),
                 known if known == sum(bytes) => {}
-                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "the page changed")),
+                _ => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "the page's contents changed unexpectedly",
+                    ));
+                }
             }
         }
         Ok(())
     }
 
-    /// Takes up the checksums of what was written.
+    /// Records the checksums of the blocks that `epoch` wrote.
     fn know(&self, epoch: &Epoch) {
         let mut sums = self.sums();
         if let Some((least, _)) = epoch.resized {
@@ -252,7 +261,7 @@ impl PagedFile {
             if sums.len() < end {
                 sums.resize(end, UNKNOWN);
             }
-            // A block that was written in part is known when it is read again.
+            // A partially written block gets its checksum when it is next read.
             sums[first..end].fill(UNKNOWN);
             for (block, bytes) in whole_blocks(*offset, bytes) {
                 sums[block] = sum(bytes);
@@ -265,7 +274,7 @@ impl PagedFile {
     }
 
     fn pending(&self) -> RwLockReadGuard<'_, Pending> {
-        // Nothing under the lock panics half-way through a change.
+        // Poisoning can be ignored, because nothing under the lock panics partway through a change.
         self.pending.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -274,7 +283,7 @@ impl PagedFile {
     }
 }
 
-/// The whole blocks of `bytes`, which start at `offset`, by their number in the file.
+/// Returns the complete blocks in `bytes`, which starts at `offset`, with their block numbers.
 fn whole_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let first = (offset as usize).div_ceil(BLOCK);
     let skipped = (first * BLOCK - offset as usize).min(bytes.len());
@@ -287,7 +296,7 @@ impl redb::StorageBackend for PagedFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        // The lock is held across the read of the file, so that no epoch leaves memory between.
+        // Hold the lock across the file read, so that no epoch is flushed and dropped in between.
         let pending = self.pending();
         self.check_refused()?;
         self.read_file(&pending, offset, out)?;
@@ -320,7 +329,7 @@ impl redb::StorageBackend for PagedFile {
             pending.sealed.push_back(Arc::new(epoch));
         }
         drop(pending);
-        // The one who commits asks again; redb must not hear of it.
+        // The committer calls `settle` again to get the result. redb must not see the error.
         let _ = self.settle();
         Ok(())
     }
@@ -332,7 +341,7 @@ impl fmt::Debug for PagedFile {
     }
 }
 
-/// The same file in redb's hands and in the store's.
+/// A handle that lets redb and the store share one file.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedPagedFile(pub(crate) Arc<PagedFile>);
 
@@ -366,7 +375,7 @@ mod tests {
 
     use super::*;
 
-    /// A file with room for so many bytes.
+    /// An in-memory file with an adjustable capacity.
     #[derive(Default)]
     struct Small(Mutex<(Vec<u8>, usize)>);
 
@@ -412,10 +421,10 @@ mod tests {
         }
     }
 
-    /// Whatever is written, cut and synced, with room or without: reads see all of it, and once
-    /// there is room the file has all that was synced.
+    /// Under any sequence of writes, resizes and syncs, with or without disk space, reads see every
+    /// write. Once space is available, the file holds everything that was synced.
     #[test]
-    fn reads_see_every_write_whether_the_disk_took_it_or_not() {
+    fn reads_see_every_write_even_if_disk_is_full() {
         let mut random = 1u64;
         let mut below = move |n: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -1,4 +1,5 @@
-//! A bug to plant in the store, for tests that must find it. It holds for the thread that sets it.
+//! A bug that can be injected into the store, for tests that must detect it. It applies only to the
+//! thread that enables it.
 
 use std::cell::Cell;
 
@@ -6,8 +7,8 @@ thread_local! {
     static UNCHECKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Plants the bug on this thread, or takes it away: values are taken without a look at their
-/// checksum.
+/// Enables or disables the bug on this thread. While it is enabled, values are accepted without
+/// verifying their checksum.
 pub fn plant_unchecked_values(on: bool) {
     UNCHECKED.set(on);
 }

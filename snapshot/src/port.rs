@@ -1,4 +1,4 @@
-//! The `SnapshotStore` port: what the framework asks of a snapshot store, whichever it is.
+//! The `SnapshotStore` trait: the framework's interface to any snapshot store.
 
 use std::num::NonZeroUsize;
 
@@ -8,26 +8,28 @@ use futures_util::future::BoxFuture;
 
 use crate::error::SnapshotError;
 
-/// Largest state that a store takes, in bytes: 64 MiB. It also bounds what a damaged length can
-/// make a store allocate.
+/// Maximum size of a state, in bytes: 64 MiB. It also bounds the allocation that a corrupted length
+/// can cause.
 pub const MAX_STATE_BYTES: usize = 64 << 20;
 
 /// An entity's state after one of its events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Whose state.
+    /// The entity that the state belongs to.
     pub entity: EntityId,
-    /// The last event that is in it.
+    /// Sequence number of the last event included in the state.
     pub seq: Seq,
-    /// When it was taken. For people and for deletion by age.
+    /// When the snapshot was taken. Used for inspection and for deletion by age.
     pub timestamp: Timestamp,
     /// The version of the state's schema, chosen by the user.
     pub schema_version: u16,
-    /// The state, encoded; 0 to [`MAX_STATE_BYTES`] bytes.
+    /// The encoded state, from 0 to [`MAX_STATE_BYTES`] bytes.
     pub state: Bytes,
 }
 
-/// Which snapshots of an entity. All bounds are inclusive and all must hold.
+/// A filter on an entity's snapshots. All bounds are inclusive, and all must hold.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_journal::{Seq, Timestamp};
@@ -38,9 +40,9 @@ pub struct Snapshot {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Criteria {
-    /// The least sequence number.
+    /// The lowest sequence number.
     pub min_seq: Seq,
-    /// The greatest sequence number.
+    /// The highest sequence number.
     pub max_seq: Seq,
     /// The earliest timestamp.
     pub min_timestamp: Timestamp,
@@ -49,7 +51,7 @@ pub struct Criteria {
 }
 
 impl Criteria {
-    /// All snapshots.
+    /// Matches all snapshots.
     pub const ALL: Criteria = Criteria {
         min_seq: Seq::ZERO,
         max_seq: Seq::MAX,
@@ -57,68 +59,68 @@ impl Criteria {
         max_timestamp: Timestamp(u64::MAX),
     };
 
-    /// Those up to and including `seq`.
+    /// Matches snapshots up to and including `seq`.
     #[must_use]
     pub fn up_to(seq: Seq) -> Self {
         Criteria { max_seq: seq, ..Self::ALL }
     }
 
-    /// The one at `seq`.
+    /// Matches the snapshot at `seq`.
     #[must_use]
     pub fn at(seq: Seq) -> Self {
         Self::between(seq, seq)
     }
 
-    /// Those from `first` to `last`, both included.
+    /// Matches snapshots from `first` to `last`, inclusive.
     #[must_use]
     pub fn between(first: Seq, last: Seq) -> Self {
         Criteria { min_seq: first, max_seq: last, ..Self::ALL }
     }
 
-    /// Of these, only those that were taken at `time` or before.
+    /// Restricts the criteria to snapshots taken at or before `time`.
     #[must_use]
     pub fn taken_until(self, time: Timestamp) -> Self {
         Criteria { max_timestamp: time, ..self }
     }
 
-    /// Of these, only those that were taken at `time` or after.
+    /// Restricts the criteria to snapshots taken at or after `time`.
     #[must_use]
     pub fn taken_from(self, time: Timestamp) -> Self {
         Criteria { min_timestamp: time, ..self }
     }
 
-    /// Whether a snapshot with this sequence number and timestamp is meant.
+    /// Returns whether a snapshot with this sequence number and timestamp matches.
     #[must_use]
     pub fn matches(&self, seq: Seq, timestamp: Timestamp) -> bool {
         (self.min_seq..=self.max_seq).contains(&seq)
             && (self.min_timestamp..=self.max_timestamp).contains(&timestamp)
     }
 
-    /// Whether every timestamp is meant.
+    /// Returns whether every timestamp matches.
     #[must_use]
     pub fn any_time(&self) -> bool {
         self.min_timestamp == Timestamp(0) && self.max_timestamp == Timestamp(u64::MAX)
     }
 }
 
-/// Which snapshots of an entity stay when one more is saved.
+/// Policy for which of an entity's snapshots are kept when a new one is saved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Retention {
-    /// All of them.
+    /// Keep all snapshots.
     #[default]
     All,
-    /// Those with the greatest sequence numbers, this many.
+    /// Keep this many snapshots, those with the highest sequence numbers.
     Newest(NonZeroUsize),
 }
 
 impl Retention {
-    /// The newest `keep`; all of them for 0.
+    /// Returns a policy that keeps the newest `keep` snapshots, or all of them if `keep` is 0.
     #[must_use]
     pub fn newest(keep: usize) -> Self {
         NonZeroUsize::new(keep).map_or(Retention::All, Retention::Newest)
     }
 
-    /// How many stay at most.
+    /// Returns the maximum number of snapshots kept.
     #[must_use]
     pub fn limit(self) -> usize {
         match self {
@@ -128,67 +130,83 @@ impl Retention {
     }
 }
 
-/// What a save left behind for one of its snapshots.
+/// Result of saving one snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Saved {
-    /// The oldest snapshot of the entity that the store still has: events up to and including this
-    /// one are no longer needed by any snapshot.
+    /// Sequence number of the entity's oldest remaining snapshot. No snapshot needs the events up
+    /// to and including it.
     ///
-    /// "Has" means its key: whether the older ones still verify shows when they are loaded. The one
+    /// This is based on keys only: older snapshots are verified when they are loaded. The snapshot
     /// just saved is durable.
     pub oldest: Seq,
 }
 
-/// A store of entities' snapshots.
+/// A store of entity snapshots.
 ///
-/// Guarantees, whoever implements it:
-/// - What [`load`](SnapshotStore::load) returns is what was saved, or nothing: a value that does not
-///   verify counts as absent and is reported.
-/// - A save is durable when it returns Ok (for the in-memory store: stored), all of it or nothing.
-/// - Saves and deletes take effect in the order of the calls; a load sees those that returned
-///   before it was called.
+/// Every implementation guarantees the following:
+///
+/// - [`load`](SnapshotStore::load) returns what was saved, or nothing. A value that fails
+///   verification counts as absent and is reported.
+/// - A save is atomic, and durable when it returns `Ok` (for the in-memory store: stored).
+/// - Saves and deletes take effect in call order. A load sees those that completed before it was
+///   called.
 pub trait SnapshotStore: Send + Sync + 'static {
-    /// Saves snapshots, each replacing the one of its entity at the same sequence number, then
-    /// applies `retention` to each of their entities. Answers for each in the order given.
+    /// Saves snapshots, then applies `retention` to each of their entities. Returns one result per
+    /// snapshot, in order.
     ///
-    /// The call takes up the save, not the first poll of the future. Many calls at once share one
-    /// fsync.
+    /// A snapshot replaces any existing one of its entity at the same sequence number.
+    ///
+    /// The save is accepted when this method is called, not when the future is first polled, so
+    /// dropping the future does not cancel it. Concurrent calls share one fsync.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SnapshotError`], whose [`effect`](SnapshotError::effect) says whether the save
+    /// may have taken effect.
     fn save(
         &self,
         snapshots: Vec<Snapshot>,
         retention: Retention,
     ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>>;
 
-    /// The snapshot with the greatest sequence number among those that match and verify.
+    /// Returns the snapshot with the highest sequence number among those that match and pass
+    /// verification.
     ///
-    /// `None` may mean that there never was one or that all are damaged: compare the journal's
-    /// `Head::deleted_to` before trusting replay alone (see the crate's first page). An error says nothing
-    /// about what is there: ask again, or replay where no events were deleted.
+    /// `None` can mean that there never was one or that all are damaged. Check the journal's
+    /// `Head::deleted_to` before relying on replay alone (see the crate documentation).
+    ///
+    /// # Errors
+    ///
+    /// An error says nothing about which snapshots exist. Retry, or replay all events if none were
+    /// deleted.
     fn load(
         &self,
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>>;
 
-    /// Deletes the entity's snapshots that match, durably. Returns how many. A damaged one has no
-    /// known timestamp, so it matches only where the criteria take any timestamp.
+    /// Durably deletes the entity's matching snapshots and returns their number.
+    ///
+    /// A damaged snapshot has no known timestamp, so it matches only if the criteria accept any
+    /// timestamp.
     fn delete(
         &self,
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<u64, SnapshotError>>;
 
-    /// How many times since opening a stored value did not verify or could not be read.
+    /// Returns how many times, since the store was opened, a stored value failed verification or
+    /// could not be read.
     fn damaged(&self) -> u64 {
         0
     }
 
-    /// Takes no more calls, finishes the saves that it took and closes files. Later calls fail with
-    /// [`SnapshotError::Closed`].
+    /// Stops accepting calls, finishes the accepted saves, and closes the files. Later calls fail
+    /// with [`SnapshotError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;
 }
 
-/// Refuses states that are too large, before anything is written.
+/// Rejects oversized states before anything is written.
 pub(crate) fn check_sizes(snapshots: &[Snapshot]) -> Result<(), SnapshotError> {
     match snapshots.iter().find(|s| s.state.len() > MAX_STATE_BYTES) {
         None => Ok(()),

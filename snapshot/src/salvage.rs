@@ -1,11 +1,12 @@
-//! What is left of a damaged file: read without a change to it, and let go without one.
+//! Verifying, reading and closing a possibly damaged file without modifying it.
 //!
-//! redb acts on pages that it has not verified. A bit that flipped in a page of its free lists has
-//! it panic in a commit, and again in a destructor while that panic unwinds: the process ends, and
-//! nothing can catch it. The commit that a database makes when it is dropped is such a commit. A bit
-//! in the number of a page has it ask for gigabytes, which ends the process too. So a file is
-//! verified before redb uses it ([`probe`]), from a damaged one values are read without redb
-//! ([`values`]), and a damaged database is not closed by a commit ([`let_go`]).
+//! redb acts on pages that it has not verified. A flipped bit in a free-list page makes it panic in
+//! a commit, and again in a destructor while that panic unwinds, which aborts the process and
+//! cannot be caught. The commit that a database makes when it is dropped is affected too. A flipped
+//! bit in a page number makes it allocate gigabytes, which also aborts the process.
+//!
+//! A file is therefore verified before redb uses it ([`probe`]), values are read from a damaged
+//! file without redb ([`values`]), and a damaged database is closed without a commit ([`let_go`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,18 +20,20 @@ use crate::{
     value,
 };
 
-/// Verifies the checksums of all pages that a tree of redb's refers to, its own lists included, and
-/// changes nothing. It is redb's repair after a crash, which verifies each page before it follows
-/// what is in it; opening a file that was closed well would not.
+/// Verifies the checksums of all pages that redb's trees refer to, including its internal lists,
+/// without modifying the file.
+///
+/// This runs redb's crash repair, which verifies each page before following its contents. Opening a
+/// cleanly closed file would not.
 pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fault> {
-    // Where the last commit was made in one phase, a crash explains pages that do not verify, and
-    // redb goes back to the commit before it. Otherwise they are damage.
+    // If the last commit was single-phase, a crash can explain pages that fail verification, and
+    // redb rolls back to the previous commit. Otherwise they indicate damage.
     let torn = !paged.two_phase()?;
     paged.distrust_last_commit();
     let db = contained(|| {
         let mut builder = Database::builder();
         builder.set_cache_size(cache_bytes).set_repair_callback(move |session| {
-            // This far it comes only where the last commit does not verify.
+            // The repair reaches this stage only if the last commit fails verification.
             if !torn && session.progress() > 0.2 && session.progress() < 0.5 {
                 session.abort();
             }
@@ -41,11 +44,11 @@ pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fa
     Ok(())
 }
 
-/// Drops a database without the commit that dropping makes.
+/// Drops a database without the commit that dropping normally makes.
 pub(crate) fn let_go(mut db: Database, paged: &PagedFile) {
     paged.refuse();
-    // redb makes no commit after its storage failed, and this is how it comes to know: the check
-    // starts with a sync, before it looks at a page.
+    // redb does not commit after a storage failure. The integrity check triggers such a failure,
+    // because it starts with a sync before it reads any page.
     let mut told = false;
     let _ = contained(|| {
         let result = db.check_integrity();
@@ -59,8 +62,8 @@ pub(crate) fn let_go(mut db: Database, paged: &PagedFile) {
             Ok(())
         });
     } else {
-        // A close that commits could end the process. What leaks is the cache and an open file,
-        // once for a damaged file.
+        // A close that commits could abort the process. This leaks the cache and an open file, once
+        // per damaged file.
         std::mem::forget(db);
     }
 }
@@ -72,13 +75,15 @@ const PAGE: u64 = 4096;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
-/// Shows all values that verify in the snapshots' tree, as the damaged file has it. Returns how many
-/// more there should be, as far as that can be told; an error is one of `seen`.
+/// Calls `seen` for every value in the damaged file's snapshot tree that passes verification.
+///
+/// Returns the number of lost values, as far as it can be determined. Errors come only from `seen`.
 pub(crate) fn values<E>(
     file: &dyn DiskFile,
     mut seen: impl FnMut(Row) -> Result<(), E>,
 ) -> Result<u64, E> {
-    // Only the last commit: from the one before, what was deleted or replaced since would come back.
+    // Use only the last commit. The previous one would bring back values that were since deleted or
+    // replaced.
     let Some((mut walk, slot)) = Walk::begin(file) else { return Ok(0) };
     let mut tables = Vec::new();
     let Some(root) = child(&slot, 8, 16) else { return Ok(0) };
@@ -89,7 +94,7 @@ pub(crate) fn values<E>(
         Ok(())
     });
     found?;
-    // Type u8, length u64, whether there is a root u8, the root's page.
+    // Layout: type (u8), length (u64), whether there is a root (u8), root page.
     let Some(table) = tables.first() else { return Ok(0) };
     let (Some(len), Some(root)) = (number(table, 1), child(table, 10, 18)) else { return Ok(0) };
     if table.get(9) == Some(&0) {
@@ -109,8 +114,8 @@ pub(crate) fn values<E>(
     Ok(if plausible { len.saturating_sub(saved) } else { unverified })
 }
 
-/// A walk through trees of which nothing is believed: each page is looked at once, and no number
-/// leads out of the file or out of a page.
+/// A traversal of untrusted trees. Each page is visited once, and every offset is checked against
+/// the bounds of the file or page.
 struct Walk<'a> {
     file: &'a dyn DiskFile,
     len: u64,
@@ -120,7 +125,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Also gives the last commit.
+    /// Starts a traversal, and also returns the header slot of the last commit.
     fn begin(file: &'a dyn DiskFile) -> Option<(Self, Vec<u8>)> {
         let len = file.len().ok()?;
         let mut header = [0; 320];
@@ -135,7 +140,8 @@ impl<'a> Walk<'a> {
         Some((Self { file, len, region_header_pages, region_pages, visited }, slot))
     }
 
-    /// A page's number: index (20 bits), region (20 bits), order (the highest 5 bits).
+    /// Reads a page. Its number encodes the index (20 bits), region (20 bits) and order (highest 5
+    /// bits).
     fn page(&mut self, page: u64) -> Option<Vec<u8>> {
         let order = page >> 59;
         let size = PAGE << order;
@@ -152,8 +158,8 @@ impl<'a> Walk<'a> {
         (read == bytes.len()).then_some(bytes)
     }
 
-    /// Only pages that have the checksum which the page above them tells: others may be whole and
-    /// yet be of another commit.
+    /// Visits a tree's entries, skipping pages whose checksum differs from the one in their parent.
+    /// Such pages may be intact but belong to another commit.
     fn tree<E>(
         &mut self,
         root: Child,
@@ -167,7 +173,7 @@ impl<'a> Walk<'a> {
             }
             let count = usize::from(u16::from_le_bytes([bytes[2], bytes[3]]));
             match bytes[0] {
-                // A checksum (16 bytes) for each child, then its number.
+                // Layout: a 16-byte checksum for each child, then the children's page numbers.
                 BRANCH => ahead.extend(
                     (0..=count)
                         .map_while(|n| child(&bytes, 8 + 16 * (count + 1) + 8 * n, 8 + 16 * n)),
@@ -186,7 +192,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// A page, and the checksum that it must have.
+/// A page number and the page's expected checksum.
 #[derive(Clone, Copy)]
 struct Child {
     number: u64,
@@ -199,7 +205,7 @@ fn child(bytes: &[u8], number_at: usize, checksum_at: usize) -> Option<Child> {
     Some(Child { number: number(bytes, number_at)?, checksum })
 }
 
-/// The part of a page that its checksum covers: up to the end of its last value or key.
+/// Returns the part of a page that its checksum covers, up to the end of its last value or key.
 fn used(bytes: &[u8]) -> Option<&[u8]> {
     let count = usize::from(u16::from_le_bytes([bytes[2], bytes[3]]));
     let last_end = match bytes[0] {
@@ -211,7 +217,7 @@ fn used(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(..u32::from_le_bytes(end.try_into().ok()?) as usize)
 }
 
-/// An entry of a leaf: where each key ends, where each value ends, the keys, the values.
+/// Returns entry `n` of a leaf. The layout is: key end offsets, value end offsets, keys, values.
 fn entry(bytes: &[u8], count: usize, n: usize) -> Option<(&[u8], &[u8])> {
     let end = |n: usize| Some((number(bytes, 4 + 4 * n)? & u64::from(u32::MAX)) as usize);
     let start = |n: usize| if n == 0 { Some(4 + 8 * count) } else { end(n - 1) };

@@ -1,12 +1,12 @@
-//! [`RedbSnapshots`]: the port in one redb file.
+//! [`RedbSnapshots`], a snapshot store backed by a single redb file.
 //!
 //! ```text
-//! save, delete ─▶ queue ─▶ one worker ─▶ one transaction for all that is queued ─▶ one fsync ─▶ answers
-//! load ─────────────────▶ one range of the table
+//! save, delete ─▶ queue ─▶ one worker ─▶ one transaction for all queued calls ─▶ one fsync ─▶ replies
+//! load ─────────────────▶ one range scan of the table
 //! ```
-//! Loads from a file that fits into the cache run on the calling thread: they take a few microseconds,
-//! less than handing them over would, and recovery of many entities asks for nothing else. Those that may
-//! have to wait for the disk are offloaded.
+//! If the file fits in the cache, loads run on the calling thread. They take a few microseconds,
+//! which is less than the cost of offloading them, and loads are all that recovering many entities
+//! needs. Loads that may block on the disk are offloaded.
 
 use std::{
     path::PathBuf,
@@ -25,7 +25,9 @@ use crate::{
     worker::{CALL_BYTES, Call, File, Shared, SnapshotOptions, Worker},
 };
 
-/// Snapshots in one redb file.
+/// A snapshot store backed by a single redb file.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), duractor_snapshot::SnapshotError> {
@@ -49,16 +51,16 @@ struct Inner {
 }
 
 impl RedbSnapshots {
-    /// Opens the store in the file at `path`; makes it and its folder where there is none.
+    /// Opens the store at `path`, creating the file and its directory if necessary.
     ///
-    /// All pages are read and verified, unless
-    /// [`verify_on_open`](SnapshotOptions::verify_on_open) is switched off; after a crash redb does
-    /// that once more.
+    /// Reads and verifies every page unless [`verify_on_open`](SnapshotOptions::verify_on_open) is
+    /// disabled. After a crash, redb makes another such pass.
     ///
     /// # Errors
-    /// [`SnapshotError::Locked`] where another process has it open; what else the file system or
-    /// the file's version forbids. A damaged file is no error unless
-    /// [`OnDamage::Refuse`](crate::OnDamage::Refuse) is asked for.
+    ///
+    /// Returns [`SnapshotError::Locked`] if another process has the store open. Also fails on a
+    /// file system error or an unsupported file version. A damaged file is an error only with
+    /// [`OnDamage::Refuse`](crate::OnDamage::Refuse).
     pub async fn open(
         path: impl Into<PathBuf>,
         options: SnapshotOptions,
@@ -87,12 +89,16 @@ impl RedbSnapshots {
         Ok(Arc::new(Self { inner, env }))
     }
 
-    /// The entities that have snapshots, each once, in no order that means something. Reads through the
-    /// whole file on the calling thread: for maintenance, with nothing else going on.
+    /// Returns each entity that has snapshots once, in unspecified order.
+    ///
+    /// This scans the whole file on the calling thread. Use it for maintenance, while the store is
+    /// otherwise idle.
     ///
     /// # Errors
-    /// [`SnapshotError::Closed`]; [`SnapshotError::Damaged`] where the file does not verify; what stands
-    /// against opening it again, where that failed before.
+    ///
+    /// - [`SnapshotError::Closed`] if the store was shut down.
+    /// - [`SnapshotError::Damaged`] if the file fails verification.
+    /// - The error from the last attempt to reopen the file, if that attempt failed.
     pub fn entities(&self) -> Result<Vec<EntityId>, SnapshotError> {
         let Inner { shared, path, .. } = &*self.inner;
         if shared.closed.load(Ordering::Acquire) {
@@ -106,7 +112,7 @@ impl RedbSnapshots {
         }
     }
 
-    /// Hands a call to the worker; the future waits for its answer.
+    /// Queues a call for the worker and returns a future that resolves to its result.
     fn call<T: Send + 'static>(
         &self,
         call: Call,
@@ -118,16 +124,16 @@ impl RedbSnapshots {
             if !taken {
                 return Err(SnapshotError::Closed);
             }
-            // A worker that goes away without an answer may have been in the middle of it.
+            // A worker that exits without replying may have been executing the call.
             answer.await.unwrap_or_else(|_| {
-                Err(SnapshotError::FailedUnderWay { cause: "the store's worker ended".into() })
+                Err(SnapshotError::FailedUnderWay { cause: "snapshot store worker exited".into() })
             })
         })
     }
 }
 
 impl Inner {
-    /// Whether a load may have to wait for the disk.
+    /// Returns whether a load may block on the disk.
     fn may_wait(&self) -> bool {
         self.shared.file_bytes.load(Ordering::Relaxed) > self.cache_bytes
     }
@@ -156,10 +162,12 @@ impl Inner {
                 return Err(error.clone());
             }
         };
-        // It is not opened again then, and a snapshot that is found will do: no event after it is deleted.
+        // A failed store is never reopened. Any snapshot found is then usable, because no later
+        // event has been deleted.
         let is_last = self.shared.failed.load(Ordering::Acquire);
         let reason = match found {
-            // It hides keys, also later on, from redb's cache: there may be a newer snapshot.
+            // An unreadable page hides keys, and keeps hiding them from redb's cache, so a newer
+            // snapshot may exist.
             Ok(found) if unread && !(is_last && found.snapshot.is_some()) => {
                 "a page could not be read".to_owned()
             }
@@ -171,14 +179,15 @@ impl Inner {
         };
         self.shared.damaged.fetch_add(1, Ordering::Relaxed);
         tables::report(entity, &reason);
-        // What cannot be read now may be there all the same.
+        // The snapshot may exist even though it is currently unreadable.
         self.reopen(opened);
         Err(SnapshotError::Io { doing: "reading", path: self.path.clone(), message: reason })
     }
 
-    /// Has the file opened again, and verified, if nobody did since it was opened for this time.
+    /// Asks the worker to reopen and verify the file, unless the reopen count has advanced past
+    /// `opened`.
     fn reopen(&self, opened: u64) {
-        // It fails where the store is closed.
+        // Sending fails if the store is closed.
         let _ = self.queue.send(Call::Reopen { opened });
     }
 }
@@ -234,7 +243,7 @@ impl SnapshotStore for RedbSnapshots {
         let sent = self.inner.queue.send(Call::Shutdown { answer: tx });
         Box::pin(async move {
             if sent.is_ok() {
-                // An error says that the worker has ended already.
+                // An error means that the worker has already exited.
                 let _ = rx.await;
             }
         })

@@ -1,9 +1,9 @@
-//! What the store does inside redb: one transaction of saves and deletes, and the lookup.
+//! The store's redb operations: lookups, and transactions of saves and deletes.
 //!
-//! redb checks its pages only when it repairs a file after a crash, so between two opens a damaged
-//! page shows as anything: an error, a panic, keys out of order, keys that are missing. So nothing
-//! here trusts an order or a count: a snapshot is taken as there only where its value verifies
-//! under its key, and the number of entries looked at is bounded.
+//! redb verifies its pages only when it repairs a file after a crash. While the file is open, a
+//! damaged page can therefore surface as an error, a panic, out-of-order keys or missing keys. This
+//! module trusts neither ordering nor counts: a snapshot exists only if its value verifies under
+//! its key, and the number of entries scanned is bounded.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,25 +17,25 @@ use crate::{
     value::{self, Header},
 };
 
-/// Entity and sequence number → state; see [`crate::value`] for the bytes.
+/// Maps entity and sequence number to state. See [`crate::value`] for the encoding.
 const SNAPSHOTS: TableDefinition<'static, &'static [u8], &'static [u8]> =
     TableDefinition::new("snapshots");
-/// The format of the file: `"format"` → version u32 and its crc32c, little-endian.
+/// File metadata: `"format"` maps to a u32 version and its crc32c, both little-endian.
 const META: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("meta");
 const FORMAT: u32 = 1;
 
-/// Entries that a lookup passes over before it gives up. An entity has a handful of snapshots;
-/// damaged pages could otherwise lead a lookup round and round.
+/// Maximum number of entries that a lookup scans. An entity has only a few snapshots, but damaged
+/// pages could make an unbounded lookup loop forever.
 const MAX_PASSED: usize = 10_000;
 
-/// What redb found wrong. Since its storage never fails, every error means damage.
+/// A problem reported by redb. Its storage backend never fails, so every redb error means damage.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
     /// Damage, or a panic inside redb.
     #[error("{0}")]
     Damaged(String),
-    /// The file is of a later version.
-    #[error("format {0} is of a later version")]
+    /// The file has a newer format version.
+    #[error("format {0} is newer than this version supports")]
     Newer(u32),
 }
 
@@ -45,8 +45,8 @@ impl<E: Into<redb::Error>> From<E> for Fault {
     }
 }
 
-/// Runs `work` and turns a panic into a fault: redb panics on some kinds of damage. (In a program
-/// that is built to abort on panic, such damage ends the program.)
+/// Runs `work` and converts a panic into a fault, because redb panics on some kinds of damage. With
+/// `panic = "abort"`, such damage terminates the process.
 pub(crate) fn contained<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
@@ -55,7 +55,7 @@ pub(crate) fn contained<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T,
     })
 }
 
-/// Makes the tables of a new file.
+/// Creates the tables of a new file.
 pub(crate) fn create(db: &Database) -> Result<(), Fault> {
     let txn = db.begin_write()?;
     {
@@ -67,7 +67,7 @@ pub(crate) fn create(db: &Database) -> Result<(), Fault> {
     Ok(txn.commit()?)
 }
 
-/// Checks the tables of an existing file. Returns whether there are snapshots.
+/// Validates the tables of an existing file and returns whether it contains snapshots.
 pub(crate) fn check(db: &Database) -> Result<bool, Fault> {
     let txn = db.begin_read()?;
     let meta = txn.open_table(META)?;
@@ -77,7 +77,7 @@ pub(crate) fn check(db: &Database) -> Result<bool, Fault> {
         Err(_) => return Err(Fault::Damaged("the format version is missing".into())),
     };
     if crc32c::crc32c(&version) != sum {
-        return Err(Fault::Damaged("the format version does not verify".into()));
+        return Err(Fault::Damaged("the format version fails its checksum".into()));
     }
     match u32::from_le_bytes(version) {
         FORMAT => Ok(!txn.open_table(SNAPSHOTS)?.is_empty()?),
@@ -85,15 +85,15 @@ pub(crate) fn check(db: &Database) -> Result<bool, Fault> {
     }
 }
 
-/// What a lookup found.
+/// The result of a lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) snapshot: Option<Snapshot>,
-    /// Entries that did not verify.
+    /// Number of entries that failed verification.
     pub(crate) damaged: u64,
 }
 
-/// The newest snapshot that matches and verifies: one range of the table, from its end.
+/// Finds the newest valid snapshot that matches `criteria`, with one reverse range scan.
 pub(crate) fn load(db: &Database, entity: &EntityId, criteria: Criteria) -> Result<Found, Fault> {
     let table = db.begin_read()?.open_table(SNAPSHOTS)?;
     let prefix = value::key_prefix(entity);
@@ -126,7 +126,7 @@ pub(crate) fn load(db: &Database, entity: &EntityId, criteria: Criteria) -> Resu
     Ok(found)
 }
 
-/// Whose snapshots there are, each entity once. Reads all keys.
+/// Returns each entity that has snapshots once. Scans all keys.
 pub(crate) fn entities(db: &Database) -> Result<Vec<EntityId>, Fault> {
     let table = db.begin_read()?.open_table(SNAPSHOTS)?;
     let mut found = Vec::new();
@@ -140,9 +140,9 @@ pub(crate) fn entities(db: &Database) -> Result<Vec<EntityId>, Fault> {
     Ok(found)
 }
 
-/// Says that a stored snapshot counts as absent.
+/// Logs that a stored snapshot is being treated as absent.
 pub(crate) fn report(entity: &EntityId, reason: &str) {
-    tracing::warn!(%entity, reason, "a stored snapshot does not verify and counts as absent");
+    tracing::warn!(%entity, reason, "stored snapshot failed verification and is treated as absent");
 }
 
 /// An encoded snapshot.
@@ -153,21 +153,21 @@ pub(crate) struct Row {
     pub(crate) value: Vec<u8>,
 }
 
-/// One change of a transaction.
+/// A single change within a transaction.
 #[derive(Debug)]
 pub(crate) enum Change {
     Save(Vec<Row>, Retention),
     Delete(EntityId, Criteria),
 }
 
-/// What became of a change.
+/// The result of a change.
 #[derive(Debug)]
 pub(crate) enum Done {
     Saved(Vec<Saved>),
     Deleted(u64),
 }
 
-/// Puts rows into a new file.
+/// Inserts rows into a new file.
 pub(crate) fn put(db: &Database, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Fault> {
     let txn = db.begin_write()?;
     {
@@ -181,8 +181,8 @@ pub(crate) fn put(db: &Database, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Faul
 
 type Snapshots<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 
-/// Makes all changes in one transaction. Returns what became of each, and how many entries did not
-/// verify.
+/// Applies all changes in one transaction. Returns the result of each, and the number of entries
+/// that failed verification.
 pub(crate) fn apply(db: &Database, changes: &[Change]) -> Result<(Vec<Done>, u64), Fault> {
     let txn = db.begin_write()?;
     let mut damaged = 0;
@@ -216,10 +216,10 @@ fn save(
     rows.iter().map(|row| retain(table, &row.entity, keep, damaged)).collect()
 }
 
-/// Removes what is older than the snapshots to keep, and says which is the oldest one left.
+/// Removes snapshots that are older than those to keep, and returns the oldest remaining one.
 ///
-/// Only values that verify count: a damaged key with a high sequence number must not push out the
-/// snapshot that was just saved, nor pass for the oldest one, below which events may be deleted.
+/// Only valid values count. A damaged key with a high sequence number must not evict the snapshot
+/// that was just saved, nor be reported as the oldest, below which events may be deleted.
 fn retain(
     table: &mut Snapshots<'_>,
     entity: &EntityId,
@@ -239,7 +239,8 @@ fn retain(
             old.push(key.to_vec());
         }
     })?;
-    let oldest = oldest.ok_or_else(|| Fault::Damaged("a saved snapshot is not found".into()))?;
+    let oldest =
+        oldest.ok_or_else(|| Fault::Damaged("a snapshot that was just saved is missing".into()))?;
     for key in old {
         table.remove(key.as_slice())?;
     }
@@ -263,7 +264,7 @@ fn delete(table: &mut Snapshots<'_>, entity: &EntityId, which: Criteria) -> Resu
     Ok(matching.len() as u64)
 }
 
-/// Shows an entity's entries within the criteria's sequence numbers, newest first.
+/// Visits an entity's entries within the criteria's sequence number range, newest first.
 fn visit(
     table: &Snapshots<'_>,
     entity: &EntityId,
@@ -277,7 +278,8 @@ fn visit(
     }
     for entry in table.range(first.as_slice()..=last.as_slice())?.rev() {
         let (key, stored) = entry?;
-        // A key outside of the range is damage of the tree: it may be another entity's.
+        // A key outside the range means that the tree is damaged: the key may belong to another
+        // entity.
         if !key.value().starts_with(&prefix) {
             return Err(Fault::Damaged("keys are out of order".into()));
         }

@@ -1,4 +1,4 @@
-//! How a snapshot is laid out as a key and a value, and how it is verified.
+//! Encoding and verification of a snapshot's key and value.
 //!
 //! ```text
 //! key     kind length u8 · kind · key length u8 · key · sequence number u64 big-endian
@@ -12,9 +12,9 @@
 //!         24  state length   u32, uncompressed
 //!         28  body
 //! ```
-//! Numbers in the value are little-endian. The lengths in the key make every entity's keys one run
-//! of the table that no other entity's keys fall into, in the order of their sequence numbers. The
-//! checksum covers the key, so that a value that ended up under another key does not verify.
+//! Numbers in the value are little-endian. The length prefixes in the key keep each entity's keys
+//! contiguous in the table, ordered by sequence number. The checksum covers the key, so a value
+//! stored under the wrong key fails verification.
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
@@ -24,21 +24,22 @@ use crate::port::{MAX_STATE_BYTES, Snapshot};
 const FORMAT: u8 = 1;
 const HEADER: usize = 28;
 
-/// How states are compressed. A store reads all that it was built with, whatever it writes.
+/// The compression algorithm for states. A store can read every algorithm that was compiled in,
+/// regardless of which one it writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
-    /// lz4: quick.
+    /// lz4, which is fast.
     #[default]
     Lz4,
-    /// zstd at a level of 1 (quick) to 22 (small): smaller and slower than lz4.
+    /// zstd at a level from 1 (fastest) to 22 (smallest). Smaller but slower than lz4.
     #[cfg(feature = "zstd")]
     Zstd(i32),
 }
 
-/// An entity's keys, up to the sequence number.
+/// Returns the prefix of an entity's keys: everything before the sequence number.
 pub(crate) fn key_prefix(entity: &EntityId) -> Vec<u8> {
     let (kind, key) = (entity.kind().as_bytes(), entity.key().as_bytes());
     let mut out = Vec::with_capacity(2 + kind.len() + key.len() + 8);
@@ -50,7 +51,7 @@ pub(crate) fn key_prefix(entity: &EntityId) -> Vec<u8> {
     out
 }
 
-/// Whose key it is; `None` where it is damaged.
+/// Returns the entity that a key belongs to, or `None` if the key is damaged.
 pub(crate) fn entity_of(key: &[u8]) -> Option<EntityId> {
     let (&len, rest) = key.split_first()?;
     let (kind, rest) = rest.split_at_checked(len.into())?;
@@ -59,18 +60,18 @@ pub(crate) fn entity_of(key: &[u8]) -> Option<EntityId> {
     EntityId::new(std::str::from_utf8(kind).ok()?, std::str::from_utf8(name).ok()?).ok()
 }
 
-/// The key of an entity's snapshot at `seq`.
+/// Returns the key of an entity's snapshot at `seq`.
 pub(crate) fn key(entity: &EntityId, seq: Seq) -> Vec<u8> {
     let mut out = key_prefix(entity);
     out.extend_from_slice(&seq.0.to_be_bytes());
     out
 }
 
-/// The value of a snapshot under its key.
+/// Encodes the value to store under `key`.
 pub(crate) fn encode(key: &[u8], snapshot: &Snapshot, how: Compression, above: usize) -> Vec<u8> {
     let state = &snapshot.state[..];
     let packed = if state.len() > above { compress(state, how) } else { None };
-    // What does not shrink is stored as it is.
+    // Store the state uncompressed if compression does not shrink it.
     let (code, body) = match &packed {
         Some((code, body)) if body.len() < state.len() => (*code, &body[..]),
         _ => (0, state),
@@ -89,7 +90,7 @@ pub(crate) fn encode(key: &[u8], snapshot: &Snapshot, how: Compression, above: u
     out
 }
 
-/// What a value's header says, once the whole value has verified.
+/// The header of a verified value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     compression: u8,
@@ -99,11 +100,11 @@ pub(crate) struct Header {
     state_len: usize,
 }
 
-/// Verifies what is stored under `key`, which must be one of the keys that start with `prefix`.
-/// The error says what does not fit.
+/// Verifies the value stored under `key`, which must start with `prefix`. The error describes the
+/// mismatch.
 pub(crate) fn verify(prefix: &[u8], key: &[u8], value: &[u8]) -> Result<Header, &'static str> {
     let seq = key.strip_prefix(prefix).and_then(|tail| <[u8; 8]>::try_from(tail).ok());
-    let seq = Seq(u64::from_be_bytes(seq.ok_or("the key is not one of the entity's")?));
+    let seq = Seq(u64::from_be_bytes(seq.ok_or("the key does not belong to the entity")?));
     let header: &[u8; HEADER] = value.first_chunk().ok_or("the value is too short")?;
     let matches = u32::from_le_bytes(array(header, 4)) == checksum(key, value);
     #[cfg(feature = "planted")]
@@ -112,7 +113,7 @@ pub(crate) fn verify(prefix: &[u8], key: &[u8], value: &[u8]) -> Result<Header, 
         return Err("the checksum does not match");
     }
     if header[0] != FORMAT {
-        return Err("the value's format is unknown to this version");
+        return Err("the value has an unknown format version");
     }
     let header = Header {
         compression: header[1],
@@ -121,10 +122,10 @@ pub(crate) fn verify(prefix: &[u8], key: &[u8], value: &[u8]) -> Result<Header, 
         timestamp: Timestamp(u64::from_le_bytes(array(header, 16))),
         state_len: u32::from_le_bytes(array(header, 24)) as usize,
     };
-    if header.seq != seq { Err("the sequence number is not the key's") } else { Ok(header) }
+    if header.seq != seq { Err("the sequence number does not match the key") } else { Ok(header) }
 }
 
-/// The snapshot in a value that has verified.
+/// Decodes the snapshot from a verified value.
 pub(crate) fn decode(
     entity: &EntityId,
     header: &Header,
@@ -139,7 +140,7 @@ pub(crate) fn decode(
         code => decompress(code, body, header.state_len)?.into(),
     };
     if state.len() != header.state_len {
-        return Err("the state's length is not the stored one");
+        return Err("the state's length does not match the header");
     }
     Ok(Snapshot {
         entity: entity.clone(),
@@ -168,18 +169,18 @@ fn compress(state: &[u8], how: Compression) -> Option<(u8, Vec<u8>)> {
     }
 }
 
-/// `state_len` is bounded by the caller, so that no input makes this allocate more; for lz4 also by what
-/// the body can hold.
+/// Decompresses `body`, allocating at most `state_len` bytes. The caller bounds `state_len`; for
+/// lz4 it is also bounded by the maximum expansion of the body.
 fn decompress(code: u8, body: &[u8], state_len: usize) -> Result<Vec<u8>, &'static str> {
     match code {
-        // A byte of lz4 never stands for more.
+        // One byte of lz4 never expands to more than 255 bytes.
         1 if state_len / 255 > body.len() => Err("the state's length is out of bounds"),
-        1 => lz4_flex::block::decompress(body, state_len).map_err(|_| "lz4 cannot decompress it"),
+        1 => lz4_flex::block::decompress(body, state_len).map_err(|_| "lz4 decompression failed"),
         #[cfg(feature = "zstd")]
-        2 => zstd::bulk::decompress(body, state_len).map_err(|_| "zstd cannot decompress it"),
+        2 => zstd::bulk::decompress(body, state_len).map_err(|_| "zstd decompression failed"),
         #[cfg(not(feature = "zstd"))]
-        2 => Err("this build has no zstd"),
-        _ => Err("the compression is unknown to this version"),
+        2 => Err("this build does not support zstd"),
+        _ => Err("the compression algorithm is unknown"),
     }
 }
 
@@ -208,9 +209,9 @@ mod tests {
         decode(&s.entity, &header, value)
     }
 
-    /// These bytes are on users' disks: a failure here means that stored snapshots no longer load.
+    /// These bytes are on users' disks. If this test fails, existing snapshots will not load.
     #[test]
-    fn golden_bytes_of_a_key_and_a_value() {
+    fn key_and_value_match_golden_bytes() {
         let s = snapshot(b"state");
         let (key, value) = stored(&s, Compression::Lz4);
         assert_eq!(key, b"\x05order\x0217\0\0\0\0\0\0\x01\x02");
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn every_compression_gives_the_state_back() {
+    fn every_compression_round_trips() {
         let text = b"all work and no play ".repeat(5_000);
         for how in [Compression::None, Compression::Lz4, Compression::Zstd(3)] {
             for state in [&text[..], &text[..1024], b""] {
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_of_any_bit_of_key_or_value_does_not_verify() {
+    fn any_bit_flip_fails_verification() {
         let s = snapshot(&b"abc".repeat(500));
         let (key, value) = stored(&s, Compression::Lz4);
         for bit in 0..key.len() * 8 {
@@ -251,12 +252,12 @@ mod tests {
             assert!(load(&s, &key, &bad).is_err(), "value bit {bit}");
         }
         for len in 0..value.len() {
-            assert!(load(&s, &key, &value[..len]).is_err(), "cut to {len}");
+            assert!(load(&s, &key, &value[..len]).is_err(), "truncated to {len}");
         }
     }
 
     #[test]
-    fn a_value_under_another_entitys_key_does_not_verify() {
+    fn value_under_another_entitys_key_fails_verification() {
         let s = snapshot(b"state");
         let (_, value) = stored(&s, Compression::None);
         let other = EntityId::new("order", "18").expect("valid");
@@ -264,9 +265,9 @@ mod tests {
         assert!(verify(&key_prefix(&other), &there, &value).is_err());
     }
 
-    /// A length that a damaged or hostile value gives must not decide what is allocated.
+    /// A length from a damaged or malicious value must not control the allocation size.
     #[test]
-    fn a_wild_length_is_refused_even_under_a_good_checksum() {
+    fn oversized_length_is_rejected_despite_valid_checksum() {
         let s = snapshot(&[7; 4096]);
         let (key, mut value) = stored(&s, Compression::Lz4);
         value[24..28].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -275,10 +276,11 @@ mod tests {
         assert_eq!(load(&s, &key, &value), Err("the state's length is out of bounds"));
     }
 
-    /// Cause: room was made for the length that a value gives. Consequence: a value of some bytes took
-    /// 64 MiB. Fix: it is held against what lz4 can make of the body.
+    /// Cause: the buffer was allocated for the length that the value claimed. Consequence: a value
+    /// of a few bytes allocated 64 MiB. Fix: the length is checked against the maximum lz4
+    /// expansion of the body.
     #[test]
-    fn a_length_that_lz4_cannot_reach_is_refused() {
+    fn length_beyond_lz4_expansion_is_rejected() {
         assert!(decompress(1, &[0; 10], 255 * 10 + 255).is_err_and(|why| why.contains("length")));
         let most = vec![7; 1 << 20];
         let packed = lz4_flex::block::compress(&most);
@@ -296,7 +298,7 @@ mod tests {
         keys.sort_by(|a, b| a.2.cmp(&b.2));
         let runs = keys.chunks(4).collect::<Vec<_>>();
         for run in runs {
-            assert!(run.iter().all(|k| k.0 == run[0].0), "an entity's keys are one run");
+            assert!(run.iter().all(|k| k.0 == run[0].0), "an entity's keys are contiguous");
             assert!(run.is_sorted_by_key(|k| k.1));
         }
     }

@@ -1,4 +1,5 @@
-//! The store's one writer: it takes what is queued, makes one transaction of it, and answers.
+//! The store's single writer, which commits all queued calls in one transaction (group commit) and
+//! then replies.
 
 use std::sync::{
     Arc, PoisonError, RwLock, RwLockReadGuard,
@@ -17,23 +18,23 @@ use crate::{
     value::{self, Compression},
 };
 
-/// How a store is opened.
+/// Options for opening a snapshot store.
 #[derive(Debug, Clone)]
 pub struct SnapshotOptions {
-    /// How states are compressed. Default: lz4.
+    /// The compression algorithm for states. Defaults to lz4.
     pub compression: Compression,
-    /// States of up to this many bytes are stored as they are. Default: 1024.
+    /// States of up to this many bytes are stored uncompressed. Defaults to 1,024.
     pub compress_above_bytes: usize,
-    /// Memory for pages of the file, in bytes. Default: 64 MiB.
+    /// Size of the page cache in bytes. Defaults to 64 MiB.
     pub cache_bytes: usize,
-    /// Saves that would make more than this many bytes wait are refused with
-    /// [`SnapshotError::Busy`]. Default: 256 MiB.
+    /// Saves that would grow the queue beyond this many bytes are rejected with
+    /// [`SnapshotError::Busy`]. Defaults to 256 MiB.
     pub max_queued_bytes: usize,
-    /// What to do with a damaged file. Default: set it aside.
+    /// How to handle a damaged file. Defaults to setting it aside.
     pub on_damage: OnDamage,
-    /// Whether all pages are read and verified when the file is opened, which takes a second
-    /// or a few for each GB. Without it a bit that flipped in redb's own lists can end the process,
-    /// and end it again after each restart. Default: true.
+    /// Whether to read and verify every page when opening the file, which takes one to a few
+    /// seconds per GB. If disabled, a bit flip in redb's internal lists can terminate the process,
+    /// and do so again after every restart. Defaults to `true`.
     pub verify_on_open: bool,
 }
 
@@ -50,22 +51,23 @@ impl Default for SnapshotOptions {
     }
 }
 
-/// Bytes of states that one transaction takes up at most, beside its first save.
+/// Maximum bytes of state in one transaction, in addition to its first save.
 const GROUP_BYTES: usize = 16 << 20;
-/// What a queued call counts for beside its states, in bytes.
+/// Bytes charged for a queued call in addition to its states.
 pub(crate) const CALL_BYTES: usize = 256;
 
-/// What the calls and the worker share.
+/// State shared between callers and the worker.
 pub(crate) struct Shared {
     file: RwLock<File>,
-    /// False as long as the file never had a snapshot: then loads need not look.
+    /// False while the file has never held a snapshot, which lets loads skip the lookup.
     pub(crate) any: AtomicBool,
     pub(crate) closed: AtomicBool,
-    /// About the file's size in bytes. Its own lock may be held by who waits for the disk.
+    /// Approximate file size in bytes. Kept here because the file's lock may be held by a thread
+    /// that is blocked on the disk.
     pub(crate) file_bytes: AtomicU64,
-    /// Nothing is written any more, nor is the file opened again.
+    /// Set once the store has stopped writing and will not reopen the file.
     pub(crate) failed: AtomicBool,
-    /// How often the file was opened again.
+    /// Number of times the file has been reopened.
     pub(crate) opened: AtomicU64,
     pub(crate) damaged: AtomicU64,
     queued_bytes: AtomicUsize,
@@ -74,7 +76,7 @@ pub(crate) struct Shared {
 
 pub(crate) enum File {
     Open(OpenFile),
-    /// It was found damaged while open, and opening it again failed with this.
+    /// The file was found damaged while open, and reopening it failed with this error.
     Broken(SnapshotError),
 }
 
@@ -90,8 +92,8 @@ pub(crate) enum Call {
         criteria: Criteria,
         answer: Answer<u64>,
     },
-    /// A load met what redb does not get over: open the file again, unless that was done since it had been
-    /// opened so many times.
+    /// A load hit an error that redb cannot recover from. Reopen the file, unless the reopen count
+    /// has advanced past `opened`.
     Reopen {
         opened: u64,
     },
@@ -118,7 +120,8 @@ impl Shared {
     }
 
     pub(crate) fn file(&self) -> RwLockReadGuard<'_, File> {
-        // Panics of redb are caught inside; the slot itself is only ever replaced whole.
+        // Panics in redb are caught while the lock is held, and the value is only ever replaced as
+        // a whole.
         self.file.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -127,10 +130,10 @@ impl Shared {
         std::mem::replace(&mut *slot, file)
     }
 
-    /// Makes room in the queue, or refuses.
+    /// Reserves queue capacity, or fails if the queue is full.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<(), SnapshotError> {
         let queued = self.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
-        // A save that is larger than the limit is taken by an idle store.
+        // An idle store accepts a save that is larger than the limit.
         if queued > 0 && queued + bytes > self.max_queued_bytes {
             self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
             return Err(SnapshotError::Busy { queued_bytes: queued });
@@ -140,9 +143,9 @@ impl Shared {
 }
 
 impl Call {
-    /// Answers that the store is closed.
+    /// Replies that the store is closed.
     fn refuse(self) {
-        // Whoever asked may have stopped waiting.
+        // The caller may have stopped waiting.
         match self {
             Call::Save { answer, .. } => drop(answer.send(Err(SnapshotError::Closed))),
             Call::Delete { answer, .. } => drop(answer.send(Err(SnapshotError::Closed))),
@@ -154,27 +157,27 @@ impl Call {
     }
 }
 
-/// Where the answer to a change goes.
+/// The reply channel for a change.
 enum Waiter {
     Save(Answer<Vec<Saved>>),
     Delete(Answer<u64>),
 }
 
 impl Waiter {
-    /// A caller that stopped waiting does not undo the change.
+    /// Sends the result. The change stands even if the caller has stopped waiting.
     fn answer(self, result: Result<Done, SnapshotError>) {
         match (self, result) {
             (Waiter::Save(answer), Ok(Done::Saved(saved))) => drop(answer.send(Ok(saved))),
             (Waiter::Delete(answer), Ok(Done::Deleted(n))) => drop(answer.send(Ok(n))),
             (Waiter::Save(answer), Err(error)) => drop(answer.send(Err(error))),
             (Waiter::Delete(answer), Err(error)) => drop(answer.send(Err(error))),
-            // Answers come in the order of the changes, so these do not meet.
+            // Unreachable: results are in the same order as the changes.
             (Waiter::Save(_), Ok(Done::Deleted(_))) | (Waiter::Delete(_), Ok(Done::Saved(_))) => {}
         }
     }
 }
 
-/// What is done in one transaction.
+/// The calls handled in one transaction.
 #[derive(Default)]
 struct Group {
     changes: Vec<Change>,
@@ -184,12 +187,12 @@ struct Group {
     shutdown: Vec<oneshot::Sender<()>>,
 }
 
-/// The one writer.
+/// The store's single writer.
 pub(crate) struct Worker {
     shared: Arc<Shared>,
     place: Place,
     options: SnapshotOptions,
-    /// Why nothing is written any more.
+    /// The reason that writing has stopped, if it has.
     failed: Option<String>,
 }
 
@@ -198,7 +201,7 @@ impl Worker {
         Self { shared, place, options, failed: None }
     }
 
-    /// Ends by a shutdown, or when the store is dropped.
+    /// Runs until the store is shut down or dropped.
     pub(crate) async fn run(
         mut self,
         mut calls: mpsc::UnboundedReceiver<Call>,
@@ -222,7 +225,7 @@ impl Worker {
                 self.close();
                 drop(lock);
                 for answer in group.shutdown {
-                    // Whoever asked may have stopped waiting.
+                    // The caller may have stopped waiting.
                     let _ = answer.send(());
                 }
                 return;
@@ -262,7 +265,7 @@ impl Worker {
 
     fn perform(&mut self, group: &mut Group) {
         if group.reopen {
-            self.reopen("a load met damage", true);
+            self.reopen("a load found damage", true);
         }
         if group.changes.is_empty() {
             return;
@@ -280,7 +283,7 @@ impl Worker {
             return Err(SnapshotError::Failed { cause: cause.clone() });
         }
         let reason = match &*self.shared.file() {
-            File::Broken(_) => Some("it could not be opened before"),
+            File::Broken(_) => Some("an earlier attempt to open the file failed"),
             File::Open(file) if file.paged.read_errors() > 0 => Some("a page could not be read"),
             File::Open(_) => None,
         };
@@ -291,11 +294,11 @@ impl Worker {
             Ok(done) => return Ok(done),
             Err(fault) => fault,
         };
-        // redb takes no more writes after a failed one. The file is opened again and verified; it
-        // is sound then, or another one in its place.
+        // redb accepts no more writes after a failed one, so reopen and verify the file. Afterwards
+        // it is either intact or has been replaced.
         self.shared.damaged.fetch_add(1, Ordering::Relaxed);
         self.reopen(&fault.to_string(), true);
-        // The first try may have been committed before it failed.
+        // The first attempt may have committed before it failed.
         let cause = match self.try_commit(changes) {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(fault)) => fault.to_string(),
@@ -305,7 +308,8 @@ impl Worker {
         Err(SnapshotError::FailedUnderWay { cause })
     }
 
-    /// The outer error is final, the inner one is damage that opening the file again may heal.
+    /// Attempts one commit. The outer error is final; the inner one is damage that reopening the
+    /// file may repair.
     fn try_commit(
         &mut self,
         changes: &[Change],
@@ -316,11 +320,11 @@ impl Worker {
             File::Open(file) => file,
             File::Broken(error) => return Err(error.clone()),
         };
-        // What an earlier full disk left over goes first, and until it is written there is no use
-        // in adding to it.
+        // First write the data left pending by an earlier full disk. There is no point in adding
+        // more until that succeeds.
         let left_over = file.paged.settle();
         left_over.map_err(|unsettled| self.unsettled(unsettled, false))?;
-        // Before the commit, so that no load that begins after it can miss it.
+        // Set before the commit, so that a load that starts after the commit cannot miss it.
         shared.any.store(true, Ordering::Release);
         file.paged.strict(true);
         let applied = file.with(|db| tables::apply(db, changes));
@@ -338,7 +342,7 @@ impl Worker {
         match unsettled {
             Unsettled::Full(message) => SnapshotError::DiskFull { message },
             Unsettled::Failed(cause) => {
-                tracing::error!(cause, "the snapshot store takes no more saves");
+                tracing::error!(cause, "snapshot store failed and accepts no more saves");
                 self.fail(&cause);
                 if under_way {
                     SnapshotError::FailedUnderWay { cause }
@@ -354,12 +358,12 @@ impl Worker {
         self.shared.failed.store(true, Ordering::Release);
     }
 
-    /// Closes the file and opens it again; `verify` has all of its pages checked.
+    /// Closes and reopens the file, checking every page if `verify` is set.
     fn reopen(&mut self, reason: &str, verify: bool) {
         if self.failed.is_some() {
             return;
         }
-        tracing::warn!(reason, path = %self.place.path.display(), "opening the snapshots again");
+        tracing::warn!(reason, path = %self.place.path.display(), "reopening the snapshot store");
         if let File::Open(mut file) = self.shared.replace(File::Broken(SnapshotError::Closed)) {
             file.let_go();
         }
@@ -369,9 +373,9 @@ impl Worker {
             self.shared.file_bytes.store(file.len(), Ordering::Relaxed);
         }
         if let Err(error) = &opened {
-            tracing::error!(%error, "the snapshots cannot be opened again");
+            tracing::error!(%error, "failed to reopen the snapshot store");
             if let SnapshotError::Io { doing: WRITING, .. } = error {
-                // Opening it once more could call durable what the failed sync has lost.
+                // Reopening again could report data as durable that the failed sync has lost.
                 self.fail(&error.to_string());
             }
         }

@@ -1,30 +1,31 @@
-//! What Duractor and its users test with.
+//! Testing tools for Duractor and for applications built on it.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`rng`] | random numbers that follow from a seed |
-//! | `watchdog` | an end for runs in which virtual time stands still |
-//! | [`disk`] | a simulated disk that loses, tears and spoils what real disks do |
-//! | [`mod@env`] | all seams of one node, simulated; [`run_sim`] runs a test on them |
-//! | `fuzz` | everything that reads bytes from outside or from disk, as functions (feature `fuzzing`) |
-//! | [`consistency`] | crash-consistency of the log and the snapshot store over many seeds |
-//! | `rare` | which simulated runs take rare ways often |
-//! | [`bank`] | transfers between entities, and their checks |
-//! | [`cluster`] | journal groups on several simulated nodes: network, troubles, checks |
-//! | `machines` | simulated machines and the processes on them |
-//! | [`nodes`] | clusters of whole simulated nodes: entities, singletons, changes of members |
-//! | [`linear`] | a checker of linearizability |
-//! | [`recorded`] | journals of older releases, as texts that tests replay |
+//! | [`rng`](simulator::rng) | a seeded random number generator |
+//! | `watchdog` | aborts runs in which virtual time stops advancing |
+//! | [`disk`](simulator::disk) | a simulated disk that loses, tears and corrupts writes as real disks do |
+//! | [`mod@env`] | the simulated environment of one node; [`run_sim`] runs a test in it |
+//! | `fuzz` | fuzz targets for all code that parses external or stored bytes (feature `fuzzing`) |
+//! | [`storage`](scenarios::storage) | crash-consistency tests of the log and the snapshot store over many seeds |
+//! | `rare` | selects the simulated runs that favor rare code paths |
+//! | [`bank`](scenarios::bank) | a transfer workload and its checks |
+//! | [`journal`](scenarios::journal) | journal groups on several simulated nodes: network, faults and checks |
+//! | `machines` | simulated machines and their processes |
+//! | [`cluster`](scenarios::cluster) | clusters of complete simulated nodes: entities, singletons and membership changes |
+//! | [`linear`] | a linearizability checker |
+//! | [`recorded`] | journals of older releases, stored as text for tests to replay |
 //! | [`entity`] | the entity test kit, for plain `#[test]`s of an application's entities |
 //! | [`projection`] | the test kit for an application's projections |
-//! | [`sim`] | simulated clusters for tests of an application |
-//! | [`process`] | clusters of real processes, for `stage` and the binaries `crash` and `bench` |
-//! | [`stage`] | scripts that run on simulated nodes and on real processes |
-//! | `pages` | the pages of `docs` as doc tests |
+//! | [`sim`] | deterministic simulation of an application's cluster |
+//! | [`process`] | clusters of real processes, for `stage` and the `crash` and `bench` binaries |
+//! | [`stage`] | scripts that run on both simulated nodes and real processes |
+//! | `pages` | the pages in `docs` as doc tests |
 //!
-//! For an application's own tests: [`entity`], [`projection`], [`recorded`], [`sim`], [`stage`] and [`linear`].
+//! To test an application, use [`entity`], [`projection`], [`recorded`], [`sim`], [`stage`] and
+//! [`linear`].
 
 pub mod entity;
 #[cfg(feature = "fuzzing")]
@@ -46,7 +47,7 @@ pub mod sim;
 mod simulator;
 pub mod stage;
 
-// What `sim_test` makes names this crate.
+// The code that `sim_test` generates refers to this crate by name.
 extern crate self as duractor_testkit;
 
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]

@@ -1,4 +1,4 @@
-//! The pages of `docs` as doc tests: their examples compile and run.
+//! The pages in `docs` as doc tests, so that their examples are compiled and run.
 
 macro_rules! pages {
     ($($name:ident: $file:literal,)*) => {
@@ -21,8 +21,8 @@ pages! {
     Performance: "performance.md",
 }
 
-// The README's second example stands on the entity of its first one, and shows no lines that a reader need not
-// see. It is compiled, and run by nobody.
+// The README's second example depends on the entity from its first, and omits boilerplate. It is
+// compiled but not run.
 #[doc = "```rust"]
 #[doc = include_str!("../../docs/code/counter.rs")]
 #[doc = include_str!("../../docs/code/simulated.rs")]

@@ -1,7 +1,8 @@
-//! Recorded journals: the events of some real entities as a text, kept beside an application's tests. Each later
-//! release replays them, and so shows that it still reads what is on users' disks, and makes the same of it.
+//! Recorded journals: the events of real entities, stored as text next to an application's tests.
+//! Each later release replays them to show that it can still read users' data and derives the same
+//! state from it.
 //!
-//! [`record`] writes the text, from a node that runs the release of today:
+//! [`record`] produces the text from a node running the current release:
 //!
 //! ```no_run
 //! # use duractor::{EntityRef, EventSourced};
@@ -11,13 +12,14 @@
 //! # }
 //! ```
 //!
-//! Texts of several entities, of several kinds too, may stand in one file. A test of a later release reads it with
-//! [`replay`], or goes on from there in the entity test kit, with
-//! [`given_recorded`](crate::entity::EntityTestKitBuilder::given_recorded). What is in production may be
-//! nobody's business: look at the text before it is committed, payloads are in it as they are stored.
+//! One file can hold the recordings of several entities, including entities of different kinds. A
+//! test in a later release reads it with [`replay`], or continues from it in the entity test kit
+//! with [`given_recorded`](crate::entity::EntityTestKitBuilder::given_recorded). Production data
+//! may be confidential, and payloads are included as stored, so review the text before committing
+//! it.
 //!
-//! Golden bytes ([`duractor::golden()`]) cover each event by itself. This covers whole lives: which events follow one
-//! another, and what they come to.
+//! Golden bytes ([`duractor::golden()`]) cover each event in isolation. A recording covers a whole
+//! history: the sequence of events and the resulting state.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -29,7 +31,7 @@ use duractor::{
 use duractor_journal::NewEvent;
 use serde::{Deserialize, Serialize};
 
-/// An event on its line.
+/// One recorded event, stored as a line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     kind: String,
@@ -40,11 +42,12 @@ struct Line {
     payload: String,
 }
 
-/// All events of an entity, one JSON object a line, in their order. What the framework keeps of the entity, as
-/// its reminders, is among them.
+/// Returns all events of an entity in order, as one JSON object per line. This includes the
+/// framework's own events, such as reminders.
 ///
 /// # Errors
-/// As [`EntityRef::history`].
+///
+/// Returns the same errors as [`EntityRef::history`].
 pub async fn record<E: EventSourced>(entity: &EntityRef<E>) -> Result<String, AskError> {
     let mut text = String::new();
     for record in records(entity).await? {
@@ -56,21 +59,23 @@ pub async fn record<E: EventSourced>(entity: &EntityRef<E>) -> Result<String, As
             version: record.event.schema_version,
             payload: to_hex(&record.event.payload),
         };
-        // Strings and numbers always have a JSON form, and a String takes everything.
+        // Serializing strings and numbers cannot fail, and neither can writing to a `String`.
         let _ = writeln!(text, "{}", serde_json::to_string(&line).unwrap_or_default());
     }
     Ok(text)
 }
 
-/// The states that the recorded entities of a kind come to with today's code, by key.
+/// Replays the recorded entities of one kind with the current code and returns their states by key.
 ///
 /// # Panics
-/// Where there is none of this kind, or an event cannot be read: the text lists all of them.
+///
+/// Panics if the text has no entity of this kind, or if any events cannot be decoded. The message
+/// lists all such events.
 #[must_use]
 #[track_caller]
 pub fn replay<E: EventSourced>(text: &str) -> BTreeMap<String, E::State> {
     let entities = entities(E::KIND, text);
-    assert!(!entities.is_empty(), "no entity of the kind {:?} is recorded", E::KIND);
+    assert!(!entities.is_empty(), "the recording has no entity of kind {:?}", E::KIND);
     let (mut states, mut unread) = (BTreeMap::new(), String::new());
     for (key, events) in entities {
         let mut state = E::State::default();
@@ -84,18 +89,18 @@ pub fn replay<E: EventSourced>(text: &str) -> BTreeMap<String, E::State> {
         }
         states.insert(key, state);
     }
-    assert!(unread.is_empty(), "recorded events cannot be read any more:{unread}");
+    assert!(unread.is_empty(), "recorded events can no longer be decoded:{unread}");
     states
 }
 
-/// The events of the recorded entities of a kind, by key.
+/// Returns the events of the recorded entities of one kind, by key.
 #[track_caller]
 pub(crate) fn entities(kind: &str, text: &str) -> BTreeMap<String, Vec<NewEvent>> {
     let mut entities: BTreeMap<String, Vec<NewEvent>> = BTreeMap::new();
     for (text, number) in text.lines().zip(1..).filter(|(text, _)| !text.trim().is_empty()) {
         let line = match serde_json::from_str::<Line>(text) {
             Ok(line) => line,
-            Err(error) => panic!("line {number} is no recorded event: {error}"),
+            Err(error) => panic!("line {number} is not a recorded event: {error}"),
         };
         if line.kind != kind {
             continue;
@@ -103,8 +108,8 @@ pub(crate) fn entities(kind: &str, text: &str) -> BTreeMap<String, Vec<NewEvent>
         let events = entities.entry(line.key).or_default();
         assert!(
             line.seq == events.len() as u64 + 1,
-            "line {number}: event {} follows event {}. Those in between are not recorded, or were deleted below a \
-             snapshot: the state cannot be made without them.",
+            "line {number}: event {} follows event {}; the events in between were not recorded \
+             or were deleted after a snapshot, and the state cannot be rebuilt without them",
             line.seq,
             events.len()
         );

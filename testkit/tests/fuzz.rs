@@ -1,5 +1,5 @@
-//! Whatever bytes come from outside or from disk: nothing panics, hangs, or takes the memory that they
-//! ask for. Goes through the corpus of `testkit/fuzz` and through mutations of it, the same in each run.
+//! Checks that no external or on-disk input causes a panic, a hang, or an allocation as large as a
+//! length that it declares. Runs the corpus in `testkit/fuzz` and deterministic mutations of it.
 
 use std::{
     fs,
@@ -15,14 +15,14 @@ use peak_alloc::PeakAlloc;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// For each byte of the input as many may be allocated: small values in collections take that much.
+/// Allocation allowance per input byte. Small values in collections can take this much.
 const BYTES_PER_BYTE: usize = 256;
 
-/// How many mutations of its corpus each target gets. Those that open a log take longer.
+/// Number of corpus mutations per target. Targets that open a log are slower and get fewer.
 const MUTATIONS: usize = 10_000;
 const MUTATIONS_OF_LOGS: usize = 1_000;
 
-/// The files of a target's corpus, in the order of their names.
+/// Returns the files of a target's corpus, sorted by name.
 fn corpus(target: &Target) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target.name);
     let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
@@ -31,14 +31,14 @@ fn corpus(target: &Target) -> Vec<Vec<u8>> {
     files.iter().map(|file| fs::read(file).expect("readable")).collect()
 }
 
-/// Says of a panic which bytes it came from.
+/// Prints the input if the target panics.
 struct Tell<'a>(&'a Target, &'a [u8]);
 
 impl Drop for Tell<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let bytes: String = self.1.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-            eprintln!("{} failed. To keep the bytes: printf '{bytes}' > FILE", self.0.name);
+            eprintln!("{} failed. To save the input: printf '{bytes}' > FILE", self.0.name);
         }
     }
 }
@@ -50,10 +50,10 @@ fn read(target: &Target, bytes: &[u8]) {
     (target.read)(bytes);
     let took = MEMORY.peak_usage().saturating_sub(before);
     let allowed = target.room_bytes + BYTES_PER_BYTE * bytes.len();
-    assert!(took <= allowed, "{took} bytes were allocated for {}", bytes.len());
+    assert!(took <= allowed, "{took} bytes were allocated for an input of {} bytes", bytes.len());
 }
 
-/// Numbers at which lengths go wrong, as one byte, fixed, and as varints.
+/// Boundary values for length fields: single bytes, fixed-width integers and varints.
 const LENGTHS: [&[u8]; 10] = [
     &[0],
     &[0x7f],
@@ -67,7 +67,7 @@ const LENGTHS: [&[u8]; 10] = [
     &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01],
 ];
 
-/// Changes bytes as damage and hostile peers do.
+/// Mutates an input to imitate corruption or a hostile peer.
 fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = rng.pick(corpus).cloned().unwrap_or_default();
     for _ in 0..=rng.below(3) {
@@ -77,13 +77,13 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
             1 if at < bytes.len() => bytes[at] ^= 1 << rng.below(8),
             2 if at < bytes.len() => bytes[at] = rng.next_u64() as u8,
             3 => {
-                // A length, in place of one byte or of as many.
+                // Replace one byte, or as many as it has, with a length.
                 let length = LENGTHS[rng.index(LENGTHS.len())];
                 let gone = if rng.chance(0.5) { 1 } else { length.len() };
                 drop(bytes.splice(at..bytes.len().min(at + gone), length.iter().copied()));
             }
             4 => {
-                // The end of another one.
+                // Splice in the end of another input.
                 let other = rng.pick(corpus).map_or(&[][..], Vec::as_slice);
                 bytes.truncate(at);
                 bytes.extend_from_slice(&other[rng.index(other.len() + 1)..]);
@@ -98,9 +98,9 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// One test, for what is allocated is counted for all threads together.
+/// This is a single test because allocations are counted across all threads.
 #[test]
-fn no_bytes_panic_or_take_the_memory_that_they_ask_for() {
+fn no_input_panics_or_overallocates() {
     for (target, seed) in TARGETS.iter().zip(1..) {
         let corpus = corpus(target);
         assert!(!corpus.is_empty(), "{} has no corpus", target.name);

@@ -1,4 +1,5 @@
-//! The smallest cluster: one counter, kept on three nodes, and each of them counts. In three terminals:
+//! The smallest cluster: one counter that is replicated on three nodes and incremented by each of
+//! them. Run it in three terminals:
 //!
 //! ```sh
 //! cargo run -p counter -- --config examples/counter/node1.toml --bootstrap
@@ -6,11 +7,13 @@
 //! cargo run -p counter -- --config examples/counter/node3.toml
 //! ```
 //!
-//! Every half second each node adds one, wherever the counter runs, and prints what it has come to: each
-//! number is printed once in the whole cluster. Once it is kept on 3 nodes, kill the one that runs it: the
-//! others go on within a second. Start it again without `--bootstrap`, which is for a cluster's first
-//! start alone. All is in `counter-data`. Any key of the files may also be given as a flag or as a
-//! variable: see `--help`.
+//! Every half second, each node adds one to the counter, wherever it runs, and prints the new
+//! total. Each number is printed once in the whole cluster. Once the output shows that it is kept
+//! on 3 nodes, kill the node that runs it: the others continue within a second. Restart that node
+//! without `--bootstrap`, which is only for a cluster's first start.
+//!
+//! All data is stored in `counter-data`. Every key in the configuration files can also be set with
+//! a flag or an environment variable; see `--help`.
 #![cfg_attr(rustfmt, rustfmt_skip)] // Short functions stay on one line.
 #![allow(clippy::unit_arg)]
 
@@ -38,14 +41,15 @@ impl Handle<Add> for Counter {
     let node = Node::from_args()?.register(Counter).start().await?;
     let (counter, mut stop) = (node.entity::<Counter>("one")?, pin!(ctrl_c()));
     while timeout(Duration::from_millis(500), &mut stop).await.is_err() {
-        // Once: whatever fails on the way, it is tried again for a minute, and counts once.
+        // `once` adds a request ID, so the command is retried for up to a minute and counts only
+        // once.
         let total = counter.ask(Add(1)).once().timeout(Duration::from_secs(60)).await?;
         println!("{total}: {}", node.cluster().map(|cluster| seen(&counter, cluster)).unwrap_or_default());
     }
     Ok(node.shutdown().await)
 }
 
-// Who counted, which node runs the counter, and on how many at least everything is kept.
+// Describes the counting node, the node that runs the counter, and the lowest replica count.
 fn seen(counter: &EntityRef<Counter>, cluster: &Cluster) -> String {
     let (me, groups) = (cluster.me().node, cluster.status().groups);
     let (run_by, kept) = (counter.owner().unwrap_or(me), groups.iter().map(|group| group.voters.len()).min());

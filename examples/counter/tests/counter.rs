@@ -1,7 +1,7 @@
-//! Three real processes, with the configurations that a reader starts them with, but for ports and
-//! folders. One is killed, and every number is there once.
+//! Runs three real processes with the example's configuration files, overriding only ports and
+//! directories. One process is killed, and every number must still appear once.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     collections::BTreeMap,
@@ -19,12 +19,12 @@ use tokio::{
     time::timeout,
 };
 
-/// How long any step may take on a busy machine.
+/// Timeout for each step, allowing for a busy machine.
 const STEP: Duration = Duration::from_secs(120);
-/// No more lines than this are under way.
+/// Capacity of the channel that carries output lines.
 const LINES: usize = 1024;
 
-/// What a node printed.
+/// One line of a node's output.
 #[derive(Debug, Clone, Copy)]
 struct Line {
     total: u64,
@@ -34,7 +34,7 @@ struct Line {
 }
 
 impl Line {
-    /// `17: counted by node 2, run by node 1, kept on 3 nodes`
+    /// Parses a line such as `17: counted by node 2, run by node 1, kept on 3 nodes`.
     fn parse(line: &str) -> Self {
         let numbers = line.split(|c: char| !c.is_ascii_digit()).filter(|part| !part.is_empty());
         let numbers: Vec<u64> = numbers.map(|number| number.parse().unwrap()).collect();
@@ -46,7 +46,7 @@ impl Line {
 struct Nodes {
     folder: PathBuf,
     addresses: Vec<SocketAddr>,
-    /// By number. Killed when dropped.
+    /// The processes by node number. They are killed when dropped.
     children: BTreeMap<usize, Child>,
     /// `None` at the end of a node's output.
     sender: mpsc::Sender<(usize, Option<Line>)>,
@@ -88,35 +88,40 @@ impl Nodes {
         self.children.insert(number, child);
     }
 
-    /// Takes lines until each of these nodes has printed one that is as wanted.
+    /// Reads lines until each of `nodes` has printed one that satisfies `wanted`.
     async fn until(&mut self, nodes: &[usize], wanted: impl Fn(&Line) -> bool) {
         let mut missing = nodes.to_vec();
         while !missing.is_empty() {
             let next = timeout(STEP, self.lines.recv()).await;
-            let (number, line) = next.expect("a line in time").unwrap();
-            let line = line.unwrap_or_else(|| panic!("node {number} has ended"));
+            let (number, line) = next.expect("timed out waiting for a line").unwrap();
+            let line = line.unwrap_or_else(|| panic!("node {number} exited"));
             assert_eq!(line.by, number);
             self.seen.push(line);
             missing.retain(|node| *node != number || !wanted(&line));
         }
     }
 
-    /// SIGKILL, which no process can catch; takes the lines up to its last.
+    /// Kills a node with SIGKILL and reads the rest of its output.
     async fn kill(&mut self, number: usize) {
         self.children.remove(&number).unwrap().kill().await.unwrap();
         loop {
-            match timeout(STEP, self.lines.recv()).await.expect("the end in time").unwrap() {
+            match timeout(STEP, self.lines.recv())
+                .await
+                .expect("timed out waiting for the end of the output")
+                .unwrap()
+            {
                 (ended, None) => return assert_eq!(ended, number),
                 (_, Some(line)) => self.seen.push(line),
             }
         }
     }
 
-    /// The totals up to the last one of the node that has counted least: what they print later is more.
+    /// Returns the totals up to the last one printed by the node that is furthest behind. Any later
+    /// output is higher.
     fn totals(&self) -> Vec<u64> {
         let mut last = BTreeMap::new();
         for line in &self.seen {
-            // A node counts one after the other.
+            // Each node's totals increase.
             assert!(last.insert(line.by, line.total) < Some(line.total), "{:?}", self.seen);
         }
         let least = *last.values().min().unwrap();
@@ -124,7 +129,7 @@ impl Nodes {
     }
 }
 
-/// How many numbers from 1 to the highest are missing, and how many are there twice.
+/// Returns how many numbers from 1 to the highest are missing, and how many are duplicated.
 fn faults(mut totals: Vec<u64>) -> (usize, usize) {
     let printed = totals.len();
     totals.sort_unstable();
@@ -134,7 +139,7 @@ fn faults(mut totals: Vec<u64>) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn every_number_is_there_once_though_a_node_is_killed() {
+async fn every_number_appears_once_despite_killed_node() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = Nodes::new(folder.path());
     for number in 1..=3 {
@@ -152,9 +157,9 @@ async fn every_number_is_there_once_though_a_node_is_killed() {
     nodes.until(&[killed], |_| true).await;
     let now = nodes.seen.last().unwrap().total;
     nodes.until(&[1, 2, 3], |line| line.total > now).await;
-    // What the killed one had under way may have counted without being printed.
+    // The killed node's in-flight command may have been counted without being printed.
     let (missing, twice) = faults(nodes.totals());
-    assert!(missing <= 1 && twice == 0, "{missing} missing, {twice} twice: {:?}", nodes.seen);
+    assert!(missing <= 1 && twice == 0, "{missing} missing, {twice} duplicated: {:?}", nodes.seen);
 
     for number in 1..=3 {
         nodes.children.get_mut(&number).unwrap().kill().await.unwrap();
@@ -162,18 +167,19 @@ async fn every_number_is_there_once_though_a_node_is_killed() {
 }
 
 #[test]
-fn the_check_finds_what_is_missing_and_what_is_there_twice() {
+fn check_detects_missing_and_duplicate_numbers() {
     assert_eq!(faults(vec![3, 1, 2]), (0, 0));
     assert_eq!(faults(vec![4, 1, 2]), (1, 0));
     assert_eq!(faults(vec![3, 1, 2, 2]), (0, 1));
 }
 
-/// The entity and the cluster around it are no more than this; what is printed comes after them.
+/// The entity and the cluster setup must fit in 25 lines. The output formatting that follows them
+/// is not counted.
 #[test]
-fn it_is_short() {
+fn example_fits_in_25_lines() {
     let source = include_str!("../src/main.rs");
     let no_code = |line: &&str| line.is_empty() || line.starts_with("//") || line.starts_with("#!");
-    let (source, _) = source.split_once("// Who counted").unwrap();
+    let (source, _) = source.split_once("// Describes the counting node").unwrap();
     let lines = source.lines().map(str::trim).filter(|line| !no_code(line));
     let lines: Vec<_> = lines.filter(|line| !line.starts_with("use ")).collect();
     assert!(lines.len() <= 25, "{} lines", lines.len());

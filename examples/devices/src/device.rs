@@ -1,67 +1,67 @@
-//! What a device is: its events, its commands, and the reminder that marks it as silent.
+//! The device entity: its events, its commands, and the reminder that marks it as silent.
 
 use std::time::Duration;
 
 use duractor::{Eviction, prelude::*};
 use serde::{Deserialize, Serialize};
 
-/// The name of the reminder. A device has one of them: setting it anew replaces it.
+/// Name of the device's only reminder. Setting it again replaces it.
 const SILENT: &str = "silent";
-/// A snapshot every so many events. A report is two: the reading, and the framework's own of the
-/// reminder.
+/// Number of events between snapshots. Each report writes two: the reading, and a framework event
+/// for the reminder.
 const SNAPSHOT_EVERY: u64 = 20;
 
-/// What can happen to a device. Stored, so every later release must still read it.
+/// Events of a device. They are stored, so every later release must be able to read them.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum DeviceEvent {
-    /// It sent a reading.
+    /// The device sent a reading.
     #[event(name = "reported")]
     Reported {
-        /// In thousandths of its unit.
+        /// The reading, in thousandths of the device's unit.
         milli: i64,
     },
-    /// It has not reported for too long.
+    /// The device has not reported for too long.
     #[event(name = "went-silent")]
     WentSilent,
 }
 
 use DeviceEvent::{Reported, WentSilent};
 
-/// A device as it is.
+/// The state of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// The last reading, in thousandths of its unit.
+    /// The last reading, in thousandths of the device's unit.
     pub last: Option<i64>,
-    /// How many readings there were.
+    /// Number of readings so far.
     pub count: u64,
-    /// Whether it has not reported for too long.
+    /// Whether the device has not reported for too long.
     pub silent: bool,
 }
 
-/// A reading. The answer says how many there are now.
+/// Reports a reading. Replies with the number of readings so far.
 #[derive(Debug, Clone, Command)]
 #[command(reply = u64)]
 pub struct Report {
-    /// In thousandths of the device's unit.
+    /// The reading, in thousandths of the device's unit.
     pub milli: i64,
 }
 
-/// Asks for the device as it is.
+/// Returns the device's state.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Device)]
 pub struct Look;
 
-/// What the reminder brings: the time is over.
+/// Sent by the reminder when the device has not reported in time.
 #[derive(Debug, Clone, Command)]
 #[command(reply = ())]
 pub struct Overdue;
 
-/// The kind of entity, and what all devices share.
+/// The device entity kind, with the settings that all devices share.
 #[derive(Debug, Clone)]
 pub struct Devices {
-    /// A device that has not reported for so long is silent.
+    /// Time without a report after which a device is marked as silent.
     pub silent_after: Duration,
-    /// How many devices stay in memory on one node.
+    /// Maximum number of devices in memory on one node.
     pub active: usize,
 }
 
@@ -82,8 +82,8 @@ impl EventSourced for Devices {
         }
     }
 
-    /// Few of many are in memory. Those that report often stay, although all others come by once; a
-    /// device that did nothing for ten minutes leaves in any case.
+    /// Keeps only a few devices in memory. Devices that report often stay, even if all others are
+    /// used once. A device that is idle for ten minutes is always passivated.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default()
             .snapshot_every(SNAPSHOT_EVERY)
@@ -94,8 +94,7 @@ impl EventSourced for Devices {
 }
 
 impl Handle<Report> for Devices {
-    /// The reading and its reminder are written together, and the reminder of the reading before is
-    /// replaced.
+    /// Writes the reading and its reminder atomically, replacing the previous reading's reminder.
     fn handle(&self, _: &Device, Report { milli }: Report, _: &Context) -> Effect<Self, u64> {
         Self::persist(Reported { milli })
             .remind_after(SILENT, self.silent_after, Overdue)
@@ -110,7 +109,8 @@ impl Handle<Look> for Devices {
 }
 
 impl Handle<Overdue> for Devices {
-    /// It was brought into memory for this alone, if it was not there, and leaves again.
+    /// Marks the device as silent and passivates it, since it may have been activated only for
+    /// this.
     fn handle(&self, _: &Device, _: Overdue, _: &Context) -> Effect<Self, ()> {
         Self::persist(WentSilent).passivate().no_reply()
     }

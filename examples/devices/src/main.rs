@@ -1,4 +1,4 @@
-//! `devices`: see the library's head, or `--help`.
+//! The `devices` binary. See the library documentation or `--help`.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ async fn main() -> ExitCode {
     let begun = Instant::now();
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("error"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // Otherwise a line that cannot be written, as on a full disk, is a panic wherever it is logged.
+    // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
     log.log_internal_errors(false).init();
     match run(&Options::parse(), begun).await {
         Ok(true) => ExitCode::SUCCESS,

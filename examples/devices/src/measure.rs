@@ -1,4 +1,4 @@
-//! Runs the stages, each a process of its own, and says what came of them.
+//! Runs each stage in its own process and reports the results.
 
 use std::{
     env, fmt,
@@ -23,34 +23,34 @@ use crate::{
     stage::{Measured, Stage, Task},
 };
 
-/// Many devices, each a durable entity, few of them in memory: how much memory they take, and how long
-/// a killed node takes until it serves them again.
+/// Measures the memory use of many durable device entities, few of them in memory, and how long a
+/// killed node takes to serve them again.
 #[derive(Parser, Debug, Clone)]
 #[command(version)]
 pub struct Options {
-    /// How many devices there are.
+    /// Number of devices.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = number(10_000_000))]
     entities: u64,
-    /// How many of them report often and are to stay in memory.
+    /// Number of devices that report often and should stay in memory.
     #[arg(long, value_name = "M", default_value_t = 10_000, value_parser = number(1_000_000))]
     active: u64,
-    /// How many are asked for after the restart.
+    /// Number of devices to query after the restart.
     #[arg(long, value_name = "S", default_value_t = 1000, value_parser = number(1_000_000))]
     sample: u64,
-    /// How many nodes: one by itself, or a cluster of so many in one process.
+    /// Number of nodes. More than one runs a cluster in one process.
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = value_parser!(u16).range(1..=5))]
     nodes: u16,
-    /// A device that has not reported for so many seconds is marked as silent.
+    /// Seconds without a report after which a device is marked as silent.
     #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = number(31_536_000))]
     silent_after: u64,
-    /// Where the data go, in a folder of their own that is removed at the end. The system's folder for
-    /// temporary files unless given.
+    /// Directory in which a data subdirectory is created and removed at the end. Defaults to the
+    /// system's temporary directory.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
-    /// Do one stage, in this process.
+    /// Run a single stage in this process.
     #[arg(long, hide = true, requires = "folder")]
     stage: Option<Stage>,
     #[arg(long, hide = true)]
@@ -63,46 +63,49 @@ fn number(max: u64) -> clap::builder::RangedU64ValueParser<u64> {
     value_parser!(u64).range(1..=max)
 }
 
-/// What came of it.
+/// Results of a measurement.
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
-    /// Devices.
+    /// Number of devices.
     pub entities: u64,
-    /// Nodes.
+    /// Number of nodes.
     pub nodes: u16,
-    /// Devices created a second, each with its first reading and its reminder.
+    /// Devices created per second, each with its first reading and its reminder.
     pub created_per_s: f64,
-    /// Later readings a second, of the active devices.
+    /// Subsequent readings per second from the active devices.
     pub reports_per_s: f64,
-    /// Devices in memory when all were created.
+    /// Devices in memory after all were created.
     pub active_created: usize,
-    /// From the start of a process, on the folder of one that was killed, until the node was up.
+    /// Milliseconds from process start, on the data directory of a killed process, until the node
+    /// was up.
     pub up_ms: f64,
-    /// Until all of the sample had answered.
+    /// Milliseconds from process start until the whole sample had replied.
     pub served_ms: f64,
-    /// How many were in the sample.
+    /// Number of devices in the sample.
     pub sample: u64,
-    /// Devices in memory when the active ones were asked.
+    /// Devices in memory after the active ones were queried.
     pub active: usize,
-    /// Memory for each device that is not active: its reminder, and what the log and the store of
-    /// snapshots keep of it.
+    /// Bytes of memory per passive device: its reminder, and its bookkeeping in the log and the
+    /// snapshot store.
     pub passive_bytes: f64,
-    /// Memory for each device that is active, besides.
+    /// Additional bytes of memory per active device.
     pub active_bytes: f64,
     /// Resident memory of a process without devices.
     pub rss_empty: u64,
-    /// Of one with all of them, of which the sample is active.
+    /// Resident memory with all devices, of which only the sample is active.
     pub rss_served: u64,
-    /// With the active ones.
+    /// Resident memory with the active devices loaded.
     pub rss_active: u64,
-    /// Devices of which another state was found than was acknowledged.
+    /// Number of devices whose state differed from what was acknowledged.
     pub wrong: u64,
 }
 
-/// Runs what the options say and prints the result. Returns whether all was found as acknowledged.
+/// Runs the measurement and prints the result. Returns whether every checked device had its
+/// acknowledged state.
 ///
 /// # Errors
-/// A stage fails, or the folder cannot be written.
+///
+/// Returns an error if a stage fails or the data directory cannot be written.
 pub async fn run(options: &Options, begun: Instant) -> Result<bool, Failure> {
     if let (Some(stage), Some(folder)) = (options.stage, &options.folder) {
         options.task(folder).run(stage, begun).await?;
@@ -111,7 +114,7 @@ pub async fn run(options: &Options, begun: Instant) -> Result<bool, Failure> {
     let outcome = tokio::select! {
         biased;
         outcome = options.measure() => outcome?,
-        // The processes and the folder go with it.
+        // Dropping the measurement kills its processes and removes its directory.
         _ = ctrl_c() => return Err("interrupted".into()),
     };
     match options.json {
@@ -155,7 +158,7 @@ impl Options {
     fn outcome(&self, empty: &Measured, created: &Measured, served: &Measured) -> Outcome {
         let sample = self.sample.min(self.entities);
         let grown = |from: u64, to: u64, by: f64| (to as f64 - from as f64) / by.max(1.0);
-        // The sample is active in both.
+        // The sample is active in both measurements.
         let passive = self.entities.saturating_sub(sample) as f64;
         let active = served.active.saturating_sub(served.active_served) as f64;
         Outcome {
@@ -177,8 +180,8 @@ impl Options {
         }
     }
 
-    /// Runs a stage in a process of its own, and kills that once it has printed its result: a node that
-    /// is killed has lost nothing.
+    /// Runs a stage in its own process and kills the process once it has printed its result.
+    /// Killing a node loses no data.
     async fn stage(
         &self,
         stage: Stage,
@@ -186,7 +189,7 @@ impl Options {
         addresses: &[SocketAddr],
     ) -> Result<Measured, Failure> {
         let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-        let value = stage.to_possible_value().ok_or("a stage has a name")?;
+        let value = stage.to_possible_value().ok_or("the stage has no name")?;
         let mut command = Command::new(env::current_exe()?);
         command.args(env::args_os().skip(1)).args(["--stage", value.get_name(), "--folder"]);
         command.arg(folder);
@@ -195,11 +198,11 @@ impl Options {
         }
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
-        let stdout = child.stdout.take().ok_or("a stage has no output")?;
+        let stdout = child.stdout.take().ok_or("the stage's stdout is not piped")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).await?;
         child.kill().await?;
-        let failed = |error| format!("the stage {:?} ended early: {error}", value.get_name());
+        let failed = |error| format!("stage {:?} ended early: {error}", value.get_name());
         Ok(serde_json::from_str(&line).map_err(failed)?)
     }
 }
@@ -212,20 +215,26 @@ impl fmt::Display for Outcome {
             ("devices", format!("{} on {nodes}", self.entities)),
             (
                 "created",
-                format!("{:.0}/s, {} in memory then", self.created_per_s, self.active_created),
+                format!(
+                    "{:.0}/s, {} in memory afterwards",
+                    self.created_per_s, self.active_created
+                ),
             ),
-            ("readings of active ones", format!("{:.0}/s", self.reports_per_s)),
-            ("killed, up again", format!("{:.0} ms", self.up_ms)),
-            ("served again", format!("{:.0} ms, a sample of {}", self.served_ms, self.sample)),
+            ("active device readings", format!("{:.0}/s", self.reports_per_s)),
+            ("restart after kill", format!("{:.0} ms", self.up_ms)),
+            (
+                "serving after kill",
+                format!("{:.0} ms, for a sample of {}", self.served_ms, self.sample),
+            ),
             ("memory without devices", mib(self.rss_empty)),
             (
-                "with all, passive",
+                "with passive devices",
                 format!("{}, {:.0} bytes each", mib(self.rss_served), self.passive_bytes),
             ),
             (
-                "with active ones",
+                "with active devices",
                 format!(
-                    "{} with {}, {:.0} bytes each",
+                    "{} with {} active, {:.0} bytes each",
                     mib(self.rss_active),
                     self.active,
                     self.active_bytes

@@ -1,4 +1,4 @@
-//! Starts the nodes: one by itself, or several that are a cluster, in this process.
+//! Startup of a single node or a cluster in this process.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -11,26 +11,28 @@ use tokio::time::{Instant, sleep};
 
 use crate::device::Devices;
 
-/// Why something was not done. All of this program's errors end in a message.
+/// Error type of this program. Every error ends up being printed as a message.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long a cluster may take until all its nodes keep everything.
+/// Timeout for a cluster to become ready and fully replicated.
 const READY: Duration = Duration::from_secs(60);
-/// The wait between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Running nodes, of which the first one is asked.
+/// The running nodes. Commands are sent through the first.
 pub struct Nodes {
     nodes: Vec<Node>,
     clusters: Vec<Cluster>,
 }
 
 impl Nodes {
-    /// Starts one node on this folder; or, where there are addresses, a node for each of them as a
-    /// cluster, over plain TCP. `fresh`: the folder is empty.
+    /// Starts a single node in `folder` or, if `addresses` is not empty, a cluster over plain TCP
+    /// with one node per address. `fresh` means that the directory is empty.
     ///
     /// # Errors
-    /// A folder or an address is not free, or a cluster is not ready within a minute.
+    ///
+    /// Returns an error if a directory or an address is in use, or if the cluster is not ready
+    /// within a minute.
     pub async fn start(
         folder: &Path,
         addresses: &[SocketAddr],
@@ -49,7 +51,8 @@ impl Nodes {
                 false => Cluster::start(config, Env::production()).await?,
             };
             all.clusters.push(cluster);
-            // A new node joins one that runs; old ones need each other to be ready.
+            // A new node joins a running one, whereas restarted nodes need each other to become
+            // ready.
             if fresh {
                 all.add(folder, devices).await?;
             }
@@ -64,7 +67,8 @@ impl Nodes {
     async fn add(&mut self, folder: &Path, devices: &Devices) -> Result<(), Failure> {
         let cluster = &self.clusters[self.nodes.len()];
         let builder = Node::builder(data(folder, self.nodes.len() + 1)).cluster(cluster);
-        // Before the cluster is ready: other nodes may send commands as soon as this one is linked.
+        // Start before the cluster is ready, because other nodes may send commands as soon as this
+        // one is linked.
         self.nodes.push(builder.register(devices.clone()).start().await?);
         cluster.wait_ready(READY).await?;
         Ok(())
@@ -79,37 +83,39 @@ impl Nodes {
         };
         while !self.clusters.iter().all(everywhere) {
             if Instant::now() > give_up {
-                return Err("the nodes do not all keep everything in time".into());
+                return Err("timed out waiting for every node to replicate all shards".into());
             }
             sleep(LOOK).await;
         }
         Ok(())
     }
 
-    /// The device with this number, as the first node knows it.
+    /// Returns a reference, through the first node, to the device with this number.
     ///
     /// # Errors
-    /// None that is expected: the kind is registered, and its keys are allowed.
+    ///
+    /// No error is expected, because the kind is registered and its keys are valid.
     pub fn device(&self, number: usize) -> Result<EntityRef<Devices>, Failure> {
         Ok(self.nodes[0].entity(&format!("device-{number}"))?)
     }
 
-    /// Whether there are several.
+    /// Returns whether the nodes form a cluster.
     #[must_use]
     pub fn is_cluster(&self) -> bool {
         !self.clusters.is_empty()
     }
 
-    /// How many devices are in memory, on all nodes together.
+    /// Returns the number of devices in memory across all nodes.
     ///
     /// # Errors
-    /// None that is expected: the kind is registered.
+    ///
+    /// No error is expected, because the kind is registered.
     pub fn active(&self) -> Result<usize, Failure> {
         let counts = self.nodes.iter().map(|node| Ok(node.active::<Devices>()?));
         counts.sum()
     }
 
-    /// Finishes what was accepted, and stops.
+    /// Finishes the accepted commands and stops all nodes.
     pub async fn stop(self) {
         for node in &self.nodes {
             node.shutdown().await;

@@ -1,5 +1,5 @@
-//! What is done in a process of its own, so that its memory is that of this alone. Each prints what it
-//! measured as one line of JSON, and waits to be killed.
+//! The measurement stages. Each runs in its own process so that memory use is measured in
+//! isolation, prints its results as one line of JSON, and waits to be killed.
 
 use std::{fs, future::Future, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,99 +16,102 @@ use crate::{
     nodes::{Failure, Nodes},
 };
 
-/// How many commands are under way at once.
+/// Number of commands in flight at once.
 const CALLERS: usize = 512;
-/// How often each of the active devices reports after the first time.
+/// Number of additional readings that each active device reports.
 const REPORTS: u64 = 10;
-/// How long a command may take: on a restart the first ones wait until their shard is served.
+/// Command timeout. After a restart, the first commands wait until their shard is served.
 const ANSWER: Duration = Duration::from_secs(60);
-/// Memory is looked at so often, until it did not grow by more than this for so many looks.
+/// Memory is sampled at this interval until it has grown by at most `STEADY_BYTES` over
+/// `STEADY_LOOKS` samples.
 const LOOK: Duration = Duration::from_millis(100);
 const STEADY_BYTES: u64 = 1 << 20;
 const STEADY_LOOKS: u32 = 10;
 const MAX_LOOKS: u32 = 100;
 
-/// What to do.
+/// A measurement stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Stage {
-    /// A node without any device but the sample: what a process takes that has none.
+    /// Measures the baseline memory of a node with no devices except the sample.
     Empty,
-    /// Creates all devices, and lets the active ones report.
+    /// Creates all devices and has the active ones report.
     Create,
-    /// Starts on what is there, serves the sample, then brings the active ones into memory.
+    /// Starts on the existing data, serves the sample, and then loads the active devices.
     Serve,
 }
 
-/// How much, and where.
+/// Parameters of a stage.
 #[derive(Debug, Clone)]
 pub struct Task {
-    /// Devices.
+    /// Number of devices.
     pub entities: usize,
-    /// Those of them that are kept in memory.
+    /// Number of devices that are kept in memory.
     pub active: usize,
-    /// So many are asked for after a restart.
+    /// Number of devices to query after a restart.
     pub sample: usize,
-    /// A device that has not reported for so long is silent.
+    /// Time without a report after which a device is marked as silent.
     pub silent_after: Duration,
-    /// Where the data are.
+    /// The data directory.
     pub folder: PathBuf,
-    /// Of the nodes of a cluster; none for a node by itself.
+    /// Addresses of the cluster's nodes. Empty for a single node.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// What a stage measured. Times are in milliseconds from the start of the process.
+/// Results of a stage. Times are in milliseconds since the process started.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Measured {
     /// When the nodes had started.
     pub up_ms: f64,
     /// When the sample was served, or all devices were created.
     pub served_ms: f64,
-    /// How long the reports of the active ones took.
+    /// Duration of the active devices' reports.
     pub reports_ms: f64,
-    /// How many there were.
+    /// Number of those reports.
     pub reports: u64,
-    /// Resident memory then, when it stood still.
+    /// Resident memory after the sample was served, once it had stabilized.
     pub rss_served: u64,
-    /// How many devices were in memory then.
+    /// Number of devices in memory at that point.
     pub active_served: usize,
-    /// Resident memory with the active ones in memory.
+    /// Resident memory with the active devices loaded.
     pub rss_active: u64,
-    /// How many that were.
+    /// Number of devices in memory at that point.
     pub active: usize,
-    /// Devices of which another state was found than was acknowledged; the first few are in the log.
+    /// Number of devices whose state differed from what was acknowledged. They are printed to
+    /// stderr.
     pub wrong: u64,
 }
 
 impl Task {
-    /// What the device reports the n-th time, counted from 1.
+    /// Returns the device's `n`-th reading, counting from 1.
     fn reading(device: usize, n: u64) -> i64 {
         device as i64 * 1000 + n as i64
     }
 
-    /// Whether the device has the readings that were acknowledged: one, and those of the active ones. It
-    /// may be silent by now.
+    /// Returns whether the device has all acknowledged readings: one, plus the additional ones if
+    /// it is active. It may have been marked as silent since.
     fn is_sound(&self, device: usize, found: &Device) -> bool {
         let count = if device < self.active { 1 + REPORTS } else { 1 };
         (found.last, found.count) == (Some(Self::reading(device, count)), count)
     }
 
-    /// Devices at even distances, active and passive ones.
+    /// Returns evenly spaced devices, both active and passive.
     fn sampled(&self) -> Vec<usize> {
         (0..self.sample).map(|n| n * self.entities / self.sample).collect()
     }
 
     async fn nodes(&self, fresh: bool) -> Result<Arc<Nodes>, Failure> {
         let Task { active, silent_after, .. } = *self;
-        // Shards lie on all nodes alike, or nearly.
+        // Shards are spread almost evenly over the nodes.
         let active = active.div_ceil(self.addresses.len().max(1));
         let devices = Devices { active, silent_after };
         Ok(Arc::new(Nodes::start(&self.folder, &self.addresses, fresh, &devices).await?))
     }
 
-    /// Does the stage. `begun`: when the process started.
+    /// Runs the stage. `begun` is the time at which the process started.
     ///
     /// # Errors
-    /// The nodes do not start, or a command fails.
+    ///
+    /// Returns an error if the nodes fail to start or a command fails.
     pub async fn run(&self, stage: Stage, begun: Instant) -> Result<(), Failure> {
         let nodes = self.nodes(stage != Stage::Serve).await?;
         let up_ms = millis(begun);
@@ -119,8 +122,8 @@ impl Task {
         };
         measured.up_ms = up_ms;
         println!("{}", serde_json::to_string(&measured)?);
-        // All of it was acknowledged, so nothing must be missing when the process is killed now. Where
-        // nobody is there to kill it, its input ends.
+        // Everything was acknowledged, so killing the process now must lose nothing. If no parent
+        // process kills it, it stops when stdin closes.
         copy(&mut stdin(), &mut sink()).await?;
         if let Some(nodes) = Arc::into_inner(nodes) {
             nodes.stop().await;
@@ -171,7 +174,7 @@ async fn report(nodes: &Arc<Nodes>, devices: Vec<usize>, n: u64) -> Result<(), F
         let command = Report { milli: Task::reading(device, n) };
         let entity = nodes.device(device)?;
         let ask = entity.ask(command).timeout(ANSWER);
-        // Leaders may change on the way, and only what takes effect once is tried again then.
+        // Leadership may change meanwhile, and only commands with a request ID are retried then.
         let ask = if nodes.is_cluster() { ask.once() } else { ask };
         match ask.await? {
             count if count == n => Ok(()),
@@ -188,7 +191,7 @@ async fn look(nodes: &Arc<Nodes>, devices: Vec<usize>) -> Result<Vec<(usize, Dev
     each(nodes, devices, look).await
 }
 
-/// Does this with each of the devices, many at once.
+/// Runs `what` for each device, many at a time.
 async fn each<R: Send + 'static, F: Future<Output = Result<R, Failure>> + Send>(
     nodes: &Arc<Nodes>,
     devices: Vec<usize>,
@@ -217,8 +220,8 @@ fn millis(begun: Instant) -> f64 {
     begun.elapsed().as_secs_f64() * 1000.0
 }
 
-/// Resident memory once it does not grow any more: a node that has started still reads which
-/// entities have reminders.
+/// Returns the resident memory once it has stopped growing. After startup, a node is still loading
+/// the index of entities with reminders.
 async fn settled() -> Result<u64, Failure> {
     let (mut high, mut steady) = (rss()?, 0);
     for _ in 0..MAX_LOOKS {
@@ -235,9 +238,9 @@ async fn settled() -> Result<u64, Failure> {
     rss()
 }
 
-/// Resident memory of this process, in bytes.
+/// Returns the resident memory of this process, in bytes.
 fn rss() -> Result<u64, Failure> {
     let statm = fs::read_to_string("/proc/self/statm")?;
-    let pages = statm.split(' ').nth(1).ok_or("/proc/self/statm has another form")?;
+    let pages = statm.split(' ').nth(1).ok_or("unexpected format of /proc/self/statm")?;
     Ok(pages.parse::<u64>()? * rustix::param::page_size() as u64)
 }

@@ -1,4 +1,4 @@
-//! The program with small numbers, and what becomes of a device that does not report.
+//! Runs the program at a small scale, and tests what happens to a device that stops reporting.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -28,25 +28,25 @@ fn run(arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn a_killed_node_serves_all_again_and_few_are_in_memory() {
+fn killed_node_serves_all_devices_with_few_in_memory() {
     let outcome = run(&[]);
     assert_eq!(outcome["wrong"], 0, "{outcome}");
-    // The limit is soft: those that have something under way stay for a moment.
+    // The limit is soft: devices with work in flight stay in memory briefly.
     let active = outcome["active"].as_u64().unwrap();
     assert!((20..=80).contains(&active), "{outcome}");
     assert!(outcome["served_ms"].as_f64() > outcome["up_ms"].as_f64(), "{outcome}");
 }
 
 #[test]
-fn a_cluster_serves_all_again() {
+fn killed_cluster_serves_all_devices() {
     let outcome = run(&["--nodes", "3"]);
     assert_eq!(outcome["wrong"], 0, "{outcome}");
 }
 
-/// Cause: a device was expected not to be silent. Consequence: with a short `--silent-after` sound data were
-/// reported as wrong. Fix: only its readings are compared.
+/// Cause: the check expected devices not to be silent. Consequence: with a short `--silent-after`,
+/// correct data was reported as wrong. Fix: only the readings are compared.
 #[test]
-fn devices_that_went_silent_meanwhile_are_not_wrong() {
+fn silent_devices_are_not_reported_as_wrong() {
     let outcome = run(&["--silent-after", "1"]);
     assert_eq!(outcome["wrong"], 0, "{outcome}");
 }
@@ -57,7 +57,7 @@ async fn start(folder: &Path, fresh: bool, silent_after: Duration) -> Nodes {
 }
 
 #[tokio::test]
-async fn a_device_that_does_not_report_is_marked_though_the_node_restarts() {
+async fn silent_device_is_marked_across_restart() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = start(folder.path(), true, Duration::from_secs(1)).await;
     assert_eq!(nodes.device(1).unwrap().ask(Report { milli: 7 }).await.unwrap(), 1);
@@ -65,7 +65,7 @@ async fn a_device_that_does_not_report_is_marked_though_the_node_restarts() {
 
     let nodes = start(folder.path(), false, Duration::from_secs(3600)).await;
     let device = nodes.device(1).unwrap();
-    // Reads the log and does not bring the device into memory.
+    // `history` reads the log without activating the device.
     let marked = async {
         while device.history(Seq(1), 9).await.unwrap().last().unwrap().event
             != DeviceEvent::WentSilent
@@ -76,7 +76,7 @@ async fn a_device_that_does_not_report_is_marked_though_the_node_restarts() {
     timeout(Duration::from_secs(60), marked).await.unwrap();
     assert!(device.ask(Look).await.unwrap().silent);
 
-    // It is not any more once it reports; and the next reminder is an hour away.
+    // A report clears the mark, and the next reminder is an hour away.
     assert_eq!(device.ask(Report { milli: 8 }).await.unwrap(), 2);
     let now = device.ask(Look).await.unwrap();
     assert_eq!((now.last, now.count, now.silent), (Some(8), 2, false));
@@ -84,11 +84,11 @@ async fn a_device_that_does_not_report_is_marked_though_the_node_restarts() {
 }
 
 #[test]
-fn what_is_stored_keeps_its_bytes() {
+fn stored_encoding_is_stable() {
     golden::<DeviceEvent>(&[
         (&[DeviceEvent::Reported { milli: 300 }], "reported", 1, "d804"),
         (&[DeviceEvent::WentSilent], "went-silent", 1, ""),
     ]);
-    // It is stored with its reminder.
+    // This command is stored with its reminder.
     golden_command(&[(&Overdue, 1, "")]);
 }

@@ -1,6 +1,6 @@
-//! Runs the example twice on one folder.
+//! Runs the example twice in one directory.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::process::Command;
 
@@ -13,15 +13,15 @@ fn hello(dir: &std::path::Path) -> String {
 }
 
 #[test]
-fn the_second_run_finds_what_the_first_one_stored() {
+fn second_run_recovers_state_of_first() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(hello(dir.path()), "it was 0, and now it is 1\n");
     assert_eq!(hello(dir.path()), "it was 1, and now it is 2\n");
 }
 
-/// The README promises it.
+/// The README promises this limit.
 #[test]
-fn it_is_at_most_25_lines_without_imports() {
+fn example_is_at_most_25_lines_without_imports() {
     let no_code = |line: &&str| line.is_empty() || line.starts_with("//") || line.starts_with("#!");
     let lines = SOURCE.lines().map(str::trim).filter(|line| !no_code(line));
     let lines: Vec<_> = lines.filter(|line| !line.starts_with("use ")).collect();

@@ -1,6 +1,6 @@
-//! What customers have paid in. The checkout reserves money here, and then captures or releases it.
+//! Customer accounts. A checkout reserves money here, and later captures or releases it.
 
-#![allow(missing_docs, reason = "the names of fields and variants say what they are")]
+#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::IN_MEMORY;
 
-/// What can happen to an account.
+/// Events of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum AccountEvent {
     #[event(name = "deposited")]
@@ -22,18 +22,18 @@ pub enum AccountEvent {
     Released { order: String },
 }
 
-/// A customer's money.
+/// A customer's balance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub free_cents: u64,
-    /// By order. What is here belongs to nobody until it is captured or released.
+    /// Reserved amounts by order. They cannot be used until they are captured or released.
     pub reserved: BTreeMap<String, u64>,
     pub spent_cents: u64,
-    /// How many orders it was spent on.
+    /// Number of orders paid.
     pub orders_paid: u64,
 }
 
-/// Pays money in.
+/// Deposits money.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = Result<Account, Declined>, name = "deposit")]
 #[serde(deny_unknown_fields)]
@@ -41,7 +41,7 @@ pub struct Deposit {
     pub cents: u64,
 }
 
-/// Sets money aside for an order.
+/// Reserves money for an order.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<(), Declined>, name = "reserve")]
 pub struct Reserve {
@@ -49,14 +49,14 @@ pub struct Reserve {
     pub cents: u64,
 }
 
-/// The order was shipped: what was set aside is the shop's.
+/// Transfers the reserved money to the shop after the order has shipped.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<(), Declined>, name = "capture")]
 pub struct Capture {
     pub order: String,
 }
 
-/// The order came to nothing: what was set aside is free again.
+/// Frees the reserved money after the order has failed.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<(), Declined>, name = "release")]
 pub struct Release {
@@ -67,20 +67,20 @@ pub struct Release {
 #[command(reply = Account, name = "look")]
 pub struct LookAt;
 
-/// Why an account refuses.
+/// Reason why an account rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Declined {
-    #[error("{free_cents} cents are too little")]
+    #[error("insufficient funds: {free_cents} cents available")]
     TooLittle { free_cents: u64 },
-    #[error("so much money there is not")]
+    #[error("the deposit would overflow the account's total")]
     TooMuch,
     #[error("nothing is reserved for order {order}")]
     NotReserved { order: String },
-    #[error("money is reserved for order {order} already")]
+    #[error("money is already reserved for order {order}")]
     Reserved { order: String },
 }
 
-/// All accounts; the key is the customer.
+/// The account entity kind, keyed by customer.
 pub struct Accounts;
 
 impl EventSourced for Accounts {
@@ -113,7 +113,7 @@ impl EventSourced for Accounts {
 
 type Answer = Effect<Accounts, Result<(), Declined>>;
 
-/// An order whose money is to be captured or released must have some.
+/// Persists `event` if money is reserved for `order`, and rejects the command otherwise.
 fn reserved(account: &Account, order: String, event: fn(String) -> AccountEvent) -> Answer {
     match account.reserved.contains_key(&order) {
         true => Accounts::persist(event(order)).reply_with(Ok(())),

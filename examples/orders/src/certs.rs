@@ -1,31 +1,33 @@
-//! `orders certs`: a CA and certificates for a cluster of one's own, and the nodes' configurations.
+//! `orders certs`: generates a CA, node certificates and node configurations for a local cluster.
 
 use std::{error::Error, fmt::Write, fs, net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 use duractor::link::dev::DevCa;
 
-/// A secure cluster on this machine.
+/// Options for a TLS-secured cluster on this machine.
 #[derive(Args, Debug, Clone)]
 pub struct Options {
-    /// The folder for certificates and configurations; made if need be.
+    /// Directory for the certificates and configurations. Created if necessary.
     #[arg(long, value_name = "DIR", default_value = "orders-cluster")]
     pub dir: PathBuf,
-    /// The cluster's name. The certificates carry it: nodes of other clusters are refused.
+    /// Name of the cluster. It is stored in the certificates, so nodes of other clusters are
+    /// rejected.
     #[arg(long, value_name = "NAME", default_value = "orders")]
     pub cluster: String,
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The first node's port for the others; the next ones follow.
+    /// Cluster port of the first node. The other nodes use the following ports.
     #[arg(long, value_name = "PORT", default_value_t = 7001)]
     pub first_port: u16,
 }
 
-/// Makes them and says where they are.
+/// Generates the files and prints the paths of the configurations.
 ///
 /// # Errors
-/// A file cannot be written.
+///
+/// Returns an error if a file cannot be written.
 pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let port = |n: u16| options.first_port + n - 1;
     let addresses = (1..=options.nodes).map(|n| SocketAddr::from(([127, 0, 0, 1], port(n))));
@@ -35,11 +37,12 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Makes the certificates, and a configuration for each of the nodes that listen at these addresses.
-/// Returns the configurations' files.
+/// Writes the certificates and one node configuration per address. Returns the paths of the
+/// configurations.
 ///
 /// # Errors
-/// A file cannot be written.
+///
+/// Returns an error if a file cannot be written.
 pub fn write(options: &Options, addresses: &[SocketAddr]) -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let Options { dir, cluster, .. } = options;
     let ca = DevCa::create(dir.join("certs"), cluster)?;

@@ -1,26 +1,28 @@
-//! Buying an order: a process over the customer's account, the order and the depot.
+//! The checkout saga, which involves the customer's account, the order and the depot.
 //!
-//! The process is an entity with the order's id for a key. Each of its steps is a command that is
-//! *delivered* to another entity, and comes back as an outcome, effectively once; what is decided on it is
-//! an event, in one batch with the next delivery. So it goes on where it was through any crash.
+//! The saga is an entity keyed by the order's ID. Each step is a command that is *delivered* to
+//! another entity and whose outcome comes back, effectively once. The decision on that outcome is
+//! an event, written in one batch with the next delivery, so the saga resumes where it was after
+//! any crash.
 //!
 //! ```text
-//! start ─ reserve money ─ pay the order ─ dispatch ─ ship the order ─ capture the money ─ told: shipped
+//! start ─ reserve money ─ pay the order ─ dispatch ─ ship the order ─ capture the money ─ notice: shipped
 //!              │               │              │             │
-//!           refused         refused      out of stock   cancelled meanwhile
+//!           rejected        rejected     out of stock   cancelled meanwhile
 //!              │               │              │             │
 //!              │               │         cancel the order   take the parcel back
-//!              │               └──────────────┴─────────────┴── release the money ── told: refused
-//!              └───────────────────────────────────────────────────────────────────── told: refused
+//!              │               └──────────────┴─────────────┴── release the money ── notice: rejected
+//!              └──────────────────────────────────────────────────────────────────── notice: rejected
 //! ```
 //!
-//! While nodes are upgraded, a step may be answered in a version that this release cannot read. It was carried
-//! out then, so it is undone with those before it. Only shipping is not: nothing is left to do after it.
+//! During an upgrade, a step's reply may have a version that this release cannot decode. The step
+//! was executed in that case, so it is compensated along with the earlier ones. The exception is
+//! shipping, after which nothing is left to do.
 //!
-//! Steps are not isolated from each other: others see an order that is paid and not shipped yet, and may
-//! cancel it. For all or nothing that nobody sees half-done, there are transactions.
+//! Steps are not isolated: other callers can see an order that is paid but not yet shipped, and may
+//! cancel it. Use a transaction for atomic changes whose intermediate states must not be visible.
 
-#![allow(missing_docs, reason = "the names of fields and variants say what they are")]
+#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
 use duractor::{Outcome, Undelivered, prelude::*};
 use serde::{Deserialize, Serialize};
@@ -32,10 +34,10 @@ use crate::{
     outbox::{Notice, OUTBOX, Outbox, Put},
 };
 
-/// Longest reason that an order is told.
+/// Maximum length of the cancellation reason sent to an order, in bytes.
 const REASON_BYTES: usize = 80;
 
-/// What can happen to a checkout.
+/// Events of a checkout.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum CheckoutEvent {
     #[event(name = "started")]
@@ -48,17 +50,17 @@ pub enum CheckoutEvent {
     Dispatched { tracking: String },
     #[event(name = "shipped")]
     Shipped,
-    /// What was done is to be undone.
+    /// A step failed, and the completed steps must be compensated.
     #[event(name = "failed")]
     Failed { why: String },
-    /// Nothing is left of it.
+    /// The checkout ended with no remaining effect.
     #[event(name = "refused")]
     Refused { why: String },
 }
 
 use CheckoutEvent::{Dispatched, Failed, Paid, Refused, Reserved, Shipped, Started};
 
-/// How far it is.
+/// Progress of a checkout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
@@ -69,26 +71,26 @@ pub enum Stage {
     Dispatching,
     Shipping,
     Undoing,
-    /// The end: all was done.
+    /// Final: all steps succeeded.
     Shipped,
-    /// The other end: nothing was, or it was undone.
+    /// Final: no step succeeded, or the completed steps were compensated.
     Refused,
 }
 
-/// A checkout.
+/// The state of a checkout.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkout {
     pub stage: Stage,
     pub account: String,
     pub amount_cents: u64,
     pub tracking: Option<String>,
-    /// Why it came to nothing.
+    /// Why the checkout failed.
     pub why: Option<String>,
-    /// What was sent.
+    /// The dispatched articles.
     pub pieces: Pieces,
 }
 
-/// Buys the order. The amount is there to catch an order that has changed meanwhile.
+/// Starts the checkout. The amount guards against the order having changed meanwhile.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = Result<Checkout, AlreadyStarted>, name = "start")]
 #[serde(deny_unknown_fields)]
@@ -97,23 +99,24 @@ pub struct Start {
     pub amount_cents: u64,
 }
 
-/// An order is bought once. Where that came to nothing, it may be tried again.
+/// Error returned if the order is already being checked out or has been. A failed checkout can be
+/// retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("the order is being bought, or was")]
+#[error("the order's checkout is already in progress or complete")]
 pub struct AlreadyStarted;
 
 #[derive(Debug, Clone, Command)]
 #[command(reply = Checkout, name = "look")]
 pub struct LookAtCheckout;
 
-/// Why a step did not bring the checkout on.
+/// Failure of a step.
 struct Miss {
     why: String,
-    /// It was carried out all the same: its answer cannot be read.
+    /// Whether the step was executed anyway, but its reply cannot be decoded.
     done: bool,
 }
 
-/// What came of a step, as a command of the checkout.
+/// Defines the commands that carry the outcome of each step back to the checkout.
 macro_rules! outcomes {
     ($($name:ident = $stable:literal of $step:ident;)*) => {$(
         #[derive(Command)]
@@ -127,8 +130,8 @@ macro_rules! outcomes {
         }
 
         impl $name {
-            /// The reply, or why there is none: the step's own refusal, or that it was given up, or that
-            /// it cannot be read.
+            /// Returns the step's successful reply. Fails if the step was rejected or
+            /// dead-lettered, or if its reply cannot be decoded.
             fn reply(&self) -> Result<<<$step as Command>::Reply as Answer>::Good, Miss> {
                 match self.0.reply() {
                     Ok(reply) => reply.answer().map_err(|why| Miss { why, done: false }),
@@ -142,7 +145,7 @@ macro_rules! outcomes {
     )*};
 }
 
-/// A reply that may be a refusal.
+/// A reply that may be a rejection.
 trait Answer {
     type Good;
     fn answer(self) -> Result<Self::Good, String>;
@@ -163,7 +166,7 @@ outcomes! {
     AfterRelease = "after-release" of Release;
 }
 
-/// All checkouts.
+/// The checkout entity kind.
 pub struct Checkouts;
 
 impl EventSourced for Checkouts {
@@ -176,7 +179,7 @@ impl EventSourced for Checkouts {
     fn apply(checkout: &mut Checkout, event: &CheckoutEvent) {
         checkout.stage = match event {
             Started { account, amount_cents } => {
-                // Nothing stays of an earlier one that was refused.
+                // Discard the state of any earlier, failed checkout.
                 let (account, amount_cents) = (account.clone(), *amount_cents);
                 *checkout = Checkout { account, amount_cents, ..Checkout::default() };
                 Stage::Reserving
@@ -209,7 +212,7 @@ impl EventSourced for Checkouts {
 
 type Step = Effect<Checkouts, ()>;
 
-/// The end of a checkout: its last event, and the notice of it.
+/// Ends a checkout by persisting its last event and delivering a notice to the outbox.
 fn end(event: CheckoutEvent, cx: &Context, text: String) -> Step {
     let notice = Notice { order: cx.key().to_owned(), text };
     Checkouts::persist(event).deliver::<Outbox, Put>(OUTBOX, Put { notice }).no_reply()
@@ -220,7 +223,7 @@ fn refuse(why: String, cx: &Context) -> Step {
     end(Refused { why }, cx, text)
 }
 
-/// Undoes what was done: the steps before this one, and this one where it was carried out all the same.
+/// Compensates the earlier steps, and the current one if it was executed anyway.
 fn undo(checkout: &Checkout, Miss { why, done }: Miss, cx: &Context) -> Step {
     let order = cx.key().to_owned();
     let (paid, dispatched) = match checkout.stage {
@@ -305,7 +308,7 @@ impl Handle<AfterShip> for Checkouts {
         let capture = Capture { order: cx.key().to_owned() };
         match after.reply() {
             Err(miss) if !miss.done => undo(checkout, miss, cx),
-            // It is on its way, whether the answer can be read or not.
+            // The order has shipped, whether or not the reply can be decoded.
             _ => end(Shipped, cx, "shipped".to_owned())
                 .deliver::<Accounts, Capture>(&checkout.account, capture),
         }
@@ -316,8 +319,12 @@ impl Handle<AfterRelease> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterRelease, cx: &Context) -> Step {
         let why = checkout.why.clone().unwrap_or_default();
         if let Err(Miss { why: kept, done: false }) = after.reply() {
-            // Somebody must look at it: the money is still set aside.
-            tracing::error!(order = cx.key(), kept, "money is not released");
+            // This needs an operator's attention: the money is still reserved.
+            tracing::error!(
+                order = cx.key(),
+                kept,
+                "failed to release the money reserved for the order"
+            );
         }
         refuse(why, cx)
     }

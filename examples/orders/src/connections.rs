@@ -1,7 +1,7 @@
-//! Connections with clients: how many there are, and how long the service waits for what they send.
+//! Limits on client connections: their number, and how long the service waits for their data.
 //!
-//! `axum::serve` has no such bounds. Clients that open connections and say nothing would then take all files
-//! that the process may have open, and the log could write no more.
+//! `axum::serve` has no such limits. Clients that connect and send nothing could otherwise use up
+//! the process's file descriptors, and the log could no longer write.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -22,13 +22,13 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// The bounds of connections.
+/// Connection limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// So many at once. Others wait until one has ended.
+    /// Maximum number of concurrent connections. Further clients wait until one closes.
     pub count: u32,
-    /// A request's head must be there after so long, counted from the answer to the one before it: so this
-    /// also ends connections that are not used.
+    /// Timeout for receiving a request's headers. It starts at the previous response, so it also
+    /// closes idle connections.
     pub head: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Default for Bounds {
     }
 }
 
-/// Serves until it is told to stop, and then finishes the requests that are under way.
+/// Serves connections until `stop` completes, then finishes the requests in flight.
 pub async fn serve(
     mut listener: TcpListener,
     routes: Router,
@@ -49,9 +49,9 @@ pub async fn serve(
     let places = Arc::new(Semaphore::new(count as usize));
     loop {
         let next = async {
-            // Never closed.
+            // The semaphore is never closed.
             let place = places.clone().acquire_owned().await;
-            // Where no file is left for it, this one waits for a second and tries again.
+            // If no file descriptor is available, this waits for a second and retries.
             let (stream, _) = Listener::accept(&mut listener).await;
             (stream, place)
         };
@@ -67,7 +67,7 @@ pub async fn serve(
         });
     }
     drop(listener);
-    // All places are free once all connections have ended.
+    // All permits are available once every connection has closed.
     let _ = places.acquire_many(count).await;
 }
 
@@ -77,13 +77,13 @@ async fn answer(
     head: Duration,
     stop: Shared<BoxFuture<'static, ()>>,
 ) {
-    // Answers are small: do not wait to fill a packet.
+    // Responses are small, so disable Nagle's algorithm.
     let _ = stream.set_nodelay(true);
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1().timer(TokioTimer::new()).header_read_timeout(head);
     let routes = TowerToHyperService::new(routes);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), routes));
-    // What goes wrong on a connection is for its client to see.
+    // Connection errors are left for the client to notice.
     tokio::select! {
         biased;
         _ = connection.as_mut() => return,
@@ -92,8 +92,8 @@ async fn answer(
     let _ = connection.await;
 }
 
-/// A body that fails where it is not there after this time. It does not end: what was cut off is not to be
-/// taken for whole.
+/// Wraps `body` so that it fails unless it arrives within `time`. It fails rather than ends, so
+/// that a truncated body is not mistaken for a complete one.
 pub fn within(time: Duration, body: Body) -> Body {
     let end = Instant::now() + time;
     Body::from_stream(stream::try_unfold(body.into_data_stream(), move |mut rest| async move {

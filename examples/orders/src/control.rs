@@ -1,8 +1,11 @@
-//! The routes below `/cluster`, by which an operator changes a running cluster; [`operator`](crate::operator)
-//! has the commands that call them. Any node takes them: `Cluster` brings them to whoever can carry them out.
+//! The routes under `/cluster`, through which an operator changes a running cluster.
 //!
-//! They are for operators alone: whoever reaches them can take nodes out of use. They are on the port that
-//! clients use, as all others are. Put a proxy before it that lets nobody else through to `/cluster`.
+//! [`operator`](crate::operator) contains the commands that call them. Any node accepts them, and
+//! `Cluster` forwards them to the node that can execute them.
+//!
+//! These routes are for operators only: any client that reaches them can take nodes out of service.
+//! They are served on the client port like all other routes, so put a proxy in front that restricts
+//! access to `/cluster`.
 
 use axum::{
     Json, Router,
@@ -21,7 +24,7 @@ use serde_json::{Value, json};
 
 use crate::{domain::check_text, error::ApiError, http::Body};
 
-/// What changes a cluster, beside `GET /cluster`, which shows it.
+/// Returns the routes that change a cluster. `GET /cluster`, which shows it, is defined separately.
 pub(crate) fn routes() -> Router<Cluster> {
     Router::new()
         .route("/cluster/plan", get(plan))
@@ -35,7 +38,7 @@ pub(crate) fn routes() -> Router<Cluster> {
         .route("/cluster/nodes/{node}/remove", post(remove))
 }
 
-/// The number in the path: of a node, or of a shard.
+/// Extractor for the node or shard number in the path.
 struct Number<T>(T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Number<T> {
@@ -47,7 +50,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Number<
     }
 }
 
-/// The body `{"reason": ".."}`: the cluster keeps it with the change.
+/// Extractor for the body `{"reason": ".."}`. The cluster stores the reason with the change.
 struct Reason(String);
 
 impl<S: Send + Sync> FromRequest<S> for Reason {
@@ -65,14 +68,15 @@ impl<S: Send + Sync> FromRequest<S> for Reason {
     }
 }
 
-/// What is supposed.
+/// Query parameters of a dry run.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Suppose {
     without: Option<u32>,
 }
 
-/// `GET /cluster/plan?without=2`: what would be moved now, or once that node is decommissioned. Nothing is.
+/// `GET /cluster/plan?without=2`: returns the moves that would be made now, or after
+/// decommissioning that node. Moves nothing.
 async fn plan(
     State(cluster): State<Cluster>,
     suppose: Result<Query<Suppose>, QueryRejection>,
@@ -85,7 +89,7 @@ async fn plan(
     Ok(Json(cluster.plan_if(what_if).await?))
 }
 
-/// `POST /cluster/pause`. This and what follows is answered with what would be moved from now on.
+/// `POST /cluster/pause`. This and the following routes respond with the resulting rebalance plan.
 async fn pause(
     State(cluster): State<Cluster>,
     Reason(reason): Reason,
@@ -112,7 +116,7 @@ async fn unpause(
     Ok(Json(cluster.plan().await?))
 }
 
-/// Who is to lead a shard; nobody in particular without a node.
+/// The preferred leader of a shard. Without a node, the preference is cleared.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Lead {
@@ -120,8 +124,9 @@ struct Lead {
     reason: String,
 }
 
-/// `POST /cluster/shards/{shard}/leader`. The cluster hands the shard over by itself, a moment later.
-/// (`Cluster::hand_over` does so at once, and then the shard goes back for balance.)
+/// `POST /cluster/shards/{shard}/leader`. The cluster hands off the shard shortly afterwards.
+///
+/// `Cluster::hand_over` would do so immediately, but rebalancing would then move the shard back.
 async fn lead(
     State(cluster): State<Cluster>,
     Number(shard): Number<u16>,
@@ -129,8 +134,8 @@ async fn lead(
 ) -> Result<Json<Forecast>, ApiError> {
     check_text("reason", &reason)?;
     let (shard, node) = (ShardId(shard), node.map(NodeId));
-    // The cluster would take such a wish and pass it over. (Where this node has no replica itself, it does not
-    // know the voters.)
+    // The cluster would accept a preference for a non-voter and then ignore it. This node knows the
+    // voters only if it has a replica of the shard.
     let voters = cluster.groups().group(shard).voters;
     if let Some(node) = node
         && !voters.is_empty()
@@ -142,8 +147,10 @@ async fn lead(
     Ok(Json(cluster.plan().await?))
 }
 
-/// `POST /cluster/nodes/{node}/drain`: answered when the node leads nothing. It keeps its replicas. A repeat
-/// changes nothing, and says whether the node may be stopped by now.
+/// `POST /cluster/nodes/{node}/drain`: responds once the node leads no shards. The node keeps its
+/// replicas.
+///
+/// Repeating the request changes nothing, and reports whether the node is safe to stop yet.
 async fn drain(
     State(cluster): State<Cluster>,
     Number(node): Number<u32>,
@@ -152,8 +159,10 @@ async fn drain(
     Ok(Json(cluster.drain(NodeId(node), DrainMode::Leaderships, &reason).await?))
 }
 
-/// `POST /cluster/nodes/{node}/decommission`: answered when the node keeps nothing, or after
-/// `timing.operation_timeout_ms` with what it keeps still. It goes on by itself, and a repeat waits on.
+/// `POST /cluster/nodes/{node}/decommission`: responds once the node has no replicas, or after
+/// `timing.operation_timeout_ms` with the replicas that remain.
+///
+/// Decommissioning continues in the background, and repeating the request resumes waiting.
 async fn decommission(
     State(cluster): State<Cluster>,
     Number(node): Number<u32>,
@@ -180,7 +189,7 @@ async fn resume(
     Ok(Json(json!({ "status": "ok" })))
 }
 
-/// `POST /cluster/nodes/{node}/remove`, of one that is down.
+/// `POST /cluster/nodes/{node}/remove`: removes a node that is down.
 async fn remove(
     State(cluster): State<Cluster>,
     Number(node): Number<u32>,
@@ -188,7 +197,7 @@ async fn remove(
 ) -> Result<Json<Value>, ApiError> {
     let removed = cluster.remove(NodeId(node), false, &reason).await;
     removed.map_err(|error| match error {
-        // The framework's words are for a node that is to be replaced.
+        // The framework's message is worded for a node that is being replaced.
         ClusterError::Refused(Refusal::StillUp { node }) => {
             let text = format!("node {node} is up: stop it first");
             ApiError::new(StatusCode::CONFLICT, "still-up", text)
@@ -209,7 +218,7 @@ impl From<ClusterError> for ApiError {
     }
 }
 
-/// What waiting does not change. Nothing has happened then.
+/// Returns the status and code for a permanent rejection, which has had no effect.
 fn refused(refusal: &Refusal) -> Option<(StatusCode, &'static str)> {
     Some(match refusal {
         Refusal::UnknownNode { .. } => (StatusCode::NOT_FOUND, "no-such-node"),

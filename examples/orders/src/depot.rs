@@ -1,19 +1,19 @@
-//! What is in stock, and what was sent away.
+//! The depot: articles in stock and dispatched parcels.
 
-#![allow(missing_docs, reason = "the names of fields and variants say what they are")]
+#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
 use std::collections::BTreeMap;
 
 use duractor::prelude::*;
 use serde::{Deserialize, Serialize};
 
-/// The one depot's key.
+/// Key of the only depot.
 pub const DEPOT: &str = "main";
 
-/// Articles and how many of each.
+/// Articles and their quantities.
 pub type Pieces = Vec<(String, u32)>;
 
-/// What can happen in a depot.
+/// Events of a depot.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum DepotEvent {
     #[event(name = "stocked")]
@@ -24,18 +24,18 @@ pub enum DepotEvent {
     TakenBack { order: String, pieces: Pieces },
 }
 
-/// A depot.
+/// The state of a depot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Depot {
     pub stock: BTreeMap<String, u64>,
-    /// Parcels that were sent.
+    /// Number of parcels dispatched.
     pub parcels: u64,
-    /// And those of them that were taken back.
+    /// Number of dispatched parcels that were taken back.
     pub taken_back: u64,
 }
 
-/// More pieces have come. Answered with how many there are of this article, not with the whole depot: an answer
-/// is stored with its request's id.
+/// Adds stock. Replies with the article's new quantity rather than the whole depot, because a reply
+/// is stored with its request ID.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = u64, name = "stock")]
 #[serde(deny_unknown_fields)]
@@ -44,10 +44,11 @@ pub struct Stock {
     pub pieces: u64,
 }
 
-/// Sends an order's pieces, all or none. Answered with the parcel's number.
+/// Dispatches all of an order's pieces or none. Replies with the parcel's tracking number.
 ///
-/// Its reply never gets another version: another answer takes another command. A checkout that cannot read whether the
-/// pieces have left has them taken back, and the depot does not know whether they were sent.
+/// This reply must never get a new version; define a new command instead. A checkout that cannot
+/// decode the reply has the pieces taken back, and the depot does not know whether they were
+/// dispatched.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<String, OutOfStock>, name = "dispatch")]
 pub struct Dispatch {
@@ -55,7 +56,7 @@ pub struct Dispatch {
     pub pieces: Pieces,
 }
 
-/// An order's parcel was stopped: the pieces are in stock again.
+/// Returns the pieces of a stopped parcel to stock.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (), name = "take-back")]
 pub struct TakeBack {
@@ -67,14 +68,14 @@ pub struct TakeBack {
 #[command(reply = Depot, name = "look")]
 pub struct LookInto;
 
-/// The depot refuses.
+/// Error returned if the depot does not have enough of an article.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{sku:?} is out of stock")]
 pub struct OutOfStock {
     pub sku: String,
 }
 
-/// All depots.
+/// The depot entity kind.
 pub struct Depots;
 
 impl EventSourced for Depots {
@@ -106,8 +107,9 @@ impl EventSourced for Depots {
         }
     }
 
-    /// Every checkout is a sender of its own, and is remembered for two hours: there is room for 27 a second.
-    /// All of them are in each snapshot, which may come to 15 MB: so there are few snapshots.
+    /// Every checkout is a separate sender and is remembered for two hours, so the limit allows 27
+    /// checkouts per second. Each snapshot contains all senders and can reach 15 MB, so snapshots
+    /// are infrequent.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(10_000).senders(200_000)
     }

@@ -1,34 +1,35 @@
-//! What an order is: its events, its commands and its rules.
+//! The order entity: its events, commands and rules.
 //!
-//! Everything here is pure: nothing waits, reads a clock or knows of HTTP. That is what lets the
-//! framework replay the events in every recovery, and a test call any of it directly.
+//! Everything here is pure: nothing waits, reads a clock or depends on HTTP. This lets the
+//! framework replay the events in every recovery, and lets tests call any of it directly.
 
-#![allow(missing_docs, reason = "the names of fields and variants say what they are")]
+#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
 use std::fmt;
 
 use duractor::prelude::*;
 use serde::{Deserialize, Serialize};
 
-/// Most lines of an order.
+/// Maximum number of lines in an order.
 pub const MAX_LINES: usize = 100;
-/// Most pieces of one article in an order.
+/// Maximum quantity of one article in an order.
 pub const MAX_QUANTITY: u32 = 10_000;
-/// The highest price of a piece: a million, in cents.
+/// Maximum unit price, in cents: one million currency units.
 pub const MAX_UNIT_CENTS: u64 = 100_000_000;
-/// Longest name of a customer, article, parcel or reason, in bytes.
+/// Maximum length of a customer name, SKU, tracking number or reason, in bytes.
 pub const MAX_TEXT_BYTES: usize = 100;
-/// Most entities of a kind that stay in memory on a node. Whoever asks for an order brings it there, also
-/// where there is no such order, and each takes 12 KB: so requests for ids at random fill 120 MB, and not the
-/// machine.
+/// Maximum number of entities of one kind in memory on a node.
+///
+/// Any request activates its order, even if the order does not exist, and each takes 12 KB. With
+/// this limit, requests for random IDs use 120 MB instead of exhausting memory.
 pub const IN_MEMORY: usize = 10_000;
 
-// ── Events: what happened. They are stored, so every later release must still read them. ─────────
+// Events: what happened. They are stored, so every later release must be able to read them.
 
-/// What can happen to an order.
+/// Events of an order.
 ///
-/// `Event` is how they are stored: by name, version and fields, in whatever order they are written
-/// here. `Serialize` has nothing to do with that; it is how the order's history looks in JSON.
+/// `Event` defines how they are stored: by name, version and fields, regardless of their order
+/// here. `Serialize` is unrelated to storage; it defines the JSON form of the order's history.
 #[derive(Debug, Clone, PartialEq, Eq, Event, Serialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum OrderEvent {
@@ -48,7 +49,7 @@ pub enum OrderEvent {
 
 use OrderEvent::{Cancelled, LineAdded, LineRemoved, Paid, Placed, Shipped};
 
-// ── State: what the events add up to. It is never stored but in snapshots, which can be remade. ──
+// State: the result of applying the events. It is stored only in snapshots, which can be rebuilt.
 
 /// An order that was placed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ pub struct Order {
     pub lines: Vec<Line>,
 }
 
-/// How far an order is.
+/// Status of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Status {
@@ -79,7 +80,7 @@ impl fmt::Display for Status {
     }
 }
 
-/// So many pieces of an article, at so much each.
+/// An order line: an article, its quantity and its unit price.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Line {
@@ -89,7 +90,7 @@ pub struct Line {
 }
 
 impl Order {
-    /// What the order costs, in cents. The limits above keep it far from overflowing.
+    /// Returns the total price in cents. The limits above keep it far from overflowing.
     #[must_use]
     pub fn total_cents(&self) -> u64 {
         self.lines.iter().map(|line| u64::from(line.quantity) * line.unit_cents).sum()
@@ -100,13 +101,12 @@ impl Order {
     }
 }
 
-// ── Commands: what can be asked of an order. ──────────────────────────────────────────────────────
-// Each is also the JSON body of its request: that is what `Deserialize` is for.
+// Commands: requests to an order. `Deserialize` lets each also serve as a JSON request body.
 
-/// What a command is answered with: the order as it is then, or why the order refuses.
+/// Reply to a command: the resulting order, or the reason for the rejection.
 ///
-/// A refusal by the order's own rules is a reply like any other. Errors of the framework (busy,
-/// shutting down, a full disk) come beside it, as `AskError`.
+/// A rejection by the order's own rules is an ordinary reply. Framework errors (busy, shutting
+/// down, a full disk) are returned separately, as `AskError`.
 pub type OrderReply = Result<Order, Refused>;
 
 /// Places the order.
@@ -119,7 +119,7 @@ pub struct Place {
     pub lines: Vec<Line>,
 }
 
-/// Adds pieces of an article; those of an article that is in the order already add up.
+/// Adds a line. If the article is already in the order, the quantities add up.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = OrderReply)]
 #[serde(transparent)]
@@ -127,14 +127,14 @@ pub struct AddLine {
     pub line: Line,
 }
 
-/// Takes an article out of the order.
+/// Removes an article from the order.
 #[derive(Debug, Clone, Command)]
 #[command(reply = OrderReply)]
 pub struct RemoveLine {
     pub sku: String,
 }
 
-/// Pays the whole order. The amount is there to catch an order that has changed meanwhile.
+/// Pays for the whole order. The amount guards against the order having changed meanwhile.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = OrderReply)]
 #[serde(deny_unknown_fields)]
@@ -142,7 +142,7 @@ pub struct Pay {
     pub amount_cents: u64,
 }
 
-/// Says that the paid order is on its way.
+/// Marks a paid order as shipped.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = OrderReply)]
 #[serde(deny_unknown_fields)]
@@ -150,7 +150,7 @@ pub struct Ship {
     pub tracking: String,
 }
 
-/// Cancels an order that is not shipped.
+/// Cancels an order that has not shipped.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = OrderReply)]
 #[serde(deny_unknown_fields)]
@@ -158,33 +158,36 @@ pub struct Cancel {
     pub reason: String,
 }
 
-/// Asks for the order as it is.
+/// Returns the current order.
 #[derive(Debug, Clone, Command)]
 #[command(reply = OrderReply)]
 pub struct Read;
 
-/// Why an order refuses a command. Nothing has happened then.
+/// Reason why an order rejects a command. The command has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
     #[error("there is no such order")]
     NoSuchOrder,
-    #[error("the order was placed already")]
+    #[error("the order has already been placed")]
     AlreadyPlaced,
-    #[error("the order is {0}: this cannot be done any more, or not yet")]
+    #[error("the order is {0}, so this operation is not allowed")]
     WrongStatus(Status),
     #[error("the order has no line for {sku:?}")]
     NoSuchLine { sku: String },
     #[error("the order has no lines")]
     Empty,
-    #[error("{sku:?} is in the order at {unit_cents} cents, and an article has one price")]
+    #[error(
+        "{sku:?} is already in the order at {unit_cents} cents, and an article can have only one \
+         price"
+    )]
     OtherPrice { sku: String, unit_cents: u64 },
-    #[error("the order costs {total_cents} cents, and it is paid as a whole")]
+    #[error("the order costs {total_cents} cents and must be paid in full")]
     WrongAmount { total_cents: u64 },
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
 }
 
-// ── Rules: what a command makes happen, or why not. ───────────────────────────────────────────────
+// Rules: the events that a command produces, or the reason for rejecting it.
 
 type Decision = Result<Vec<OrderEvent>, Refused>;
 
@@ -194,7 +197,7 @@ impl Place {
             return Err(Refused::AlreadyPlaced);
         }
         check_text("customer", &self.customer)?;
-        // The lines are tried out on an order that is not placed yet: they must fit together too.
+        // Apply the lines to a draft order, because they must also be consistent with each other.
         let mut draft = Some(Order::new(self.customer.clone()));
         let mut events = vec![Placed { customer: self.customer }];
         for line in self.lines {
@@ -293,18 +296,18 @@ fn check_range(
     }
     let (least, most) = allowed.into_inner();
     if most < least {
-        return Err(invalid(field, "there is no room for more in this line"));
+        return Err(invalid(field, "this line already has the maximum quantity"));
     }
-    Err(invalid(field, format!("must be {least} to {most}")))
+    Err(invalid(field, format!("must be between {least} and {most}")))
 }
 
 fn invalid(field: &str, problem: impl Into<String>) -> Refused {
     Refused::Invalid { field: field.to_owned(), problem: problem.into() }
 }
 
-// ── The entity: ties events, state and commands together. ─────────────────────────────────────────
+// The entity: ties events, state and commands together.
 
-/// All orders. One order is `node.entity::<Orders>(id)`.
+/// The order entity kind. Use `node.entity::<Orders>(id)` to get one order.
 pub struct Orders;
 
 impl EventSourced for Orders {
@@ -314,7 +317,7 @@ impl EventSourced for Orders {
     type Event = OrderEvent;
     type Commands = (Place, AddLine, RemoveLine, Pay, Ship, Cancel, Read);
 
-    /// Decides nothing: what is in an event has happened.
+    /// Applies an event without validating it, because the event has already happened.
     fn apply(state: &mut Option<Order>, event: &OrderEvent) {
         if let Placed { customer } = event {
             *state = Some(Order::new(customer.clone()));
@@ -339,8 +342,8 @@ impl EventSourced for Orders {
         }
     }
 
-    /// A long order recovers from its newest snapshot and the events after it. The requests that an order
-    /// remembers are kept with their answers, which are whole orders: so it remembers few.
+    /// A long order recovers from its latest snapshot and the events after it. Remembered requests
+    /// are stored with their replies, which are whole orders, so only a few are kept.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(50).active_limit(IN_MEMORY).dedup_count(100)
     }
@@ -348,8 +351,8 @@ impl EventSourced for Orders {
 
 type Answer = Effect<Orders, OrderReply>;
 
-/// The effect of a decision: its events are written together, and the answer is the order after
-/// them. The caller hears it when the events are on disk.
+/// Converts a decision to an effect. Its events are written atomically, and the reply is the
+/// resulting order. The caller receives the reply once the events are on disk.
 fn effect(decision: Decision) -> Answer {
     match decision {
         Ok(events) => Orders::persist_all(events).reply(|order| find(order).cloned()),
@@ -357,7 +360,7 @@ fn effect(decision: Decision) -> Answer {
     }
 }
 
-// `handle` of each command: the state and the command in, an effect out.
+// One handler per command: each takes the state and the command, and returns an effect.
 
 impl Handle<Place> for Orders {
     fn handle(&self, order: &Option<Order>, command: Place, _: &Context) -> Answer {

@@ -1,5 +1,5 @@
-//! Errors as clients see them: a status code, and
-//! `{"error": {"code": "for programs", "message": "for people"}}`.
+//! HTTP error responses: a status code, and the body `{"error": {"code": "for programs", "message":
+//! "for people"}}`.
 
 use std::error::Error;
 
@@ -14,10 +14,10 @@ use serde_json::json;
 
 use crate::domain::Refused;
 
-/// After how many seconds a client should try again, where trying again may help.
+/// Value of the `Retry-After` header on errors for which a retry may succeed.
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// An error as a client sees it.
+/// An HTTP error response.
 #[derive(Debug)]
 pub struct ApiError {
     status: StatusCode,
@@ -26,18 +26,19 @@ pub struct ApiError {
 }
 
 impl ApiError {
-    /// An error with this status; `code` is for programs and never changes.
+    /// Creates an error with this status. `code` is machine-readable and never changes.
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into() }
     }
 
-    /// The idempotency key cannot be used.
+    /// Creates the error for an invalid idempotency key.
     pub fn bad_key(problem: &str) -> Self {
         let message = format!("Idempotency-Key: {problem}");
         Self::new(StatusCode::BAD_REQUEST, "bad-idempotency-key", message)
     }
 
-    /// A request got no answer. Its client is told whether it may have taken effect all the same.
+    /// Creates the error for a request that got no reply. Its code says whether the request may
+    /// have taken effect.
     pub(crate) fn no_answer(effect: TookEffect, message: String) -> Self {
         let code = match effect {
             TookEffect::None => "unavailable",
@@ -46,10 +47,10 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
     }
 
-    /// What no client can do anything about. The details are for the log.
+    /// Creates the error for a failure that the client cannot fix. The details are only logged.
     pub(crate) fn internal(error: &dyn Error) -> Self {
-        tracing::error!(%error, "a request failed");
-        let text = "the service failed on this request, and has logged why";
+        tracing::error!(%error, "request failed with an internal error");
+        let text = "internal error; the cause has been logged";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", text)
     }
 }
@@ -66,7 +67,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// The order's own refusals.
+/// Maps rejections by the order's own rules.
 impl From<Refused> for ApiError {
     fn from(refused: Refused) -> Self {
         let (status, code) = match &refused {
@@ -83,23 +84,24 @@ impl From<Refused> for ApiError {
     }
 }
 
-/// The framework's errors. Each of them knows whether the command may have taken effect, and whether to try
-/// again: that decides what the client is told.
+/// Maps framework errors, according to whether the command may have taken effect and whether a
+/// retry may succeed.
 impl From<AskError> for ApiError {
     fn from(error: AskError) -> Self {
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         let is_unknown = error.effect() == TookEffect::Unknown;
         match &error {
-            // To repeat it is of no use; and once the key is forgotten, it would be carried out again.
+            // Retrying is useless, and once the key is forgotten it would execute the command
+            // again.
             _ if is_unknown && !error.may_pass() => {
-                let text = "the request was carried out, and its answer cannot be read: look what \
-                            came of it, and do not repeat it";
+                let text = "the request was executed, but its reply cannot be decoded; check its \
+                            result, and do not retry it";
                 Self::new(StatusCode::CONFLICT, "answer-unreadable", text)
             }
             _ if is_unknown => {
                 let message = format!(
-                    "{error}; it may have taken effect: repeat it with the same Idempotency-Key, or \
-                     look first if it had none"
+                    "{error}; the request may have taken effect: retry it with the same \
+                     Idempotency-Key or, if it had none, check its result first"
                 );
                 Self::new(unavailable, "outcome-unknown", message)
             }
@@ -108,15 +110,15 @@ impl From<AskError> for ApiError {
             }
             AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
             _ if error.may_pass() => Self::new(unavailable, "unavailable", error.to_string()),
-            // There can be no entity of that name.
+            // The ID is not a valid entity key.
             AskError::InvalidId(_) => {
                 Self::new(StatusCode::BAD_REQUEST, "bad-id", error.to_string())
             }
             AskError::RequestIdReused(_) => {
-                let text = "the Idempotency-Key was used before for another kind of request";
+                let text = "the Idempotency-Key was already used for a different kind of request";
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", text)
             }
-            // Not a matter of time: somebody must look at it.
+            // Not transient: this needs an operator's attention.
             _ => Self::internal(&error),
         }
     }
@@ -124,7 +126,8 @@ impl From<AskError> for ApiError {
 
 impl From<JsonRejection> for ApiError {
     fn from(rejection: JsonRejection) -> Self {
-        // 400: no JSON. 422: JSON of another shape. 413: too large. 415: not said to be JSON.
+        // 400: malformed JSON. 422: JSON of the wrong shape. 413: too large. 415: content type is
+        // not JSON.
         let code = match rejection.status() {
             StatusCode::BAD_REQUEST => "bad-json",
             StatusCode::UNPROCESSABLE_ENTITY => "invalid",

@@ -1,4 +1,4 @@
-//! Orders over HTTP: each request is one command to one order.
+//! The HTTP API for orders. Each request is one command to one order.
 
 use std::time::Duration;
 
@@ -27,25 +27,25 @@ use crate::{
     error::ApiError,
 };
 
-/// Largest body of a request, in bytes: the largest order fits in it.
+/// Maximum size of a request body, in bytes. The largest order fits.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
-/// So long a request's body may take to arrive.
+/// Timeout for receiving a request body.
 const ARRIVAL: Duration = Duration::from_secs(30);
-/// Most events in one answer of an order's history.
+/// Maximum number of events in one page of an order's history.
 pub const MAX_HISTORY: u64 = 1000;
 
-/// A client's time: for so long a command looks for its order's node, as when that was just killed and
-/// the next one is not elected yet.
+/// Command timeout. A command keeps looking for its order's node this long, for example when that
+/// node was just killed and no successor is elected yet.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// So long the service may take to be found well.
+/// Timeout of the health check.
 const HEALTHY: Duration = Duration::from_secs(2);
 
-/// Says which node of a cluster ran the order, by its number.
+/// Response header with the number of the cluster node that ran the order.
 pub const SERVED_BY: HeaderName = HeaderName::from_static("served-by");
 
-/// All routes, served by this node's orders and, in a cluster, by those of the others. `more` are those beside
-/// orders.
+/// Returns all routes. They are served by orders on this node or, in a cluster, on any node. `more`
+/// adds the routes that are not about orders.
 pub fn router(node: Node, more: Router) -> Router {
     let orders: Router = Router::new()
         .route("/alive", get(alive))
@@ -59,12 +59,12 @@ pub fn router(node: Node, more: Router) -> Router {
         .route("/orders/{id}/ship", post(command::<Ship>))
         .route("/orders/{id}/cancel", post(command::<Cancel>))
         .with_state(node);
-    // What follows holds for the routes that are there by now.
+    // The fallbacks and layers below apply to the routes added so far.
     orders
         .merge(more)
         .fallback(async || ApiError::new(StatusCode::NOT_FOUND, "not-found", "no such resource"))
         .method_not_allowed_fallback(async || {
-            let text = "the resource does not take this method";
+            let text = "the resource does not support this method";
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", text)
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
@@ -75,7 +75,7 @@ async fn in_time(request: Request) -> Request {
     request.map(|body| within(ARRIVAL, body))
 }
 
-/// An order as it is shown.
+/// JSON representation of an order.
 #[derive(Serialize)]
 struct View<'a> {
     id: &'a str,
@@ -91,23 +91,24 @@ fn view(code: StatusCode, id: &str, order: &Order) -> Response {
     (code, Json(View { id, customer, status: *status, lines, total_cents })).into_response()
 }
 
-/// The order that a request is about, and the request's idempotency key.
+/// The order that a request targets, and the request's idempotency key.
 struct Target {
     order: EntityRef<Orders>,
     key: Key,
 }
 
 impl Target {
-    /// Asks the order. Under its key the framework carries the command out once: a repeat, by the
-    /// client or by the framework itself where a node died under way, gets the answer that the first
-    /// one got.
+    /// Sends a command to the order.
+    ///
+    /// The framework executes it once per key. A retry, whether by the client or by the framework
+    /// after a node failure, gets the original reply.
     async fn ask<C>(&self, command: C) -> Result<Order, ApiError>
     where
         C: Command<Reply = OrderReply>,
         Orders: Handle<C>,
     {
         let id = self.key.request()?;
-        // Two kinds of failure: the framework's, and the order's own refusal.
+        // There are two kinds of failure: a framework error, and a rejection by the order.
         Ok(self.order.ask(command).request_id(id).timeout(PATIENCE).await??)
     }
 
@@ -129,7 +130,7 @@ impl FromRequestParts<Node> for Target {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, node: &Node) -> Result<Self, ApiError> {
-        /// Any path with an order's id in it.
+        /// Parameters of any path that contains an order ID.
         #[derive(Deserialize)]
         struct Named {
             id: String,
@@ -140,11 +141,11 @@ impl FromRequestParts<Node> for Target {
     }
 }
 
-/// The header `Idempotency-Key`, where the request has one: the command's request id.
+/// The optional `Idempotency-Key` header, used as the command's request ID.
 pub(crate) struct Key(Option<RequestId>);
 
 impl Key {
-    /// The request id; a random one where the request has no key.
+    /// Returns the request ID, or a random one if the request has no key.
     pub(crate) fn request(&self) -> Result<RequestId, ApiError> {
         let id = self.0.clone().map_or_else(|| RequestId::new(&random_id()), Ok);
         id.map_err(|error| ApiError::bad_key(&error.to_string()))
@@ -163,7 +164,7 @@ impl<S: Sync> FromRequestParts<S> for Key {
     }
 }
 
-/// A JSON body, with our errors in place of axum's.
+/// A JSON body extractor that returns this service's errors instead of axum's.
 pub(crate) struct Body<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
@@ -188,9 +189,11 @@ async fn place(
     Ok((location, target.answer(StatusCode::CREATED, &order)).into_response())
 }
 
-/// A new order's id. Each entity remembers the requests that it has answered, so a repeated request
-/// must find the entity of the first: the id is made from the key. (Where clients do not trust each
-/// other, put the client's name in as well.)
+/// Returns the ID for a new order.
+///
+/// Each entity remembers the requests that it has handled, so a retry must reach the same entity as
+/// the original request. The ID is therefore derived from the key. If clients do not trust each
+/// other, include the client's name too.
 fn new_id(key: &Key) -> String {
     match key {
         Key(Some(key)) => format!("{:032x}", xxh3_128(key.as_str().as_bytes())),
@@ -198,7 +201,7 @@ fn new_id(key: &Key) -> String {
     }
 }
 
-/// Every request whose body is the command.
+/// Handles any request whose body is the command.
 async fn command<C>(target: Target, Body(command): Body<C>) -> Result<Response, ApiError>
 where
     C: Command<Reply = OrderReply> + DeserializeOwned,
@@ -215,8 +218,8 @@ async fn remove_line(
     answer(target, RemoveLine { sku }).await
 }
 
-/// `GET /orders/{id}`. A read goes through the entity too, so it sees everything that was
-/// acknowledged before.
+/// `GET /orders/{id}`. Reads go through the entity too, so they see every previously acknowledged
+/// write.
 async fn read(target: Target) -> Result<Response, ApiError> {
     answer(target, Read).await
 }
@@ -230,7 +233,7 @@ where
     Ok(target.answer(StatusCode::OK, &order))
 }
 
-/// Which part of the history.
+/// Query parameters that select a page of the history.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Page {
@@ -238,7 +241,7 @@ struct Page {
     from: u64,
     #[serde(default = "Page::most")]
     limit: u64,
-    /// As far as this node has it, whoever runs the order.
+    /// Whether to read from this node's replica, regardless of which node runs the order.
     #[serde(default)]
     local: bool,
 }
@@ -253,18 +256,18 @@ impl Page {
     }
 }
 
-/// A part of the history.
+/// A page of the history.
 #[derive(Serialize)]
 struct History<'a> {
     id: &'a str,
     events: Vec<Entry>,
 }
 
-/// An event as it is shown.
+/// JSON representation of an event.
 #[derive(Serialize)]
 struct Entry {
     seq: u64,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     time_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     idempotency_key: Option<String>,
@@ -272,8 +275,8 @@ struct Entry {
     event: OrderEvent,
 }
 
-/// `GET /orders/{id}/history?from=1&limit=1000&local=false`. The events are read from the journal: what made
-/// the order is there, nothing is written a second time for an audit.
+/// `GET /orders/{id}/history?from=1&limit=1000&local=false`. The events are read from the journal,
+/// so no separate audit log is needed.
 async fn history(
     target: Target,
     page: Result<Query<Page>, QueryRejection>,
@@ -296,13 +299,14 @@ async fn history(
         .collect();
     let id = target.order.id().clone();
     if events.is_empty() && !local {
-        // No such order, or nothing on this page?
+        // Distinguish a missing order from an empty page.
         target.ask(Read).await?;
     }
     Ok(Json(History { id: id.key(), events }).into_response())
 }
 
-/// `GET /alive`. Whether this process is to be restarted: what others do does not count.
+/// `GET /alive`: the liveness probe, which reports whether this process should be restarted. It
+/// does not depend on other nodes.
 async fn alive(State(node): State<Node>) -> Result<Response, ApiError> {
     match node.entity::<Orders>("health")?.ask(Read).stale().await {
         Err(error @ (AskError::NodeFailed { .. } | AskError::ShuttingDown)) => Err(error.into()),
@@ -310,10 +314,10 @@ async fn alive(State(node): State<Node>) -> Result<Response, ApiError> {
     }
 }
 
-/// `GET /health`. Reads an order that is never placed: that is refused as soon as the node takes no
-/// commands, and while no node does.
+/// `GET /health`: the readiness probe. Reads an order that is never placed, which fails if this
+/// node accepts no commands or no node can serve the order.
 async fn health(State(node): State<Node>) -> Result<Response, ApiError> {
-    // The reply is the order's refusal; that there is a reply is what counts.
+    // The reply is a rejection by the order. Only the fact that there is a reply matters.
     let _ = node.entity::<Orders>("health")?.ask(Read).timeout(HEALTHY).await?;
     Ok(Json(json!({ "status": "ok" })).into_response())
 }

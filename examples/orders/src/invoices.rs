@@ -1,13 +1,13 @@
-//! The book of invoices: a file that all nodes write to, one at a time.
+//! The invoice book: a file that all nodes write to, one at a time.
 //!
-//! A lock of the cluster says whose turn it is, and its fencing token goes into the file with each
-//! line. A holder that stood still while its lease ran out may come back and write: the file refuses a
-//! token that is not higher than the last one in it. So numbers are given without a gap, and none twice,
-//! whatever becomes of the nodes.
+//! A cluster lock decides which node may write, and its fencing token is stored with each line. A
+//! holder that stalled while its lease expired may resume and try to write, so the file rejects a
+//! token that is not higher than the last one in it. Invoice numbers therefore have no gaps or
+//! duplicates, whatever happens to the nodes.
 //!
-//! What looks at the token must be the thing that is written to, in one step with the write. Here that is
-//! [`Book::enter`], under the operating system's lock of the file: good for processes of one machine. Over
-//! a network it would be the server that has the file.
+//! The token must be checked by the resource being written to, atomically with the write. Here,
+//! [`Book::enter`] does so under an OS file lock, which works for processes on one machine. Over a
+//! network, the server that holds the file would do the check.
 
 use std::{
     fs::{File, OpenOptions},
@@ -20,72 +20,80 @@ use duractor::{CoordinationError, Env, Node};
 
 /// The lock's name.
 const LOCK: &str = "invoices";
-/// So long a request waits for its turn.
+/// How long a request waits for the lock.
 const TURN: Duration = Duration::from_secs(4);
-/// So long after its last sign of life the turn of a node that died is over. Some times what a failover
-/// takes, about a second; a node that is busy for longer loses its turn, and its token is stale then.
+/// How long after its last heartbeat a dead node loses the lock.
+///
+/// This is a few times the duration of a failover, which takes about a second. A node that stalls
+/// for longer loses the lock, and its token becomes stale.
 pub(crate) const LEASE: Duration = Duration::from_secs(3);
 
-/// Why an order has no invoice.
+/// Error returned when an invoice cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub enum InvoiceError {
-    /// A later holder has written. Nothing was.
-    #[error("token {token} is stale: the book has {last}")]
+    /// A later lock holder has already written. Nothing was written.
+    #[error("fencing token {token} is stale: the invoice book already has token {last}")]
     Stale {
-        /// The token that was refused.
+        /// The rejected token.
         token: u64,
-        /// The highest in the book.
+        /// The highest token in the book.
         last: u64,
     },
-    /// The lock cannot be had now. Nothing was written.
+    /// The lock could not be acquired. Nothing was written.
     #[error(transparent)]
     Lock(#[from] CoordinationError),
-    /// The book cannot be read or written. What was written of a line is cut off by the next one.
-    #[error("the book of invoices: {0}")]
+    /// The book cannot be read or written. A partially written line is truncated by the next write.
+    #[error("cannot access the invoice book: {0}")]
     File(#[from] io::Error),
 }
 
-/// The file. Each line is an invoice: `number token order`.
+/// The invoice file. Each line is one invoice: `number token order`.
 #[derive(Debug, Clone)]
 pub struct Book {
     path: PathBuf,
 }
 
-/// A line of the book.
+/// One line of the book.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invoice {
-    /// Counted from 1.
+    /// The invoice number, starting at 1.
     pub number: u64,
-    /// The lock's fencing token under which it was written.
+    /// The fencing token under which the invoice was written.
     pub token: u64,
-    /// What it is for.
+    /// The order's ID.
     pub order: String,
 }
 
 impl Book {
-    /// The book in this file, which need not exist.
+    /// Creates a book backed by the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// The order's invoice, written if there is none: under the cluster's lock.
+    /// Returns the order's invoice, writing it under the cluster lock if there is none.
     ///
     /// # Errors
-    /// [`InvoiceError`]: try again; an order that has its invoice gets the same one.
+    ///
+    /// Returns an [`InvoiceError`]. Retrying is safe, because an order that already has an invoice
+    /// gets the same one.
     pub async fn invoice(&self, node: &Node, order: &str) -> Result<Invoice, InvoiceError> {
         let guard = node.lock(LOCK)?.try_acquire(TURN).await?;
         let (book, order, token) = (self.clone(), order.to_owned(), guard.token());
         let entered = Env::production().offload(move || book.enter(token, &order)).await;
         if let Err(error) = guard.release().await {
-            tracing::warn!(%error, "the lock of the book is free when its lease is over");
+            tracing::warn!(%error, "failed to release the invoice book's lock; it will be free \
+                                    when its lease expires");
         }
-        entered.unwrap_or_else(|| Err(io::Error::other("it was not written").into()))
+        entered.unwrap_or_else(|| Err(io::Error::other("the invoice was not written").into()))
     }
 
-    /// Enters an invoice for the order under this token, if it has none. Blocks on the disk.
+    /// Writes an invoice for the order under `token`, unless it already has one. Blocks on disk
+    /// I/O.
     ///
     /// # Errors
-    /// [`InvoiceError::Stale`], [`InvoiceError::File`].
+    ///
+    /// - [`InvoiceError::Stale`] if `token` is not higher than the last token in the book.
+    /// - [`InvoiceError::File`] if the file cannot be read or written.
     pub fn enter(&self, token: u64, order: &str) -> Result<Invoice, InvoiceError> {
         let mut options = OpenOptions::new();
         let mut file =
@@ -107,27 +115,29 @@ impl Book {
         if end == 0
             && let Some(folder) = self.path.canonicalize()?.parent()
         {
-            // A new file is there for good only when its folder is synced, too.
+            // A new file is durable only once its directory is synced too.
             File::open(folder)?.sync_all()?;
         }
         Ok(invoice)
     }
 
-    /// All of them.
+    /// Returns all invoices.
     ///
     /// # Errors
-    /// The file cannot be read, or has a line that is no invoice.
+    ///
+    /// Returns an error if the file cannot be read or contains a line that is not an invoice.
     pub fn read(&self) -> io::Result<Vec<Invoice>> {
         Ok(read(&mut File::open(&self.path)?)?.0)
     }
 }
 
-/// The invoices, and where the last one ends: a line without an end is of a process that died.
+/// Returns the invoices and the offset at which the last one ends. An unterminated line was left by
+/// a crashed process and is ignored.
 fn read(file: &mut File) -> io::Result<(Vec<Invoice>, u64)> {
     let mut text = String::new();
     file.read_to_string(&mut text)?;
     let end = text.rfind('\n').map_or(0, |at| at + 1);
-    let bad = |line| io::Error::other(format!("{line:?} is no invoice"));
+    let bad = |line| io::Error::other(format!("{line:?} is not a valid invoice line"));
     let invoices = text[..end].lines().map(|line| parse(line).ok_or_else(|| bad(line)));
     Ok((invoices.collect::<Result<_, _>>()?, end as u64))
 }

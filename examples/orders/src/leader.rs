@@ -1,7 +1,8 @@
-//! What only the cluster's leader does, and how calls get to it over HTTP.
+//! Work that only the cluster leader does, and forwarding of calls to the leader over HTTP.
 //!
-//! Duractor brings them over the links between nodes unless told otherwise. [`HttpForward`] brings them
-//! to the same port that clients use: for a deployment in which only that is open between nodes, say.
+//! By default, Duractor forwards these calls over the links between nodes. [`HttpForward`] sends
+//! them to the client port instead, for example for a deployment in which only that port is open
+//! between nodes.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -26,34 +27,37 @@ use crate::{
     web::{self, NoAnswer, Pool},
 };
 
-/// Asks the leader who it is.
+/// Asks the leader to identify itself.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Leads, name = "who-leads")]
 pub struct WhoLeads;
 
-/// The leader's answer.
+/// The leader's reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leads {
     /// The node's number.
     pub node: u32,
-    /// The fencing token of its leadership: every later leader has a higher one.
+    /// The fencing token of its leadership. Every later leader has a higher one.
     pub token: u64,
 }
 
-/// The handler, as it is registered on node number `node`: it runs only where that is the leader.
+/// Returns the handler to register on node number `node`. It runs only while that node is the
+/// leader.
 pub fn who_leads(
     node: u32,
 ) -> impl Fn(Leadership, WhoLeads) -> std::future::Ready<Leads> + Send + Sync + 'static {
     move |leadership, _| std::future::ready(Leads { node, token: leadership.token() })
 }
 
-/// Calls to the leader over HTTP: `POST /leader/{command}/{version}`, with the command's bytes. It is
-/// for nodes alone: whoever may send it commands the leader. Give it a port or a proxy that lets
-/// nobody else in.
+/// Forwards calls to the leader over HTTP, as `POST /leader/{command}/{version}` with the encoded
+/// command as the body.
+///
+/// This route is for nodes only: any client that reaches it can send commands to the leader.
+/// Restrict access to it with a separate port or a proxy.
 pub struct HttpForward {
-    /// Where nodes take requests, by their numbers.
+    /// HTTP addresses by node number.
     pub nodes: BTreeMap<u32, SocketAddr>,
-    /// Its connections.
+    /// The connection pool.
     pub pool: Pool,
 }
 
@@ -85,9 +89,10 @@ async fn bring(
     let request = request.map_err(|error| unreachable(leader, error, TookEffect::None))?;
     match web::exchange(pool, request).await {
         Ok((StatusCode::OK, reply)) => Ok(reply),
-        // Another leads: the framework looks for it, and tries again.
+        // Another node leads. The framework finds it and retries.
         Ok((StatusCode::MISDIRECTED_REQUEST, _)) => Err(LeaderError::NotLeader { leader: None }),
-        // A proxy says 503, too, also where the leader died under way. Only our own has a code.
+        // A proxy also returns 503, even if the leader died during the call. Only this service's
+        // own 503 has an error code.
         Ok((StatusCode::SERVICE_UNAVAILABLE, text)) => {
             let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
             let effect = match answer["error"]["code"].as_str() {
@@ -106,7 +111,7 @@ fn unreachable(leader: Member, reason: impl ToString, effect: TookEffect) -> Lea
     LeaderError::Unreachable { leader, reason: reason.to_string(), effect }
 }
 
-/// The other end: `POST /leader/{command}/{version}`.
+/// Returns the receiving route, `POST /leader/{command}/{version}`.
 pub(crate) fn routes(node: Node) -> Router {
     Router::new().route("/leader/{command}/{version}", post(arrived)).with_state(node)
 }

@@ -1,14 +1,15 @@
-//! An order service on Duractor: the orders are durable entities, and there is no database.
+//! An order service built on Duractor. Orders are durable entities, and there is no database.
 //!
-//! Start with [`domain`]: it is the application. [`http`], [`error`] and [`connections`] put it on the
-//! network, [`serve()`] runs it, on one node or as one of several, and [`demo`] kills it and checks that
-//! nothing is lost.
+//! Start with [`domain`], which is the application. [`http`], [`error`] and [`connections`] expose
+//! it over HTTP, [`serve()`] runs it on a single node or in a cluster, and [`demo`] kills it and
+//! checks that nothing is lost.
 //!
-//! [`checkout`] is a process over several entities: a customer's [`account`], the order and the [`depot`].
-//! It ends in the [`outbox`], which one task of the cluster sends to the outside world. [`invoices`] is a
-//! file behind a lock, [`leader`] has what only one node does, and [`shop`] puts all that on the network.
+//! [`checkout`] is a saga over several entities: a customer's [`account`], the order and the
+//! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
+//! external service. [`invoices`] is a file protected by a lock, [`leader`] contains the work that
+//! only the leader does, and [`shop`] exposes all of these over HTTP.
 //!
-//! [`operator`] has the commands for whoever keeps a cluster running, and [`control`] the routes that they
+//! [`operator`] contains the commands for operating a cluster, and [`control`] the routes that they
 //! call.
 
 pub mod account;

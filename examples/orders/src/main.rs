@@ -1,5 +1,7 @@
-//! `orders serve` runs the service; `orders nodes` and those after it are for operators of a cluster of it;
-//! `orders demo` kills it under load and checks every order.
+//! The `orders` binary.
+//!
+//! `orders serve` runs the service. `orders nodes` and the commands after it are for operating a
+//! cluster. `orders demo` kills the service under load and checks every order.
 
 use std::{error::Error, fmt::Display, net::SocketAddr, path::PathBuf, process::ExitCode};
 
@@ -10,90 +12,94 @@ use orders::{
 };
 use tracing_subscriber::EnvFilter;
 
-/// Orders over HTTP, each a durable entity. No database.
+/// An HTTP order service in which each order is a durable entity. It needs no database.
 #[derive(Parser)]
 #[command(version)]
 enum Cli {
     /// Runs the service until SIGTERM or Ctrl-C.
     Serve {
-        /// The folder that holds everything; made if need be.
+        /// Directory for all data. Created if necessary.
         #[arg(long, value_name = "DIR", default_value = "orders-data")]
         data: PathBuf,
-        /// Where to listen; port 0 takes a free one.
+        /// Address to listen on. Port 0 selects a free port.
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
         listen: SocketAddr,
-        /// Be one node of a cluster: the TOML file with this node's configuration, which also says
-        /// where its data are.
+        /// Run as a cluster node with this TOML configuration file, which also sets the data
+        /// directory.
         #[arg(long, value_name = "FILE", conflicts_with = "data")]
         config: Option<PathBuf>,
-        /// Make a new cluster, with this node as its first. Once, on one node.
+        /// Create a new cluster with this node as its first member. Use this once, on one node.
         #[arg(long, requires = "config")]
         bootstrap: bool,
         #[command(flatten)]
         outside: Outside,
     },
-    /// Makes certificates and configurations for a cluster on this machine.
+    /// Generates certificates and configurations for a cluster on this machine.
     Certs(certs::Options),
-    /// Shows the nodes of a cluster: what each of them leads, who is drained, what is moving.
+    /// Shows the nodes of a cluster: the shards that each leads, which nodes are drained, and which
+    /// shards are moving.
     Nodes {
-        /// Where any node of the cluster takes requests.
+        /// HTTP URL of any node of the cluster.
         #[arg(long, value_name = "URL", value_parser = operator::url)]
         at: String,
     },
-    /// Has a node of a cluster lead nothing until it is resumed, whoever restarts meanwhile. Returns when
-    /// the node may be stopped.
+    /// Moves all leaderships off a node until it is resumed, even across restarts. Returns when the
+    /// node is safe to stop.
     Drain(Change),
-    /// Has other nodes get all that a node has, which takes as long as copying it. Returns when that is done:
-    /// then stop the node and remove it, or resume it to give everything back.
+    /// Moves all of a node's replicas to other nodes, and returns when they are copied. Then stop
+    /// and remove the node, or resume it to move everything back.
     Decommission(Change),
-    /// Uses a node again that was drained or decommissioned.
+    /// Returns a drained or decommissioned node to service.
     Resume(Change),
-    /// Takes a node out of the cluster for good that is down: its disk must never come back. Refused where
-    /// shards would have no quorum then.
+    /// Permanently removes a node that is down from the cluster. Its disk must never be used again.
+    /// Rejected if any shard would be left without a quorum.
     Remove(Change),
-    /// Shows what would be moved between nodes now, and why. Moves nothing.
+    /// Shows which shards would be moved between nodes now, and why. Moves nothing.
     Plan {
-        /// What would be moved if this node were decommissioned.
+        /// Show what would be moved if this node were decommissioned.
         #[arg(long, value_name = "N")]
         without: Option<u32>,
-        /// Where any node of the cluster takes requests.
+        /// HTTP URL of any node of the cluster.
         #[arg(long, value_name = "URL", value_parser = operator::url)]
         at: String,
     },
-    /// Moves nothing for balance until `unpause`, whoever restarts meanwhile. What has begun is finished.
-    /// Nodes are drained and decommissioned all the same; none that is down is replaced.
+    /// Pauses rebalancing until `unpause`, even across restarts. Moves in progress are finished.
+    /// Nodes can still be drained and decommissioned, but nodes that are down are not replaced.
     Pause(Asked),
-    /// As `pause`, and drops replicas that are being copied.
+    /// Like `pause`, but also drops replicas that are being copied.
     Cancel(Asked),
-    /// Moves again what is out of balance, after `pause` or `cancel`.
+    /// Resumes rebalancing after `pause` or `cancel`.
     Unpause(Asked),
-    /// Has a node lead a shard of which it has a replica: from now on, whenever it can. It does not while it
-    /// is drained, sick or behind, and gets the shard only when moves are not held back.
+    /// Makes a node the preferred leader of a shard of which it has a replica. The node does not
+    /// lead while it is drained, unhealthy or lagging, and gets the shard only when rebalancing is
+    /// not held back.
     Move(Lead),
-    /// When most nodes have lost their disks for good: makes one that is stopped the only node of a new
-    /// cluster. What is not on its own disk IS LOST, also where another node has it. Those that were only cut
-    /// off must not run meanwhile, nor ever again with their disks. Copy the data directory first.
+    /// Makes a stopped node the only member of a new cluster, after most nodes have permanently
+    /// lost their disks. Data that is not on its own disk IS LOST, even if another node has it.
+    /// Nodes that were only cut off must not run meanwhile, and must never run with their old disks
+    /// again. Copy the data directory first.
     Force {
-        /// The TOML file with the configuration of the node that goes on.
+        /// TOML configuration file of the surviving node.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The cluster's name and the node's number, as orders/2: that it is this one, and that you mean it.
+        /// The cluster name and node number, such as orders/2, to confirm the operation on this
+        /// node.
         #[arg(long, value_name = "CLUSTER/NODE")]
         confirm: String,
     },
-    /// Runs the service, sends it orders, kills it with SIGKILL meanwhile, and checks every order.
+    /// Runs the service, sends it orders while killing it with SIGKILL, and checks every order.
     Demo(demo::Options),
 }
 
-/// What is logged unless `RUST_LOG` says otherwise. Libraries tell of a node that is down many times a
-/// second, and Duractor tells it once.
+/// Default log filter, overridden by `RUST_LOG`. The libraries report a node that is down many
+/// times per second, whereas Duractor reports it once.
 const LOG: &str = "info,openraft=error,ractor_cluster=error";
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // Otherwise a line that cannot be written, as on a full disk, is a panic wherever it is logged.
+    // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
     log.log_internal_errors(false).init();
     match run(Cli::parse()).await {
         Ok(code) => code,
@@ -123,22 +129,22 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
         }
         Cli::Drain(change) => {
             operator::drain(&change).await?;
-            println!("node {} leads nothing and may be stopped", change.node);
+            println!("node {} leads no shards and is safe to stop", change.node);
             Ok(ExitCode::SUCCESS)
         }
         Cli::Decommission(change) => {
             operator::decommission(&change).await?;
-            println!("node {} keeps nothing: stop it, and remove it", change.node);
+            println!("node {} has no replicas left: stop it, then remove it", change.node);
             Ok(ExitCode::SUCCESS)
         }
         Cli::Resume(change) => {
             operator::resume(&change).await?;
-            println!("node {} is in use, and gets its leaderships back", change.node);
+            println!("node {} is back in service and will regain its leaderships", change.node);
             Ok(ExitCode::SUCCESS)
         }
         Cli::Remove(change) => {
             operator::remove(&change).await?;
-            println!("the cluster has no node {} any more", change.node);
+            println!("node {} was removed from the cluster", change.node);
             Ok(ExitCode::SUCCESS)
         }
         Cli::Nodes { at } => show(&operator::nodes(&at).await?),
@@ -152,7 +158,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
     }
 }
 
-/// Prints what prints itself, with the ends of its lines.
+/// Prints a value whose `Display` output includes its own line endings.
 fn show(what: &dyn Display) -> Result<ExitCode, Box<dyn Error>> {
     print!("{what}");
     Ok(ExitCode::SUCCESS)

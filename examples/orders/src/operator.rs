@@ -1,7 +1,8 @@
-//! What an operator does with a running cluster, as commands of the program: looks at who leads what, takes a
-//! node out of use for a while or for good, holds moves back, and has a node lead a shard.
-//! [`control`](crate::control) has the routes that they call. Where there is no cluster any more to be asked,
-//! [`force`] makes a new one out of a node that is stopped.
+//! Operator commands for a running cluster: inspecting leadership, taking a node out of service
+//! temporarily or permanently, pausing rebalancing, and choosing a shard's leader.
+//!
+//! [`control`](crate::control) contains the routes that they call. If there is no working cluster
+//! left, [`force`] creates a new one from a stopped node.
 
 use std::{fmt, path::Path, process::ExitCode, time::Duration};
 
@@ -21,74 +22,78 @@ use tokio::time::{Instant, sleep};
 
 use crate::web::{self, NoAnswer};
 
-/// So long a command waits for an answer, and then for a drained node to be fit to stop. Longer than the
-/// cluster gives itself (`timing.operation_timeout_ms`, a minute), which then says how far it is.
+/// How long a command waits for a response, and then for a drained node to become safe to stop.
+///
+/// This is longer than the cluster's own timeout (`timing.operation_timeout_ms`, one minute), after
+/// which the cluster reports its progress.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The wait between two looks.
+/// Polling interval.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// Why something is to change, and whom to ask for it.
+/// The reason for a change, and the node to send it to.
 #[derive(Args, Debug, Clone)]
 pub struct Asked {
-    /// Why: the cluster keeps it with the change.
+    /// Reason for the change. The cluster stores it with the change.
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
-    /// Where any node of the cluster takes requests.
+    /// HTTP URL of any node of the cluster.
     #[arg(long, value_name = "URL", value_parser = url)]
     pub at: String,
 }
 
-/// Which node is to change.
+/// Arguments of a change to one node.
 #[derive(Args, Debug, Clone)]
 pub struct Change {
     /// The node's number.
     #[arg(long, value_name = "N")]
     pub node: u32,
-    /// Why, and whom to ask.
+    /// The reason, and the node to send the request to.
     #[command(flatten)]
     pub asked: Asked,
 }
 
-/// Who is to lead a shard.
+/// Arguments for choosing a shard's leader.
 #[derive(Args, Debug, Clone)]
 pub struct Lead {
-    /// The shard's number, as `orders nodes` shows it.
+    /// The shard's number, as shown by `orders nodes`.
     #[arg(long, value_name = "SHARD")]
     pub shard: u16,
-    /// The number of the node that is to lead it. Without it the cluster chooses again.
+    /// Number of the node that should lead the shard. If omitted, the cluster chooses the leader
+    /// again.
     #[arg(long, value_name = "N")]
     pub node: Option<u32>,
-    /// Why, and whom to ask.
+    /// The reason, and the node to send the request to.
     #[command(flatten)]
     pub asked: Asked,
 }
 
-/// Checks where a node takes requests, and leaves out the slash at the end.
+/// Validates a node's URL and strips any trailing slash.
 ///
 /// # Errors
-/// In words: it is not the URL of an HTTP server.
+///
+/// Returns a message if `text` is not an HTTP URL.
 pub fn url(text: &str) -> Result<String, String> {
     let url = text.parse::<Uri>().map_err(|error| error.to_string())?;
     match url.scheme_str() {
         Some("http") => Ok(text.trim_end_matches('/').to_owned()),
-        _ => Err("it must look like http://127.0.0.1:8081".to_owned()),
+        _ => Err("expected a URL such as http://127.0.0.1:8081".to_owned()),
     }
 }
 
-/// Why a command did not do what it was to do.
+/// Error returned by an operator command.
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorError {
-    /// Nothing was done: it was refused, or nobody was there.
+    /// The command had no effect: it was rejected, or the node was unreachable.
     #[error("{0}")]
     Refused(String),
-    /// It may have taken effect, or go on by itself. A repeat does no harm.
-    #[error("{0}; it may have taken effect all the same: repeat the command")]
+    /// The command may have taken effect or may still be in progress. Repeating it is safe.
+    #[error("{0}; the command may still have taken effect, so repeat it")]
     Unfinished(String),
 }
 
 impl OperatorError {
-    /// What the process ends with: 1 where nothing was done, 3 where something may have been. 2 is for
-    /// arguments that cannot be.
+    /// Returns the process exit code: 1 if the command had no effect, and 3 if it may have had one.
+    /// Code 2 is used for invalid arguments.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         match self {
@@ -98,128 +103,148 @@ impl OperatorError {
     }
 }
 
-/// Has a node lead nothing until it is [resumed](resume), and returns when it may be stopped.
+/// Moves all leaderships off a node until it is [resumed](resume), and returns when it is safe to
+/// stop.
 ///
 /// # Errors
-/// [`OperatorError`] says whether the node may be drained all the same.
+///
+/// The [`OperatorError`] says whether the node may have been drained anyway.
 pub async fn drain(change: &Change) -> Result<(), OperatorError> {
     let give_up = Instant::now() + PATIENCE;
     let mut begun = false;
     loop {
-        // It leads nothing then. The others may yet lack what they need to go on without it.
+        // The node now leads no shards, but the others may not yet be able to continue without it.
         let DrainStatus { node, safe_to_stop, why, .. } = change.begin("drain", begun).await?;
         begun = true;
         if safe_to_stop {
             return Ok(());
         }
         if Instant::now() > give_up {
-            let text = format!("node {node} leads nothing, and must not be stopped yet: {why}");
+            let text = format!("node {node} leads no shards, but is not safe to stop yet: {why}");
             return Err(OperatorError::Unfinished(text));
         }
         sleep(AGAIN).await;
     }
 }
 
-/// Has a node keep nothing until it is [resumed](resume), and returns when others have all that it had.
+/// Moves all replicas off a node until it is [resumed](resume), and returns when other nodes have
+/// all its data.
 ///
 /// # Errors
-/// [`OperatorError`] says whether the node may be decommissioned all the same.
+///
+/// The [`OperatorError`] says whether the node may have been decommissioned anyway.
 pub async fn decommission(change: &Change) -> Result<(), OperatorError> {
     let mut begun = false;
     loop {
-        // Where it takes longer than a minute or so, the answer says how far it is.
+        // If this takes longer than about a minute, the response reports the progress.
         let DrainStatus { node, done, keeps, why, .. } =
             change.begin("decommission", begun).await?;
         begun = true;
         if done {
             return Ok(());
         }
-        tracing::info!(node, shards = list(&numbers(&keeps)), why, "it has these still");
+        tracing::info!(
+            node,
+            shards = list(&numbers(&keeps)),
+            why,
+            "decommissioning in progress; the node still has replicas"
+        );
         sleep(AGAIN).await;
     }
 }
 
-/// Takes a node out of the cluster for good that is down.
+/// Permanently removes a node that is down from the cluster.
 ///
 /// # Errors
-/// [`OperatorError`] says whether it may have taken effect.
+///
+/// The [`OperatorError`] says whether the command may have taken effect.
 pub async fn remove(change: &Change) -> Result<(), OperatorError> {
     change.send::<Value>("remove").await.map(drop)
 }
 
-/// Uses a node again that was drained or decommissioned. What it had comes back by itself, some seconds
-/// later.
+/// Returns a drained or decommissioned node to service. Its shards move back automatically a few
+/// seconds later.
 ///
 /// # Errors
-/// [`OperatorError`] says whether it may have taken effect.
+///
+/// The [`OperatorError`] says whether the command may have taken effect.
 pub async fn resume(change: &Change) -> Result<(), OperatorError> {
     change.send::<Value>("resume").await.map(drop)
 }
 
-/// The nodes, as the one sees them that takes requests at this URL.
+/// Returns the cluster's nodes, as seen by the node at URL `at`.
 ///
 /// # Errors
-/// There is no answer, or none that a node of a cluster gives.
+///
+/// Returns an error if there is no response, or it is not that of a cluster node.
 pub async fn nodes(at: &str) -> Result<Nodes, OperatorError> {
     look(format!("{at}/cluster")).await
 }
 
-/// What would be moved now, or once the node `without` is decommissioned. Nothing is.
+/// Returns the moves that would be made now, or after decommissioning node `without`. Moves
+/// nothing.
 ///
 /// # Errors
-/// As [`nodes`]; or there is no such node.
+///
+/// Fails like [`nodes`], or if there is no such node.
 pub async fn plan(at: &str, without: Option<u32>) -> Result<Forecast, OperatorError> {
     let without = without.map(|node| format!("?without={node}")).unwrap_or_default();
     look(format!("{at}/cluster/plan{without}")).await
 }
 
-/// Has the cluster move nothing for balance until [`unpause`]. Returns what is held back.
+/// Pauses rebalancing until [`unpause`]. Returns the moves that are held back.
 ///
 /// # Errors
-/// [`OperatorError`] says whether it may have taken effect.
+///
+/// The [`OperatorError`] says whether the command may have taken effect.
 pub async fn pause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
     send(format!("{at}/cluster/pause"), json!({ "reason": reason })).await
 }
 
-/// As [`pause`], and calls off what is under way.
+/// Like [`pause`], but also cancels the moves in progress.
 ///
 /// # Errors
-/// As [`pause`].
+///
+/// Same as [`pause`].
 pub async fn cancel(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
     send(format!("{at}/cluster/cancel"), json!({ "reason": reason })).await
 }
 
-/// Has the cluster move again what is out of balance, and returns what that is.
+/// Resumes rebalancing and returns the planned moves.
 ///
 /// # Errors
-/// As [`pause`].
+///
+/// Same as [`pause`].
 pub async fn unpause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
     send(format!("{at}/cluster/unpause"), json!({ "reason": reason })).await
 }
 
-/// Has a node lead a shard, from now on. Returns what is moved for it.
+/// Sets the preferred leader of a shard and returns the resulting moves.
 ///
 /// # Errors
-/// As [`pause`].
+///
+/// Same as [`pause`].
 pub async fn lead(lead: &Lead) -> Result<Forecast, OperatorError> {
     let Lead { shard, node, asked: Asked { reason, at } } = lead;
     let body = json!({ "node": node, "reason": reason });
     send(format!("{at}/cluster/shards/{shard}/leader"), body).await
 }
 
-/// Makes a node that is stopped, with the configuration in this file, the only one of a new cluster. Returns
-/// what to do next. `confirm` is `CLUSTER/NODE`.
+/// Makes the stopped node configured in `config` the only member of a new cluster, and returns
+/// instructions for the next steps. `confirm` must be `CLUSTER/NODE`.
 ///
 /// # Errors
-/// [`ClusterError`] says what to do.
+///
+/// Returns a [`ClusterError`] whose message describes the remedy.
 pub async fn force(config: &Path, confirm: &str) -> Result<String, ClusterError> {
     let config = Loader::new().file(config).environment().load()?;
     let node = config.node.number;
     let lost = Cluster::force_new_cluster(config, Env::production(), confirm).await?;
     let lost = list(&numbers(&lost));
     Ok(format!(
-        "node {node} is the only one of a new cluster: start it, then the others with empty data \
-         directories\nshards that begin empty, or with the old copy that is here: {lost}\n"
+        "node {node} is the only member of a new cluster: start it, then start the other nodes \
+         with empty data directories\nshards that start empty or from this node's outdated copy: \
+         {lost}\n"
     ))
 }
 
@@ -229,7 +254,8 @@ impl Change {
         send(format!("{at}/cluster/nodes/{node}/{what}"), json!({ "reason": reason })).await
     }
 
-    /// What goes on by itself once it has begun: then nobody can say that nothing was done.
+    /// Sends a request for an operation that continues in the background. Once it has `begun`, no
+    /// error may claim that nothing was done.
     async fn begin(&self, what: &str, begun: bool) -> Result<DrainStatus, OperatorError> {
         self.send(what).await.map_err(|error| match error {
             OperatorError::Refused(why) if begun => OperatorError::Unfinished(why),
@@ -245,7 +271,7 @@ async fn send<T: DeserializeOwned>(url: String, body: Value) -> Result<T, Operat
 
 async fn look<T: DeserializeOwned>(url: String) -> Result<T, OperatorError> {
     let answer = ask(Request::get(url).body(Body::empty())).await;
-    // To look changes nothing.
+    // A read has no effect, so it is never unfinished.
     answer.map_err(|error| match error {
         OperatorError::Unfinished(why) => OperatorError::Refused(why),
         error => error,
@@ -263,7 +289,7 @@ async fn ask<T: DeserializeOwned>(
         NoAnswer::Cut(_) => OperatorError::Unfinished(format!("{to}: {error}")),
     })?;
     if status.is_success() {
-        let odd = |error| OperatorError::Unfinished(format!("{to}: an odd answer: {error}"));
+        let odd = |error| OperatorError::Unfinished(format!("{to}: unexpected response: {error}"));
         return serde_json::from_slice(&answer).map_err(odd);
     }
     let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
@@ -271,13 +297,13 @@ async fn ask<T: DeserializeOwned>(
     let text = error["message"].as_str().map_or_else(|| format!("{to}: {status}"), str::to_owned);
     let unknown = match error["code"].as_str() {
         Some(code) => code == "outcome-unknown",
-        // Not the service's own answer: a proxy has given up, say.
+        // The response is not from the service itself. For example, a proxy may have timed out.
         None => status.is_server_error(),
     };
     Err(if unknown { OperatorError::Unfinished(text) } else { OperatorError::Refused(text) })
 }
 
-/// What of `GET /cluster` an operator looks at first. It prints itself, a line for each node.
+/// The most important parts of the `GET /cluster` response. Displays as one line per node.
 #[derive(Debug, Deserialize)]
 pub struct Nodes {
     members: Vec<Row>,
@@ -305,7 +331,7 @@ impl fmt::Display for Nodes {
             led.map(|group| group.shard).collect()
         };
         for Row { member, node, up } in &self.members {
-            let up = if *up { "up" } else { "not reached" };
+            let up = if *up { "up" } else { "unreachable" };
             write!(f, "node {node}: {up}, leads {}", list(&led_by(Some(*node))))?;
             let drains = self.balance.iter().flat_map(|balance| &balance.drains);
             for drain in drains.filter(|drain| drain.node == *node) {
@@ -313,33 +339,33 @@ impl fmt::Display for Nodes {
                     DrainMode::Leaderships => write!(f, "; drained ({}), ", drain.reason)?,
                     DrainMode::Decommission => {
                         let keeps = list(&numbers(&drain.keeps));
-                        write!(f, "; decommissioned ({}), keeps {keeps}, ", drain.reason)?;
+                        write!(f, "; decommissioned ({}), replicates {keeps}, ", drain.reason)?;
                     }
                 }
                 match drain.safe_to_stop {
-                    true => write!(f, "may be stopped")?,
-                    false => write!(f, "must not be stopped yet: {}", drain.why)?,
+                    true => write!(f, "safe to stop")?,
+                    false => write!(f, "not safe to stop yet: {}", drain.why)?,
                 }
             }
             let sights = self.balance.iter().flat_map(|balance| &balance.sights);
             for sight in sights.filter(|sight| sight.member == *member) {
                 if let Some(why) = &sight.sick {
-                    write!(f, "; sick: {why}")?;
+                    write!(f, "; unhealthy: {why}")?;
                 }
             }
             writeln!(f)?;
         }
-        // A node does not hear who leads what it has no replica of.
+        // A node does not learn the leaders of shards of which it has no replica.
         let unknown = led_by(None);
         if !unknown.is_empty() {
-            writeln!(f, "not known here who leads {}", list(&unknown))?;
+            writeln!(f, "leader unknown to this node for shards {}", list(&unknown))?;
         }
         let Some(balance) = &self.balance else {
-            return writeln!(f, "not known now what is drained and what moves");
+            return writeln!(f, "drain and move status is currently unavailable");
         };
         writeln!(f, "moving: {}; waiting: {}", list(&balance.moving), list(&balance.waiting))?;
         match &balance.held_back {
-            Some(why) => writeln!(f, "nothing is moved for balance: {why}"),
+            Some(why) => writeln!(f, "rebalancing is held back: {why}"),
             None => Ok(()),
         }
     }

@@ -1,12 +1,14 @@
-//! What the outside world is to be told, and the one task in the cluster that tells it.
+//! The outbox of notices for an external service, and the cluster singleton that sends them.
 //!
-//! Whoever has something to tell *delivers* it to the outbox, an entity: so it is there once. The mailer,
-//! a singleton, sends what is there, one after the other, and then takes it out. Where it dies in between,
-//! the next mailer sends again what it does not know was sent. So the receiver gets each notice at least
-//! once, with a number by which it tells a repeat, and with the mailer's fencing token, by which it
-//! refuses a mailer that stood still while another took over.
+//! An entity with something to announce *delivers* a notice to the outbox entity, so the notice is
+//! stored exactly once. The mailer, a singleton, sends the notices in order and then removes them.
+//! If it dies in between, the next mailer resends those not known to have been sent.
+//!
+//! The receiver therefore gets each notice at least once. It detects duplicates by the notice's
+//! number, and uses the mailer's fencing token to reject a mailer that stalled while another took
+//! over.
 
-#![allow(missing_docs, reason = "the names of fields and variants say what they are")]
+#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,19 +22,20 @@ use tokio::time::sleep;
 
 use crate::web::{self, Pool};
 
-/// The one outbox's key.
+/// Key of the only outbox.
 pub const OUTBOX: &str = "mail";
-/// The header with a notice's number: the same whenever it is sent.
+/// Header with a notice's number, which is the same each time the notice is sent.
 pub const NUMBER: HeaderName = HeaderName::from_static("notice-number");
-/// The header with the mailer's token: refuse a lower one than was seen.
+/// Header with the mailer's fencing token. A receiver should reject a token lower than one it has
+/// seen.
 pub const TOKEN: HeaderName = HeaderName::from_static("fencing-token");
 
-/// So many are taken at once.
+/// Number of notices fetched at once.
 const BATCH: u32 = 100;
-/// The wait between two looks into an empty outbox.
+/// Polling interval while the outbox is empty.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What the outside world is told of an order.
+/// A notice about an order, for the external service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     pub order: String,
@@ -47,11 +50,11 @@ pub enum OutboxEvent {
     Sent { to: u64 },
 }
 
-/// Notices that are not known to be sent, by their numbers.
+/// The outbox's state: notices not known to have been sent, by number.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Waiting {
     pub notices: BTreeMap<u64, Notice>,
-    /// The number of the last one that was put in.
+    /// Number of the most recently added notice.
     pub last: u64,
 }
 
@@ -61,21 +64,21 @@ pub struct Put {
     pub notice: Notice,
 }
 
-/// Asks for the oldest.
+/// Returns the oldest `count` notices.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Vec<(u64, Notice)>, name = "oldest")]
 pub struct Oldest {
     pub count: u32,
 }
 
-/// All up to this number were sent.
+/// Marks all notices up to and including `to` as sent.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (), name = "sent")]
 pub struct Sent {
     pub to: u64,
 }
 
-/// How many were put in, and how many of them wait.
+/// Returns the number of notices ever added and the number still waiting.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (u64, u64), name = "count")]
 pub struct CountNotices;
@@ -98,7 +101,7 @@ impl EventSourced for Outbox {
         }
     }
 
-    /// As in a [depot](crate::depot::Depots).
+    /// Uses the same settings as a [depot](crate::depot::Depots), for the same reasons.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(10_000).senders(200_000)
     }
@@ -137,19 +140,25 @@ impl Handle<CountNotices> for Outbox {
     }
 }
 
-/// The mailer: sends what is in the outbox to `receiver`, for as long as this node runs it. Where there is
-/// none, it logs what is there and takes it out: an outbox that nobody empties grows for ever. So does one
-/// whose receiver refuses a notice again and again, as the next ones wait for it: watch `GET /outbox`.
+/// Runs the mailer, which sends the outbox's notices to `receiver` for as long as this node runs
+/// it.
+///
+/// Without a receiver, it logs and removes the notices, because the outbox would otherwise grow
+/// forever. The outbox also grows if the receiver keeps rejecting a notice, since later ones wait
+/// for it; monitor `GET /outbox`.
 ///
 /// # Errors
-/// A notice was not taken, or the outbox cannot be asked. The mailer is started again then, here or
-/// elsewhere, and begins with what is not known to be sent.
+///
+/// Returns an error if a notice is not accepted or a command to the outbox fails. The mailer is
+/// then restarted, here or on another node, and resumes with the notices not known to have been
+/// sent.
 pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Result<(), SideError> {
     let outbox = mailer.entity::<Outbox>(OUTBOX)?;
     loop {
         let notices = outbox.ask(Oldest { count: BATCH }).await?;
         let pause = if notices.is_empty() { LOOK } else { Duration::ZERO };
-        // Between two batches, too: the mailer's shard goes to no other node before this returns.
+        // Check for shutdown between batches too: the mailer's shard cannot move until this
+        // function returns.
         tokio::select! {
             biased;
             () = mailer.ending() => return Ok(()),
@@ -164,14 +173,19 @@ pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Resul
             if let Some(receiver) = &receiver {
                 sent = send(&pool, receiver, mailer.token(), *number, notice).await;
             } else {
-                tracing::info!(number, order = notice.order, text = notice.text, "nobody is told");
+                tracing::info!(
+                    number,
+                    order = notice.order,
+                    text = notice.text,
+                    "no receiver is configured; discarding the notice"
+                );
             }
             if sent.is_err() {
                 break;
             }
             to = *number;
         }
-        // What was taken before one that was not is out of the way.
+        // Remove the notices that were accepted before any failure.
         outbox.ask(Sent { to }).await?;
         sent?;
     }
@@ -192,6 +206,6 @@ async fn send(
     let (status, _) = web::exchange(pool, request).await?;
     match status.is_success() {
         true => Ok(()),
-        false => Err(format!("notice {number} was answered with {status}").into()),
+        false => Err(format!("the receiver responded to notice {number} with {status}").into()),
     }
 }

@@ -1,4 +1,4 @@
-//! The service: a node, a listener, and an end to both.
+//! The service: startup and shutdown of the node and the HTTP listener.
 
 use std::{
     error::Error,
@@ -51,41 +51,45 @@ use crate::{
     shop, web,
 };
 
-/// How long requests that are under way may take once the service is told to stop.
+/// Time allowed for in-flight requests after a shutdown signal.
 const GRACE: Duration = Duration::from_secs(10);
-/// A node of a cluster that is told to stop first refuses requests for so long, with 503 and
-/// [`AWAY_SECONDS`] to stay away for. So those who send stop doing so before the port is closed: a request
-/// that arrives just then is neither answered nor refused, and nobody can tell that from a crash.
+/// How long a cluster node rejects requests after a shutdown signal, with 503 and a `Retry-After`
+/// of [`AWAY_SECONDS`].
+///
+/// This makes clients stop sending before the port closes. A request that arrives as it closes gets
+/// no response at all, which is indistinguishable from a crash.
 const FAREWELL: Duration = Duration::from_secs(1);
 const AWAY_SECONDS: &str = "2";
-/// How long a node waits for its cluster before it listens all the same.
+/// How long a node waits for its cluster to become ready before it listens anyway.
 const READY: Duration = Duration::from_secs(60);
 
-/// What there is beside the orders themselves.
+/// Options for the service's external integrations.
 #[derive(Args, Debug, Clone, Default)]
 pub struct Outside {
-    /// Send a notice of each order that was bought, or could not be, to this HTTP server. One node of
-    /// the cluster does: give it to all of them. Without it notices are only logged.
+    /// Send a notice of each successful or failed checkout to this HTTP server. One node of the
+    /// cluster sends them, so set this on all nodes. If omitted, notices are only logged.
     #[arg(long, value_name = "URL")]
     notify: Option<Uri>,
-    /// Write invoices into this file, which all nodes share.
+    /// Write invoices to this file, which all nodes share.
     #[arg(long, value_name = "FILE")]
     invoices: Option<PathBuf>,
-    /// Bring calls to the cluster's leader over HTTP: where node N listens, itself included. Give it
-    /// once for each node, and to all of them.
+    /// Forward calls to the cluster leader over HTTP, using this address for node N. Repeat it for
+    /// every node, including this one, and set it on all nodes.
     #[arg(long = "peer", value_name = "N=ADDR", value_parser = peer)]
     peers: Vec<(u32, SocketAddr)>,
 }
 
 fn peer(text: &str) -> Result<(u32, SocketAddr), String> {
-    let (number, address) = text.split_once('=').ok_or("it must look like 2=127.0.0.1:8082")?;
-    let number = number.parse().map_err(|error| format!("{number:?} is no node: {error}"))?;
+    let (number, address) =
+        text.split_once('=').ok_or("expected N=ADDR, such as 2=127.0.0.1:8082")?;
+    let number =
+        number.parse().map_err(|error| format!("{number:?} is not a node number: {error}"))?;
     let address = address.parse().map_err(|error| format!("{address:?}: {error}"))?;
     Ok((number, address))
 }
 
 impl Outside {
-    /// Adds all of it to node number `number`, and the entities.
+    /// Registers the entities and the integrations on the builder of node `number`.
     pub fn add(&self, builder: NodeBuilder, number: u32) -> NodeBuilder {
         let session = SessionOptions::default().ttl(LEASE).label(format!("node {number}"));
         let (receiver, pool) = (self.notify.clone(), web::pool());
@@ -100,29 +104,32 @@ impl Outside {
         builder.leader_forward(Arc::new(HttpForward { nodes, pool: web::pool() }))
     }
 
-    /// All routes; `more` are those that only a node of a cluster has.
+    /// Returns all routes. `more` adds those that only a cluster node has.
     fn routes(&self, node: &Node, more: Router) -> Router {
         let book = self.invoices.clone().map(Book::new);
         let mut more = shop::routes(node.clone(), book).merge(more);
         if !self.peers.is_empty() {
-            // Whoever reaches these commands the leader: without need they are not there.
+            // Any client that reaches these routes can send commands to the leader, so add them
+            // only if needed.
             more = more.merge(leader::routes(node.clone()));
         }
         router(node.clone(), more)
     }
 }
 
-/// All entities of the service. Every node has them all: any may come to run any of them.
+/// Registers all entity kinds of the service. Every node needs all of them, because any node may
+/// run any entity.
 pub fn kinds(builder: NodeBuilder) -> NodeBuilder {
     let builder = builder.register(Orders).register(Checkouts).register(Accounts);
     builder.register(Depots).register(Outbox)
 }
 
-/// Serves orders from the folder `data` until SIGTERM or SIGINT. `ready` hears the address, which
-/// has the real port where `listen` has port 0.
+/// Serves orders from the directory `data` until SIGTERM or SIGINT. Calls `ready` with the bound
+/// address, which has the actual port if `listen` has port 0.
 ///
 /// # Errors
-/// The folder cannot be opened, or the address cannot be listened on.
+///
+/// Returns an error if the directory cannot be opened or the address cannot be bound.
 pub async fn serve(
     data: &Path,
     listen: SocketAddr,
@@ -135,18 +142,20 @@ pub async fn serve(
     let node = node?;
     let served =
         run(listen, outside.routes(&node, Router::new()), Duration::ZERO, stop, ready).await;
-    // Finishes what was accepted and saves the snapshots that are due; where the port was taken, too.
+    // Finish accepted commands and save due snapshots, even if binding the port failed.
     node.shutdown().await;
     served
 }
 
-/// As [`serve`], as one node of a cluster: with the configuration in a TOML file (see
-/// [`duractor::config`]), and with `bootstrap` as the first node of a new one. Each node takes all
-/// requests: commands find the node that runs the order.
+/// Like [`serve`], but as a cluster node configured by a TOML file (see [`duractor::config`]).
+///
+/// If `bootstrap` is true, the node creates a new cluster. Every node accepts all requests, and
+/// commands are routed to the node that runs the order.
 ///
 /// # Errors
-/// The configuration is wrong, the cluster does not take this node, or the address cannot be
-/// listened on.
+///
+/// Returns an error if the configuration is invalid, the cluster rejects this node, or the address
+/// cannot be bound.
 pub async fn serve_member(
     config: &Path,
     bootstrap: bool,
@@ -170,7 +179,7 @@ pub async fn serve_member(
     served
 }
 
-/// The part of [`serve_member`] between the cluster's start and its end.
+/// Runs the part of [`serve_member`] between cluster startup and shutdown.
 async fn serve_in(
     cluster: &Cluster,
     data: &Path,
@@ -179,14 +188,15 @@ async fn serve_in(
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
-    // Before the cluster is ready: other nodes may send commands as soon as this one is linked.
+    // Start before the cluster is ready, because other nodes may send commands as soon as this one
+    // is linked.
     let builder = Node::builder(data).cluster(cluster);
     let node = outside.add(builder, cluster.me().node.0).start().await?;
     let served = async {
         let Some(is_ready) = unless(&stop, cluster.wait_ready(READY)).await else { return Ok(()) };
         if let Err(error) = is_ready {
-            // Its time may come: requests are answered with what stands against it.
-            tracing::warn!(%error, "the cluster is not ready");
+            // It may become ready later. Until then, requests get errors that give the reason.
+            tracing::warn!(%error, "the cluster is not ready; listening anyway");
         }
         let more = control::routes().route("/cluster", get(status)).with_state(cluster.clone());
         run(listen, outside.routes(&node, more), FAREWELL, stop.clone(), ready).await
@@ -196,8 +206,8 @@ async fn serve_in(
     served
 }
 
-/// `GET /cluster`: what is wrong, the members and the journal groups as this node sees them, and how the
-/// cluster is balanced.
+/// `GET /cluster`: returns the problems, members, journal groups and balance status, as this node
+/// sees them.
 async fn status(State(cluster): State<Cluster>) -> Json<Value> {
     let groups = cluster.groups();
     let rows = (0..groups.shards()).map(|shard| {
@@ -249,13 +259,14 @@ async fn run(
     tokio::select! {
         biased;
         () = served => {}
-        () = overdue => tracing::warn!("some requests are not finished: stopping without them"),
+        () = overdue => tracing::warn!("shutdown grace period expired; stopping with requests \
+                                        still in flight"),
     }
     Ok(())
 }
 
-/// Once the node is to stop, sends everybody to the others. Nothing has happened then. What was begun is
-/// finished, and the connection is closed after it.
+/// During shutdown, rejects new requests without effect so that clients use other nodes. Requests
+/// in flight are finished, and their connections are then closed.
 async fn refuse_when_stopping(
     State(stopping): State<Arc<AtomicBool>>,
     request: Request,
@@ -265,7 +276,7 @@ async fn refuse_when_stopping(
     let mut response = match stops() {
         false => next.run(request).await,
         true => {
-            let text = "this node is about to stop: ask another one";
+            let text = "this node is shutting down; use another node";
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", text).into_response()
         }
     };
@@ -277,15 +288,16 @@ async fn refuse_when_stopping(
     response
 }
 
-/// Waits for SIGTERM or SIGINT.
+/// A future that completes on SIGTERM or SIGINT.
 pub(crate) type Stop = Shared<BoxFuture<'static, ()>>;
 
-/// Hears these signals from now on, whenever they are waited for. Before this they kill the process.
+/// Installs the signal handlers, so that signals are caught even before the future is polled. Until
+/// this is called, they kill the process.
 pub(crate) fn stop() -> Stop {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     let told = async move {
         let (Ok(mut term), Ok(mut interrupt)) = signals else {
-            tracing::warn!("signals cannot be heard: only SIGKILL stops this process");
+            tracing::warn!("cannot install signal handlers; only SIGKILL will stop this process");
             return std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -297,8 +309,8 @@ pub(crate) fn stop() -> Stop {
     told.boxed().shared()
 }
 
-/// A part of the start; `None` where the service is told to stop first. The rest of that part is dropped, as by
-/// a crash: nobody was promised anything yet.
+/// Runs a startup step, or returns `None` if a shutdown signal arrives first. The rest of the step
+/// is dropped, as in a crash, which is safe because nothing has been acknowledged yet.
 async fn unless<T>(stop: &Stop, start: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;

@@ -1,5 +1,5 @@
-//! What belongs to buying an order, over HTTP: checkouts, accounts, the depot, invoices; and what the
-//! leader does.
+//! The HTTP API for buying orders (checkouts, accounts, the depot and invoices) and for leader
+//! calls.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::{
     outbox::{CountNotices, OUTBOX, Outbox},
 };
 
-/// A call of the leader may take so long: a new one is elected in about a second.
+/// Timeout of a call to the leader. Electing a new leader takes about a second.
 const LEADER: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ impl FromRef<Shop> for Node {
     }
 }
 
-/// The routes. Without a book no invoices are written.
+/// Returns the routes. Without a book, no invoices are written.
 pub fn routes(node: Node, book: Option<Book>) -> Router {
     Router::new()
         .route("/orders/{id}/checkout", post(start).get(checkout))
@@ -53,7 +53,7 @@ pub fn routes(node: Node, book: Option<Book>) -> Router {
         .with_state(Shop { node, book })
 }
 
-/// Asks an entity. With a key the command is carried out once, however often it comes.
+/// Sends a command to an entity. With a key, it is executed once however often it is retried.
 async fn ask<E, C>(node: &Node, id: &str, key: Key, command: C) -> Result<C::Reply, ApiError>
 where
     E: EventSourced + Handle<C>,
@@ -62,7 +62,7 @@ where
     Ok(node.entity::<E>(id)?.ask(command).request_id(key.request()?).timeout(PATIENCE).await?)
 }
 
-/// `POST /orders/{id}/checkout`. It goes on by itself once this is answered.
+/// `POST /orders/{id}/checkout`. The checkout continues in the background after the response.
 async fn start(
     State(node): State<Node>,
     Path(id): Path<String>,
@@ -82,16 +82,16 @@ async fn checkout(
     Ok(Json(ask::<Checkouts, _>(&node, &id, key, LookAtCheckout).await?))
 }
 
-/// `POST /orders/{id}/invoice`. An order has one, however often it is asked for.
+/// `POST /orders/{id}/invoice`. An order has only one invoice, however often it is requested.
 async fn invoice(
     State(Shop { node, book }): State<Shop>,
     Path(id): Path<String>,
     key: Key,
 ) -> Result<Json<Value>, ApiError> {
-    let none = || ApiError::new(StatusCode::NOT_FOUND, "no-book", "there is no book of invoices");
+    let none = || ApiError::new(StatusCode::NOT_FOUND, "no-book", "no invoice book is configured");
     let book = book.ok_or_else(none)?;
     if ask::<Orders, _>(&node, &id, key, Read).await??.status != Status::Shipped {
-        let text = "only an order that was shipped has an invoice";
+        let text = "only shipped orders have an invoice";
         return Err(ApiError::new(StatusCode::CONFLICT, "not-shipped", text));
     }
     let invoice = book.invoice(&node, &id).await?;
@@ -119,7 +119,7 @@ async fn depot(State(node): State<Node>, key: Key) -> Result<Json<Depot>, ApiErr
     Ok(Json(ask::<Depots, _>(&node, DEPOT, key, LookInto).await?))
 }
 
-/// `POST /depot/stock`. One depot has all articles: what they are called is kept short.
+/// `POST /depot/stock`. One depot holds all articles, so the length of their names is limited.
 async fn stock(
     State(node): State<Node>,
     key: Key,
@@ -131,13 +131,13 @@ async fn stock(
     Ok(Json(json!({ "sku": sku, "pieces": pieces })))
 }
 
-/// `GET /outbox`: how many notices were put in, and how many of them wait to be sent.
+/// `GET /outbox`: returns the number of notices ever added and the number waiting to be sent.
 async fn outbox(State(node): State<Node>, key: Key) -> Result<Json<Value>, ApiError> {
     let (put, waiting) = ask::<Outbox, _>(&node, OUTBOX, key, CountNotices).await?;
     Ok(Json(json!({ "put": put, "waiting": waiting })))
 }
 
-/// `GET /leader`: answered by the leader, whichever node is asked.
+/// `GET /leader`: handled by the leader, whichever node receives the request.
 async fn leader(State(node): State<Node>) -> Result<Json<Leads>, ApiError> {
     Ok(Json(node.leader().forward(WhoLeads, LEADER).await?))
 }
@@ -154,7 +154,7 @@ impl From<AlreadyStarted> for ApiError {
     }
 }
 
-/// An invoice may be asked for again, whatever went wrong: an order has one.
+/// An invoice request can be retried after any error, because an order has only one invoice.
 impl From<InvoiceError> for ApiError {
     fn from(error: InvoiceError) -> Self {
         match &error {

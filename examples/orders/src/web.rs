@@ -1,4 +1,4 @@
-//! Requests to other HTTP servers: of the mailer, and between nodes.
+//! HTTP client for requests by the mailer and between nodes.
 
 use std::time::Duration;
 
@@ -13,30 +13,30 @@ use hyper_util::{
 };
 use tokio::time::timeout;
 
-/// So long an exchange may take, unless said otherwise.
+/// Default timeout for a request and its response.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// A longer answer is none: a server that never ends its own must not fill the memory.
+/// Maximum response size, so that an endless response cannot exhaust memory.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 
-/// A connection that was not used for so long is not used again: servers end such ones, this service after
-/// 30 s, and a request that is sent just then is lost.
+/// How long an idle connection may be reused. Servers close idle connections (this service after
+/// 30 s), and a request sent at that moment is lost.
 pub(crate) const IDLE: Duration = Duration::from_secs(20);
 
-/// Connections, kept for the next request.
+/// A pool of reusable connections.
 pub type Pool = Client<HttpConnector, Body>;
 
-/// Why there is no answer.
+/// Error returned when a request gets no response.
 #[derive(Debug, thiserror::Error)]
 pub enum NoAnswer {
-    /// Nobody is there: the request was not sent.
+    /// The server is unreachable, so the request was not sent.
     #[error("cannot be reached: {0}")]
     NotSent(String),
-    /// It may have been carried out.
-    #[error("no answer: {0}")]
+    /// The request may have been executed.
+    #[error("no response: {0}")]
     Cut(String),
 }
 
-/// A pool without connections.
+/// Creates an empty connection pool.
 #[must_use]
 pub fn pool() -> Pool {
     let mut connector = HttpConnector::new();
@@ -45,10 +45,11 @@ pub fn pool() -> Pool {
     pool.pool_idle_timeout(IDLE).pool_timer(TokioTimer::new()).build(connector)
 }
 
-/// Sends a request and waits for the whole answer.
+/// Sends a request and waits for the complete response.
 ///
 /// # Errors
-/// [`NoAnswer`] says whether the request may have been carried out.
+///
+/// The [`NoAnswer`] error says whether the request may have been executed.
 pub async fn exchange(
     pool: &Pool,
     request: Request<Body>,
@@ -56,10 +57,11 @@ pub async fn exchange(
     exchange_within(PATIENCE, pool, request).await
 }
 
-/// As [`exchange`], where the answer may take so long.
+/// Like [`exchange`], but with a custom timeout.
 ///
 /// # Errors
-/// As [`exchange`].
+///
+/// Same as [`exchange`].
 pub async fn exchange_within(
     patience: Duration,
     pool: &Pool,
@@ -74,6 +76,6 @@ pub async fn exchange_within(
         let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await;
         Ok((status, body.map_err(|error| NoAnswer::Cut(error.to_string()))?.to_bytes()))
     };
-    let late = |_| NoAnswer::Cut(format!("none within {patience:?}"));
+    let late = |_| NoAnswer::Cut(format!("timed out after {patience:?}"));
     timeout(patience, exchange).await.map_err(late)?
 }

@@ -1,5 +1,4 @@
-//! What stands in `#[event(...)]` and `#[command(...)]`: parsed, and refused where it does not
-//! belong.
+//! Parsing and validation of `#[event(...)]` and `#[command(...)]` attributes.
 
 use proc_macro2::Span;
 use syn::{
@@ -7,7 +6,7 @@ use syn::{
     meta::ParseNestedMeta, parse::ParseStream,
 };
 
-/// Where an attribute stands: it decides which keys are allowed.
+/// The item that an attribute is attached to, which determines the allowed keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
     EventEnum,
@@ -46,27 +45,28 @@ impl Place {
         }
     }
 
-    /// Where the key should stand, or what to write instead.
+    /// Returns a hint on where the key belongs or what to write instead.
     fn advice(self, key: &str) -> String {
         match (self, key) {
             (Place::EventEnum, "name" | "version" | "upcast" | "oldest") => {
-                "write it on each variant: every variant has a name and version of its own".into()
+                "put it on each variant: every variant has its own name and version".into()
             }
-            (Place::EventVariant, "retired") => "write it on the enum".into(),
+            (Place::EventVariant, "retired") => "put it on the enum".into(),
             (Place::Field | Place::PayloadField, "name") => {
                 "to keep a field's stored name, write `rename = \"...\"`".into()
             }
             (Place::PayloadStruct, _) => {
-                "names and versions stand on the event or command that lists it in `upcast`".into()
+                "put names and versions on the event or command that lists this type in `upcast`"
+                    .into()
             }
             (Place::PayloadField, "since" | "default") => {
-                "each old version has a struct of its own, with just the fields that it had".into()
+                "each old version has its own struct, with only the fields of that version".into()
             }
-            (_, "since" | "default") => "write it on the field that is new".into(),
+            (_, "since" | "default") => "put it on the new field".into(),
             (_, "rename") => "to keep the stored name, write `name = \"...\"`".into(),
             _ => {
                 let keys: Vec<_> = self.keys().iter().map(|key| format!("`{key}`")).collect();
-                format!("what can stand here: {}", keys.join(", "))
+                format!("allowed keys: {}", keys.join(", "))
             }
         }
     }
@@ -78,14 +78,14 @@ pub(crate) struct Old {
     pub(crate) payload: Type,
 }
 
-/// A name that is still decoded and no longer written.
+/// A name that is still decoded but no longer written.
 pub(crate) struct Retired {
     pub(crate) name: LitStr,
     pub(crate) oldest: Option<LitInt>,
     pub(crate) old: Vec<Old>,
 }
 
-/// All that stands on one item.
+/// All attributes of one item.
 #[derive(Default)]
 pub(crate) struct Attrs {
     pub(crate) name: Option<LitStr>,
@@ -101,7 +101,7 @@ pub(crate) struct Attrs {
 }
 
 impl Attrs {
-    /// Reads the attributes called one of `paths`.
+    /// Parses the attributes whose name is in `paths`.
     pub(crate) fn parse(attrs: &[Attribute], paths: &[&str], place: Place) -> Result<Self> {
         let mut found = Self::default();
         for attr in attrs.iter().filter(|attr| paths.iter().any(|path| attr.path().is_ident(path)))
@@ -115,7 +115,7 @@ impl Attrs {
         let key = meta.path.get_ident().map(ToString::to_string).unwrap_or_default();
         if !place.keys().contains(&key.as_str()) {
             let (place_text, advice) = (place.text(), place.advice(&key));
-            return Err(meta.error(format!("`{key}` does not belong on {place_text}; {advice}")));
+            return Err(meta.error(format!("`{key}` is not allowed on {place_text}; {advice}")));
         }
         match key.as_str() {
             "name" => once(&mut self.name, meta, |meta| text(meta.value()?)),
@@ -148,7 +148,7 @@ fn once<T>(
     parse: impl FnOnce(&ParseNestedMeta<'_>) -> Result<T>,
 ) -> Result<()> {
     if slot.is_some() {
-        return Err(meta.error("this is given twice; remove one of them"));
+        return Err(meta.error("duplicate key; remove one of them"));
     }
     *slot = Some(parse(meta)?);
     Ok(())
@@ -160,17 +160,17 @@ fn text(input: ParseStream<'_>) -> Result<LitStr> {
     Ok(text)
 }
 
-/// The journal's limit of a name, in bytes.
+/// The journal's limit on name length, in bytes.
 const MAX_NAME_BYTES: usize = 255;
 
-/// Refuses a name that the journal would refuse.
+/// Rejects a name that the journal would reject.
 pub(crate) fn check_name(name: &str, span: Span) -> Result<()> {
     match name.len() {
         0 => Err(syn::Error::new(span, "a name must not be empty")),
         1..=MAX_NAME_BYTES => Ok(()),
         bytes => Err(syn::Error::new(
             span,
-            format!("this name has {bytes} bytes, and at most {MAX_NAME_BYTES} are allowed"),
+            format!("name is {bytes} bytes long, but the limit is {MAX_NAME_BYTES}"),
         )),
     }
 }
@@ -180,22 +180,22 @@ fn number(input: ParseStream<'_>) -> Result<LitInt> {
     if matches!(number.base10_parse::<u16>(), Ok(1..)) && number.suffix().is_empty() {
         return Ok(number);
     }
-    Err(syn::Error::new(number.span(), "a version is a number from 1 to 65535"))
+    Err(syn::Error::new(number.span(), "a version must be a number from 1 to 65535"))
 }
 
-/// `(item, item, ...)`, with a hint at what an item is.
+/// Parses `(item, item, ...)`. Errors show `example` as a hint.
 fn parse_list(
     meta: &ParseNestedMeta<'_>,
     example: &str,
     mut item: impl FnMut(ParseStream<'_>) -> Result<()>,
 ) -> Result<()> {
     if !meta.input.peek(syn::token::Paren) {
-        return Err(meta.error(format!("put what belongs here in parentheses: {example}")));
+        return Err(meta.error(format!("expected a list in parentheses: {example}")));
     }
     let content;
     syn::parenthesized!(content in meta.input);
     if content.is_empty() {
-        return Err(meta.error(format!("this is empty; write {example}, or remove it")));
+        return Err(meta.error(format!("empty list; write {example}, or remove it")));
     }
     while !content.is_empty() {
         item(&content)?;
@@ -208,7 +208,7 @@ fn parse_list(
 
 fn parse_old(input: ParseStream<'_>) -> Result<Old> {
     if !input.peek(LitInt) {
-        return Err(input.error("write an old version and its type, as in `1 = PlacedV1`"));
+        return Err(input.error("expected an old version and its type, as in `1 = PlacedV1`"));
     }
     let version = number(input)?;
     input.parse::<Token![=]>()?;
@@ -228,26 +228,35 @@ fn parse_retired(meta: &ParseNestedMeta<'_>) -> Result<Retired> {
         match key.to_string().as_str() {
             "name" if name.is_none() => name = Some(text(input)?),
             "oldest" if oldest.is_none() => oldest = Some(number(input)?),
-            _ => return Err(syn::Error::new(key.span(), format!("write {EXAMPLE}"))),
+            _ => {
+                return Err(syn::Error::new(
+                    key.span(),
+                    format!("unexpected or duplicate key; write {EXAMPLE}"),
+                ));
+            }
         }
         Ok(())
     })?;
     match name {
         Some(name) if !old.is_empty() => Ok(Retired { name, oldest, old }),
-        _ => Err(meta.error(format!("a retired name needs its versions: write {EXAMPLE}"))),
+        _ => Err(meta.error(format!("`retired` needs a name and its versions; write {EXAMPLE}"))),
     }
 }
 
-/// A stored name stands for one layout of bytes, so a type parameter would make it ambiguous.
+/// Rejects generic types. A stored name identifies one byte layout, so a type parameter would make
+/// it ambiguous.
 pub(crate) fn refuse_generics(input: &DeriveInput, what: &str) -> Result<()> {
     let text = match input.generics.params.first() {
         None => return Ok(()),
         Some(GenericParam::Lifetime(_)) => {
-            format!("{what} must own its fields: replace references, as `&'a str` by `String`")
+            format!(
+                "{what} must own its fields; use owned types, such as `String` instead of `&'a \
+                 str`"
+            )
         }
         Some(_) => format!(
-            "{what} cannot be generic: its stored name must stand for one layout of bytes; write \
-             one type for each type that you need"
+            "{what} cannot be generic, because its stored name must identify one byte layout; \
+             define a separate type for each instantiation"
         ),
     };
     Err(syn::Error::new_spanned(&input.generics, text))
@@ -259,14 +268,14 @@ mod tests {
 
     use super::*;
 
-    /// A record of the journal holds no longer name, so the compiler should say it first.
+    /// A journal record cannot hold a longer name, so it must be rejected at compile time.
     #[test]
-    fn a_name_fits_into_a_record() {
+    fn name_length_is_limited_to_record_capacity() {
         let parse = |name: String| {
             Attrs::parse(&[parse_quote!(#[event(name = #name)])], &["event"], Place::EventVariant)
         };
         assert!(parse("x".repeat(255)).is_ok());
-        let error = parse("x".repeat(256)).err().expect("too long").to_string();
-        assert_eq!(error, "this name has 256 bytes, and at most 255 are allowed");
+        let error = parse("x".repeat(256)).err().expect("the name should be too long").to_string();
+        assert_eq!(error, "name is 256 bytes long, but the limit is 255");
     }
 }

@@ -17,11 +17,12 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let data = match &input.data {
         Data::Struct(data) => data,
         Data::Enum(data) => {
-            let text = "a command is a struct: write one for each, so that each has its own reply";
+            let text = "a command must be a struct; define one struct per command, so that each \
+                        has its own reply type";
             return Err(Error::new(data.enum_token.span(), text));
         }
         Data::Union(data) => {
-            return Err(Error::new(data.union_token.span(), "a command is a struct"));
+            return Err(Error::new(data.union_token.span(), "a command must be a struct"));
         }
     };
     let mut attrs = Attrs::parse(&input.attrs, PATHS, Place::CommandStruct)?;
@@ -30,8 +31,8 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let reply_version = reply_version(&attrs, history.newest)?;
     let Some(reply) = attrs.reply else {
         let text = format!(
-            "the command `{0}` does not say what is replied to it: write `#[command(reply = \
-             Type)]` above it, or `#[command(reply = ())]` where the confirmation is enough",
+            "command `{0}` has no reply type; add `#[command(reply = Type)]`, or \
+             `#[command(reply = ())]` if an acknowledgement is enough",
             input.ident
         );
         return Err(Error::new(input.ident.span(), text));
@@ -78,14 +79,15 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     })
 }
 
-/// The version in which the reply got its type, which is one that the command has.
+/// Returns the version that introduced the current reply type, which must be an existing version of
+/// the command.
 fn reply_version(attrs: &Attrs, newest: u16) -> Result<u16> {
     let version = value(attrs.reply_version.as_ref());
     match &attrs.reply_version {
         Some(literal) if version > newest => {
             let text = format!(
-                "the command has no version {version} yet: where its reply gets another type, write \
-                 `version = {version}`, too"
+                "the command has no version {version} yet; when the reply type changes, also set \
+                 `version = {version}`"
             );
             Err(Error::new(literal.span(), text))
         }
@@ -93,7 +95,7 @@ fn reply_version(attrs: &Attrs, newest: u16) -> Result<u16> {
     }
 }
 
-/// One arm for each old version: decode it, and go up the chain.
+/// Generates one match arm per old version, which decodes it and applies the upcast chain.
 fn decode_old(history: &History) -> impl Iterator<Item = TokenStream> {
     history.old.iter().enumerate().map(|(at, (version, payload))| {
         let chain = history.chain(at);

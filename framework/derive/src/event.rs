@@ -14,7 +14,7 @@ use crate::{
 
 const PATHS: &[&str] = &["event"];
 
-/// A variant, or the whole struct.
+/// An event that is still written: an enum variant or the whole struct.
 struct Live {
     constructor: TokenStream,
     fields: Fields,
@@ -39,12 +39,14 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
             (vec![live(quote!(Self), &input.ident, &data.fields, attrs)?], retired)
         }
         Data::Union(data) => {
-            let text = "an event is an enum or a struct: a union does not say what it holds";
+            let text = "an event must be an enum or a struct, because a union does not record \
+                        which field it holds";
             return Err(Error::new(data.union_token.span(), text));
         }
     };
     let retired = collect(retired.into_iter().map(History::retired))?;
-    // Retired names first: of two equal names, the one in use is the one to change.
+    // Retired names come first, so that a duplicate is reported on the name in use, which is the
+    // one to change.
     refuse_duplicates(retired.iter().chain(live.iter().map(|live| &live.history)))?;
     Ok(implement(&input.ident, &live, &retired))
 }
@@ -60,7 +62,7 @@ fn live(
     Ok(Live { constructor, fields, history })
 }
 
-/// All values, or all errors at once.
+/// Collects all values, or combines all errors into one.
 fn collect<T>(results: impl Iterator<Item = Result<T>>) -> Result<Vec<T>> {
     let (mut values, mut errors) = (Vec::new(), None::<Error>);
     for result in results {
@@ -78,8 +80,8 @@ fn refuse_duplicates<'a>(histories: impl Iterator<Item = &'a History>) -> Result
     for History { name, name_span, .. } in histories {
         if seen.insert(name, ()).is_some() {
             let text = format!(
-                "{name:?} already stands for another event of this type, in use or retired; give \
-                 this one another name, with `#[event(name = \"...\")]`"
+                "{name:?} is already the name of another current or retired event of this type; \
+                 choose a different name with `#[event(name = \"...\")]`"
             );
             return Err(Error::new(*name_span, text));
         }
@@ -97,7 +99,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
         let (pattern, encode) = (fields.pattern(constructor), fields.encode(&history.name));
         quote!(#pattern => { #encode })
     });
-    // A reference to an enum without variants matches nothing; the enum itself does.
+    // An empty match is exhaustive for an enum without variants, but not for a reference to it.
     let this = if live.is_empty() { quote!(*self) } else { quote!(self) };
     let decode = live.iter().map(decode_own);
     let decode_live = live.iter().flat_map(|live| decode_old(&live.history));
@@ -144,7 +146,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
     }
 }
 
-/// One arm for all versions that are read as the event's own fields.
+/// Generates the match arm for all versions that decode directly into the event's own fields.
 fn decode_own(Live { constructor, fields, history }: &Live) -> TokenStream {
     let (name, own) = (&history.name, history.own());
     let value = fields.decode(constructor);
@@ -156,7 +158,7 @@ fn decode_own(Live { constructor, fields, history }: &Live) -> TokenStream {
     }
 }
 
-/// One arm for each old version: decode it, and go up the chain.
+/// Generates one match arm per old version, which decodes it and applies the upcast chain.
 fn decode_old(history: &History) -> impl Iterator<Item = TokenStream> {
     history.old.iter().enumerate().map(|(at, (version, payload))| {
         let name = &history.name;

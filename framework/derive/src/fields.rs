@@ -1,4 +1,4 @@
-//! The stable order of fields, and the code that encodes and decodes them.
+//! The stable field order, and the code that encodes and decodes fields.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::{
 
 struct Field {
     member: Member,
-    /// The variable that holds it in the generated code.
+    /// The variable that holds the field in the generated code.
     variable: Ident,
     stable: String,
     ty: Type,
-    /// The version that brought it, and where that is said.
+    /// The version that added the field, and the span of that attribute.
     since: Option<(u16, Span)>,
-    /// What it is in those before.
+    /// The field's value in earlier versions.
     default: Option<Expr>,
 }
 
-/// The fields of one version, in the order of storage: named ones by stable name, unnamed ones by
+/// The fields of one version, in storage order: named fields by stable name, unnamed fields by
 /// position.
 pub(crate) struct Fields(Vec<Field>);
 
 impl Fields {
-    /// Orders `fields`, whose attributes are called one of `paths`.
+    /// Parses and orders `fields`, reading the attributes whose name is in `paths`.
     pub(crate) fn parse(fields: &syn::Fields, paths: &[&str], place: Place) -> Result<Self> {
         let mut ordered = fields
             .members()
@@ -39,7 +39,8 @@ impl Fields {
                     Attrs::parse(&field.attrs, paths, place)?;
                 let (stable, span) = match (&member, &rename) {
                     (Member::Unnamed(_), Some(rename)) => {
-                        let text = "a field without a name is stored by its position; remove this";
+                        let text = "an unnamed field is stored by position and cannot be \
+                                    renamed; remove `rename`";
                         return Err(Error::new(rename.span(), text));
                     }
                     (Member::Named(_), Some(rename)) => (rename.value(), rename.span()),
@@ -48,7 +49,8 @@ impl Fields {
                 };
                 check_name(&stable, span)?;
                 if let (None, Some(default)) = (&since, &default) {
-                    let text = "this is for versions without the field: say `since = n`, too";
+                    let text = "`default` applies to versions without this field; also add \
+                                `since = n`";
                     return Err(Error::new_spanned(default, text));
                 }
                 let since = since.map(|since| (value(Some(&since)), since.span()));
@@ -63,17 +65,18 @@ impl Fields {
         Ok(Self(ordered.into_iter().map(|(field, _)| field).collect()))
     }
 
-    /// The versions that brought a field, and where that is said.
+    /// Returns the versions that added a field, with the spans of those attributes.
     pub(crate) fn since(&self) -> Vec<(u16, Span)> {
         self.0.iter().filter_map(|field| field.since).collect()
     }
 
-    /// A pattern that puts each field into its variable.
+    /// Generates a pattern that binds each field to its variable.
     pub(crate) fn pattern(&self, constructor: &TokenStream) -> TokenStream {
         self.construct(constructor)
     }
 
-    /// Statements that end in `Ok(bytes)`, of the variables of [`pattern`](Self::pattern).
+    /// Generates statements that encode the variables bound by [`pattern`](Self::pattern) and
+    /// evaluate to `Ok(bytes)`.
     pub(crate) fn encode(&self, name: &str) -> TokenStream {
         if self.0.is_empty() {
             return quote!(::duractor::__private::Ok(::duractor::__private::Bytes::new()));
@@ -90,7 +93,8 @@ impl Fields {
         }
     }
 
-    /// Statements that end in the decoded value, of `__name`, `__version` and `__payload`.
+    /// Generates statements that evaluate to the value decoded from `__name`, `__version` and
+    /// `__payload`.
     pub(crate) fn decode(&self, constructor: &TokenStream) -> TokenStream {
         let mutable = (!self.0.is_empty()).then(|| quote!(mut));
         let fields = self.0.iter().map(|field| {
@@ -109,7 +113,8 @@ impl Fields {
         }
     }
 
-    /// `Type { by: __field_0, 1: __field_1 }`: braces fit variants and structs of every shape.
+    /// Generates `Type { by: __field_0, 1: __field_1 }`. Brace syntax works for variants and
+    /// structs of every shape.
     fn construct(&self, constructor: &TokenStream) -> TokenStream {
         let fields = self.0.iter().map(|Field { member, variable, .. }| quote!(#member: #variable));
         quote!(#constructor { #(#fields),* })
@@ -117,7 +122,8 @@ impl Fields {
 }
 
 impl Field {
-    /// An expression that reads it, or makes it up where `__version` is older than the field.
+    /// Generates an expression that reads the field, or uses its default if `__version` predates
+    /// it.
     fn decode(&self) -> TokenStream {
         let Self { stable, ty, since, default, .. } = self;
         let read = quote_spanned! {at(ty)=>
@@ -134,7 +140,7 @@ impl Field {
     }
 }
 
-/// The place of `ty` in source, so that the compiler points there where it cannot be stored.
+/// Returns the span of `ty`, so that the compiler points at the type if it cannot be stored.
 fn at(ty: &Type) -> Span {
     ty.span().resolved_at(Span::call_site())
 }

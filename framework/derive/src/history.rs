@@ -1,4 +1,4 @@
-//! A stored name with all its versions, checked: no gaps, nothing twice.
+//! A stored name and all its versions, checked for gaps and duplicates.
 
 use proc_macro2::{Span, TokenStream};
 use quote::quote;
@@ -6,19 +6,20 @@ use syn::{Error, LitInt, Result, Type, parse_quote_spanned, spanned::Spanned};
 
 use crate::attrs::{Attrs, Old, Retired, check_name};
 
-/// A name, its newest version, and the types of the versions before, oldest first.
+/// A name, its newest version, and the types of its earlier versions, oldest first.
 pub(crate) struct History {
     pub(crate) name: String,
     pub(crate) name_span: Span,
     pub(crate) newest: u16,
-    /// The oldest version that is read as the item's own fields. Of no account where the name is retired.
+    /// The oldest version that decodes directly into the item's own fields. Unused for retired
+    /// names.
     first: u16,
     pub(crate) old: Vec<(u16, Type)>,
 }
 
 impl History {
-    /// Of a variant or struct, which is its newest version itself. `since` are the versions that brought a
-    /// field, and where that is said.
+    /// Builds the history of a variant or struct, which is itself the newest version. `since` lists
+    /// the versions that added a field, with their spans.
     pub(crate) fn of(ident: &syn::Ident, attrs: &mut Attrs, since: &[(u16, Span)]) -> Result<Self> {
         let (name, name_span) = match &attrs.name {
             Some(name) => (name.value(), name.span()),
@@ -30,8 +31,8 @@ impl History {
         let old = sort(attrs.upcast.take().unwrap_or_default())?;
         if let Some((_, literal, _)) = old.iter().find(|(version, ..)| *version >= newest) {
             let text = format!(
-                "the current version is {newest}, and only older ones are upcast; to make a new \
-                 version, write `version = {}`",
+                "the current version is {newest}, and only older versions can be upcast; to add \
+                 a version, write `version = {}`",
                 u32::from(newest) + 1
             );
             return Err(Error::new(literal.span(), text));
@@ -41,7 +42,7 @@ impl History {
         Ok(Self { name, name_span, newest, first, old })
     }
 
-    /// Of a retired name: all its versions are old ones.
+    /// Builds the history of a retired name, all of whose versions are old.
     pub(crate) fn retired(retired: Retired) -> Result<Self> {
         let Retired { name: literal, oldest, old } = retired;
         let (name, name_span) = (literal.value(), literal.span());
@@ -52,20 +53,21 @@ impl History {
         Ok(Self { name, name_span, newest, first: newest, old })
     }
 
-    /// A pattern of the versions that are read as the item's own fields.
+    /// Generates a pattern for the versions that decode directly into the item's own fields.
     pub(crate) fn own(&self) -> TokenStream {
         let Self { first, newest, .. } = self;
         quote!(#first..=#newest)
     }
 
-    /// The schema as a constant expression.
+    /// Generates the schema as a constant expression.
     pub(crate) fn schema(&self) -> TokenStream {
         let Self { name, newest, .. } = self;
         quote!(::duractor::Schema { name: #name, version: #newest })
     }
 
-    /// The type of the old version at `at`, and those that lead from there to the newest, `Self`.
-    /// `Self` is placed at the last of them, for the compiler to point there.
+    /// Returns the upcast chain from the old version at index `at` to `Self`.
+    ///
+    /// `Self` gets the span of the last old type, so that compiler errors point there.
     pub(crate) fn chain(&self, at: usize) -> Vec<Type> {
         let mut chain: Vec<_> = self.old[at..].iter().map(|(_, ty)| ty.clone()).collect();
         if let Some(last) = chain.last() {
@@ -75,13 +77,15 @@ impl History {
     }
 }
 
-/// A version, 1 unless given.
+/// Returns the version in `literal`. Defaults to 1.
 pub(crate) fn value(literal: Option<&LitInt>) -> u16 {
     literal.and_then(|literal| literal.base10_parse().ok()).unwrap_or(1)
 }
 
-/// The oldest version that is read as the item's own fields. All that those after it brought is more of them,
-/// or another reply to a command. A version that has a type is read as that.
+/// Returns the oldest version that decodes directly into the item's own fields.
+///
+/// Every later version only added fields or changed the command's reply. A version that has its own
+/// payload type is decoded as that type.
 fn first(
     attrs: &Attrs,
     newest: u16,
@@ -90,7 +94,7 @@ fn first(
 ) -> Result<u16> {
     if let Some((version, span)) = since.iter().find(|(since, _)| *since > newest) {
         let text = format!(
-            "the current version is {newest}; to make a new version, write `version = {version}`"
+            "the current version is {newest}; to add a version, write `version = {version}`"
         );
         return Err(Error::new(*span, text));
     }
@@ -119,8 +123,8 @@ fn sort(old: Vec<Old>) -> Result<Vec<(u16, LitInt, Type)>> {
     }
 }
 
-/// Checks that `old` is exactly the versions from `oldest` up to, not including, `end`; `key` is the
-/// attribute that lists them.
+/// Checks that `old` contains exactly the versions in `oldest..end`. `key` is the attribute that
+/// lists them.
 fn complete(
     name: &str,
     span: Span,
@@ -134,8 +138,10 @@ fn complete(
         return Err(Error::new(oldest.span(), format!("{name:?} has no version {first}")));
     }
     if let Some((_, literal, _)) = old.iter().find(|(version, ..)| *version < first) {
-        let text =
-            format!("`oldest = {first}` says that this version is stored nowhere; remove one");
+        let text = format!(
+            "this version is listed, but `oldest = {first}` declares that it is no longer \
+             stored; remove one of the two"
+        );
         return Err(Error::new(literal.span(), text));
     }
     let listed = |version: &u32| old.iter().any(|(number, ..)| u32::from(*number) == *version);
@@ -151,9 +157,9 @@ fn complete(
         _ => String::new(),
     };
     let text = format!(
-        "{name:?} may be stored in an older version, and nothing says how to read that: {since}add \
-         {} to `{key}(...)`, each with the `#[derive(Payload)]` struct of its fields; or say with \
-         `oldest = n` which version is the oldest that is still stored anywhere",
+        "{name:?} may be stored in an older version that cannot be decoded: {since}add {} to \
+         `{key}(...)`, each with a `#[derive(Payload)]` struct of its fields; or set `oldest = n` \
+         to the oldest version that is still stored anywhere",
         versions.join(", ")
     );
     Err(Error::new(span, text))

@@ -1,16 +1,16 @@
-//! The derives of Duractor: stable names and versions for events and commands.
+//! Derive macros for Duractor that give events and commands stable names and versions.
 //!
-//! Use them through the `duractor` crate, whose traits of the same names describe what they take.
-//! What they generate refers to `::duractor`.
+//! Use them through the `duractor` crate, where the traits of the same names document the
+//! attributes. The generated code refers to `::duractor`.
 //!
-//! Read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `attrs` | what stands in `#[event(...)]` and `#[command(...)]` |
-//! | `history` | a name with all its versions, checked for gaps |
-//! | `fields` | the stable order of fields, and the code that encodes and decodes them |
-//! | `event`, `command`, `payload` | one derive each |
+//! | `attrs` | parsing of `#[event(...)]` and `#[command(...)]` |
+//! | `history` | a name and all its versions, checked for gaps |
+//! | `fields` | the stable field order, and the code that encodes and decodes fields |
+//! | `event`, `command`, `payload` | one derive macro each |
 
 mod attrs;
 mod command;
@@ -22,19 +22,20 @@ mod payload;
 use proc_macro::TokenStream;
 use syn::{DeriveInput, parse_macro_input};
 
-/// Derives `duractor::Event` for an enum, each variant an event, or for a struct, one event.
+/// Derives `duractor::Event` for an enum (one event per variant) or a struct (a single event).
 #[proc_macro_derive(Event, attributes(event))]
 pub fn derive_event(input: TokenStream) -> TokenStream {
     expand(parse_macro_input!(input), event::derive)
 }
 
-/// Derives `duractor::Command` for a struct; its reply type must be given.
+/// Derives `duractor::Command` for a struct. The reply type must be specified.
 #[proc_macro_derive(Command, attributes(command))]
 pub fn derive_command(input: TokenStream) -> TokenStream {
     expand(parse_macro_input!(input), command::derive)
 }
 
-/// Derives `duractor::Payload` for a struct: the fields of an old version of an event or command.
+/// Derives `duractor::Payload` for a struct that holds the fields of an old version of an event or
+/// command.
 #[proc_macro_derive(Payload, attributes(event, command))]
 pub fn derive_payload(input: TokenStream) -> TokenStream {
     expand(parse_macro_input!(input), payload::derive)

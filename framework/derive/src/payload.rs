@@ -14,7 +14,8 @@ const PATHS: &[&str] = &["event", "command"];
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     refuse_generics(input, "the payload of an old version")?;
     let Data::Struct(data) = &input.data else {
-        let text = "the payload of an old version is a struct with the fields that it had";
+        let text = "the payload of an old version must be a struct with the fields of that \
+                    version";
         return Err(Error::new(input.ident.span(), text));
     };
     Attrs::parse(&input.attrs, PATHS, Place::PayloadStruct)?;

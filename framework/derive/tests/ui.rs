@@ -1,10 +1,11 @@
-//! What the compiler says where a derive is used wrongly. Only texts of our own are compared:
-//! those of rustc change with its version.
+//! Compile errors for misuse of the derive macros.
 //!
-//! These tests are here, and not with the other tests of the derives, because trybuild builds all
-//! dependencies of its crate again. What is refused does not get as far as to need `duractor`.
+//! Only Duractor's own messages are compared, because those of rustc change between versions.
+//!
+//! These tests are separate from the other derive tests because trybuild rebuilds all dependencies
+//! of its crate. Rejected input fails before it needs `duractor`.
 
 #[test]
-fn mistakes_are_explained() {
+fn misuse_produces_helpful_errors() {
     trybuild::TestCases::new().compile_fail("tests/ui/*.rs");
 }

@@ -1,4 +1,4 @@
-//! What happened to the cluster, as people read it.
+//! The cluster's change history in human-readable form.
 
 use duractor_journal::{Seq, Timestamp};
 use serde::Serialize;
@@ -9,28 +9,33 @@ use super::{
     model::{error::ClusterError, event::ClusterEvent},
 };
 
-/// A change of the cluster: see [`Cluster::history`].
+/// One change to the cluster. Returned by [`Cluster::history`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterChange {
-    /// Its number, from 1: the revision of the cluster's state that it led to.
+    /// The revision of the cluster state that this change produced, starting at 1.
     pub revision: u64,
-    /// When it was recorded, in milliseconds since 1970, by the clock of the node that led shard 0.
+    /// When the change was recorded, in milliseconds since the Unix epoch, by the clock of shard
+    /// 0's leader.
     pub at_ms: u64,
-    /// What happened, as `node 2.1 joined`.
+    /// A description of the change, such as `node 2.1 joined`.
     pub what: String,
-    /// Why.
+    /// The reason for the change.
     pub reason: String,
 }
 
 impl Cluster {
-    /// What happened to the cluster: who joined, left or was drained, what was bound or paused, when and why.
-    /// At most `max` changes from the revision `from` on (the first has 1), the newest last, as far as this
-    /// node has them. [`ClusterState::revision`](super::ClusterState::revision) is that of the newest one.
+    /// Returns the cluster's change history, such as joins, departures, drains, affinities and
+    /// pauses, each with its time and reason.
+    ///
+    /// Returns up to `max` changes from this node's replica, oldest first, starting at revision
+    /// `from`. The first change has revision 1, and the newest has
+    /// [`ClusterState::revision`](super::ClusterState::revision).
     ///
     /// # Errors
-    /// [`ClusterError::Journal`] where they cannot be read, [`ClusterError::State`] where one is of a newer
-    /// release.
+    ///
+    /// - [`ClusterError::Journal`] if the changes cannot be read.
+    /// - [`ClusterError::State`] if a change was written by a newer release.
     pub async fn history(&self, from: u64, max: u64) -> Result<Vec<ClusterChange>, ClusterError> {
         let changes = changes(&*self.shared.groups, Seq(from.max(1)), max).await?;
         Ok(changes.iter().map(ClusterChange::of).collect())
@@ -74,44 +79,52 @@ fn describe(event: &ClusterEvent) -> String {
         E::Formed { member, shards, replication, .. } => {
             format!("node {member} formed the cluster: {shards} shards, {replication} replicas")
         }
-        E::Joining { member, address, .. } => format!("node {member} was let in at {address}"),
+        E::Joining { member, address, .. } => format!("node {member} was admitted at {address}"),
         E::Joined { member, .. } => format!("node {member} joined"),
-        E::Moved { member, address, .. } => format!("node {member} is at {address} now"),
-        E::Leaving { member, .. } => format!("node {member} began to leave"),
-        E::Removing { member, .. } => format!("node {member} began to be removed"),
-        E::Removed { member, .. } => format!("node {member} is no member any more"),
-        E::Recovered { member, .. } => format!("a new cluster was made of node {member} alone"),
+        E::Moved { member, address, .. } => format!("node {member} moved to {address}"),
+        E::Leaving { member, .. } => format!("node {member} started leaving"),
+        E::Removing { member, .. } => format!("removal of node {member} started"),
+        E::Removed { member, .. } => format!("node {member} is no longer a member"),
+        E::Recovered { member, .. } => {
+            format!("a new cluster was created from node {member} alone")
+        }
         E::Described { member, roles, zone, rack, version, weight, .. } => format!(
-            "node {member} said what it is: zone {zone:?}, rack {rack:?}, roles {roles:?}, \
-             version {version:?}, weight {weight}"
+            "node {member} reported its properties: zone {zone:?}, rack {rack:?}, roles \
+             {roles:?}, version {version:?}, weight {weight}"
         ),
         E::Draining { member, decommission: false, .. } => {
             format!("node {member} was drained of its leaderships")
         }
         E::Draining { member, .. } => format!("node {member} was decommissioned"),
         E::Resumed { member, .. } => format!("node {member} was resumed"),
-        E::Absent { member, .. } => format!("node {member} was gone for long: others replace it"),
-        E::Returned { member, .. } => format!("node {member} is back, and gets its share again"),
-        E::Paused { .. } => "nothing is moved for balance any more".to_owned(),
-        E::Unpaused { .. } => "what is out of balance is moved again".to_owned(),
-        E::PlacementChosen { modulo: true, .. } => "shards are placed in turn".to_owned(),
+        E::Absent { member, .. } => {
+            format!("node {member} was unreachable for too long and is being replaced")
+        }
+        E::Returned { member, .. } => {
+            format!("node {member} returned and gets its share of shards again")
+        }
+        E::Paused { .. } => "rebalancing was paused".to_owned(),
+        E::Unpaused { .. } => "rebalancing was resumed".to_owned(),
+        E::PlacementChosen { modulo: true, .. } => "shards are placed round-robin".to_owned(),
         E::PlacementChosen { .. } => "shards are placed by hash, weight and zone".to_owned(),
-        E::NewestPreferred { on: true, .. } => "the newest version is to lead".to_owned(),
-        E::NewestPreferred { .. } => "any version may lead".to_owned(),
+        E::NewestPreferred { on: true, .. } => {
+            "nodes with the newest version are preferred as leaders".to_owned()
+        }
+        E::NewestPreferred { .. } => "nodes of any version may lead".to_owned(),
         E::Bound { shard, nodes, role, zone, .. } => {
             match (nodes.is_empty(), role.is_empty(), zone.is_empty()) {
                 (false, _, _) => {
                     let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
                     format!("{shard} was bound to nodes {}", nodes.join(", "))
                 }
-                (_, false, _) => format!("{shard} was bound to nodes of the role {role:?}"),
+                (_, false, _) => format!("{shard} was bound to nodes with the role {role:?}"),
                 (_, _, false) => format!("{shard} was bound to the zone {zone:?}"),
-                _ => format!("{shard} may be anywhere again"),
+                _ => format!("{shard} may be placed on any node again"),
             }
         }
         E::LeaderPreferred { shard, node: Some(node), .. } => {
-            format!("node {node} is to lead {shard}")
+            format!("node {node} is the preferred leader of {shard}")
         }
-        E::LeaderPreferred { shard, .. } => format!("anybody may lead {shard} again"),
+        E::LeaderPreferred { shard, .. } => format!("{shard} no longer has a preferred leader"),
     }
 }

@@ -1,5 +1,5 @@
-//! A client's side of a cluster: finding members, hearing from them who all the members are, and
-//! keeping a link to each.
+//! A client's connection to a cluster: discovers members, learns the member list from them, and
+//! keeps a link to each.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,30 +32,32 @@ use crate::{
     support::task::{AbortOnDrop, until},
 };
 
-/// What a client starts from.
+/// The components from which a client is started.
 #[derive(Clone)]
 pub struct ClientParts {
-    /// Its configuration. Of use are `cluster.name`, `tls`, `net.insecure`, `discovery` and the
-    /// `timing` of links and of joining.
+    /// The configuration. A client uses `cluster.name`, `tls`, `net.insecure`, `discovery`, and the
+    /// `timing` keys for links and joining.
     pub config: Config,
-    /// The seams; clock and entropy are used.
+    /// The injectable dependencies. A client uses the clock and the entropy source.
     pub env: Env,
-    /// Its links.
+    /// The provider of the client's links.
     pub connect: Arc<dyn Connect>,
-    /// How it finds nodes.
+    /// The node discovery mechanisms.
     pub discovery: Vec<Arc<dyn Discovery>>,
 }
 
 impl ClientParts {
-    /// A client as configured: links over TCP.
+    /// Creates the components for a client that connects over TCP as configured.
     ///
     /// # Errors
-    /// [`ClusterError::Config`]; [`ClusterError::Links`] where no node is named, or there are no
-    /// certificates.
+    ///
+    /// - [`ClusterError::Config`] if the configuration is invalid.
+    /// - [`ClusterError::Links`] if it names no node or no certificates.
     pub fn configured(config: Config, env: Env) -> Result<Self, ClusterError> {
         config.check()?;
         if links::is_alone(&config) {
-            let reason = "set discovery.seeds to nodes of the cluster".to_owned();
+            let reason = "no cluster nodes are configured; set discovery.seeds to their addresses"
+                .to_owned();
             return Err(ClusterError::Links { reason });
         }
         let connect = links::configured(&config, &env)?;
@@ -69,7 +71,8 @@ pub(crate) struct Visit {
     gate: Arc<Gate>,
     connect: Arc<dyn Connect>,
     known: Mutex<Known>,
-    /// Held while what a member says is taken in: what two of them say at once must not be mixed.
+    /// Held while a member list is applied, so that concurrent updates from two members do not
+    /// interleave.
     telling: Mutex<()>,
     changed: Notify,
     finding: Mutex<Option<AbortOnDrop>>,
@@ -77,22 +80,24 @@ pub(crate) struct Visit {
 
 #[derive(Default)]
 struct Known {
-    /// The cluster's id, and how many shards it has: as the first member said.
+    /// The cluster's id and shard count, as reported by the first member.
     cluster: Option<(u64, u16)>,
     revision: u64,
     members: BTreeMap<Member, String>,
-    /// Addresses of members that are dialled.
+    /// The member addresses being dialed.
     reached: BTreeSet<String>,
-    /// Why nobody is found.
+    /// The latest discovery error.
     problem: Option<String>,
 }
 
 impl Visit {
-    /// Links to a member, and from then on to all. Gives how many shards there are.
+    /// Connects to one member, and afterwards to all of them. Also returns the number of shards.
     ///
     /// # Errors
-    /// [`ClusterError::TimedOut`] where no member was found within `timing.join_timeout_ms`;
-    /// [`ClusterError::Links`] where the links do not start, as with a node's certificate.
+    ///
+    /// - [`ClusterError::TimedOut`] if no member was found within `timing.join_timeout_ms`.
+    /// - [`ClusterError::Links`] if the links cannot start, for example because a node's
+    ///   certificate was configured.
     pub(crate) async fn begin(parts: ClientParts) -> Result<(Arc<Self>, u16), ClusterError> {
         let ClientParts { config, env, connect, discovery } = parts;
         let mut begun = Begun { connect: connect.clone(), armed: true };
@@ -117,10 +122,10 @@ impl Visit {
         match linked {
             Ok(shards) => Ok((visit, shards)),
             Err(_) => {
-                let nobody = "no member of the cluster lets this client in; the log says more";
+                let nobody = "no cluster member accepted this client; see the log for details";
                 let last = visit.lock().problem.take().unwrap_or_else(|| nobody.to_owned());
                 visit.end().await;
-                Err(ClusterError::TimedOut { what: "linking to the cluster", after_ms, last })
+                Err(ClusterError::TimedOut { what: "connecting to the cluster", after_ms, last })
             }
         }
     }
@@ -133,23 +138,23 @@ impl Visit {
         self.lock().cluster.map(|(_, shards)| shards)
     }
 
-    /// The links to members.
+    /// Returns the transport to the members.
     pub(crate) fn transport(&self) -> Arc<dyn Transport> {
         self.gate.clone()
     }
 
-    /// The members, with their addresses, as one of them said last.
+    /// Returns the most recently reported members and their addresses.
     pub(crate) fn members(&self) -> BTreeMap<Member, String> {
         self.lock().members.clone()
     }
 
-    /// Ends all links. Returns when they are.
+    /// Closes all links and waits until they are closed.
     pub(crate) async fn end(&self) {
         drop(self.finding.lock().unwrap_or_else(PoisonError::into_inner).take());
         self.connect.disconnect().await;
     }
 
-    /// A member says who the members are.
+    /// Applies a member list received from a member.
     fn told(&self, (from, session): (Member, u64), cluster: (u64, u16), said: Said) {
         let _telling = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = self.lock();
@@ -157,10 +162,12 @@ impl Visit {
         if expected != cluster {
             drop(known);
             let (id, expected) = (cluster.0, expected.0);
-            tracing::error!(%from, "it is of a cluster with the id {id:016x}, and this client is at one of that name with {expected:016x}: not asked");
+            tracing::error!(%from, "ignoring node: its cluster has id {id:016x}, but this client \
+                                    is connected to a cluster of the same name with id \
+                                    {expected:016x}");
             return self.gate.expel(from);
         }
-        // Those that are cut off know less.
+        // A partitioned member may send an outdated list.
         if said.revision >= known.revision {
             (known.revision, known.members) = (said.revision, said.members);
         }
@@ -184,17 +191,17 @@ impl Visit {
     }
 }
 
-/// Who forgets to end a client leaves no links behind: each has a place at its node, and there are only so many for all
-/// clients.
+/// Closes the links of a client that was dropped without being shut down. Each link counts against
+/// its node's limit on clients.
 impl Drop for Visit {
     fn drop(&mut self) {
-        // Until it is ended.
+        // `finding` is set until `end` is called.
         let finding = self.finding.get_mut().unwrap_or_else(PoisonError::into_inner);
         drop(Begun { connect: self.connect.clone(), armed: finding.is_some() });
     }
 }
 
-/// Links that are begun. Whoever gives up meanwhile leaves none behind.
+/// Guard that closes the links if the connection attempt is cancelled.
 struct Begun {
     connect: Arc<dyn Connect>,
     armed: bool,
@@ -202,7 +209,7 @@ struct Begun {
 
 impl Drop for Begun {
     fn drop(&mut self) {
-        // Without a runtime there are no links either.
+        // Links cannot exist without a runtime.
         if let (true, Ok(runtime)) = (self.armed, tokio::runtime::Handle::try_current()) {
             let connect = self.connect.clone();
             runtime.spawn(async move { connect.disconnect().await });
@@ -210,14 +217,14 @@ impl Drop for Begun {
     }
 }
 
-/// What a member said.
+/// A member list received from a member.
 struct Said {
     revision: u64,
     members: BTreeMap<Member, String>,
 }
 
-/// Looks for nodes by the configured ways, for as long as the client lives: all members may get other
-/// addresses while it is cut off.
+/// Runs discovery for as long as the client lives, because all members may change their addresses
+/// while it is disconnected.
 async fn find(visit: Weak<Visit>, (config, env): (Config, Env), ways: Vec<Arc<dyn Discovery>>) {
     let (mut pause, longest) = (config.discovery.retry_min_ms, config.discovery.retry_max_ms);
     let mut dialled = Dialled::default();
@@ -236,7 +243,7 @@ async fn find(visit: Weak<Visit>, (config, env): (Config, Env), ways: Vec<Arc<dy
     }
 }
 
-/// Hears what members say.
+/// Receiver of messages from members.
 struct Ear(Weak<Visit>);
 
 impl Receiver for Ear {
@@ -250,9 +257,9 @@ impl Receiver for Ear {
                     let members = members.into_iter().collect();
                     visit.told((from, session), (cluster_id, shards), Said { revision, members });
                 }
-                // What members say to members is not for clients.
+                // Messages between members do not concern clients.
                 Ok(_) => {}
-                Err(reason) => tracing::warn!(%from, reason, "a message is not understood"),
+                Err(reason) => tracing::warn!(%from, reason, "cannot decode a cluster message"),
             },
         }
     }

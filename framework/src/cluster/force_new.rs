@@ -1,8 +1,8 @@
-//! Making one node the only one of a new cluster, where a majority is lost for good.
+//! Forcing a new single-node cluster after a majority is lost permanently.
 //!
-//! What only the lost nodes had is gone, and other events will get the numbers of those that are lost.
-//! So the snapshots of lost events go, too: an entity would go on from a state that its history does not
-//! have.
+//! Data that only the lost nodes had is lost, and new events reuse the lost events' sequence
+//! numbers. Snapshots that cover lost events are therefore deleted too; otherwise an entity would
+//! continue from a state that is not in its history.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -24,18 +24,19 @@ use super::{
 };
 use crate::cluster::model::error::file_error;
 
-/// The snapshot store's file in a node's data directory.
+/// The file name of the snapshot store in a node's data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots.redb";
-/// So many entities are looked at at once: their deletions share an fsync.
+/// The number of entities checked concurrently, so that their deletions share an fsync.
 const AT_ONCE: usize = 4_096;
-/// A group that is sound elects its only voter well within this, once it has missed its old leader.
+/// The election timeout. A healthy group elects its only voter well within this time of missing its
+/// old leader.
 const LED_WITHIN: Duration = Duration::from_secs(60);
-/// The wait between two looks.
+/// The polling interval while waiting for an election.
 const AGAIN: Duration = Duration::from_millis(20);
 
 impl Parts {
-    /// Makes this node the only one of a new cluster. Returns the shards that it has no replica of, or an old or
-    /// unfinished one: they begin empty, or with that.
+    /// Makes this node the only member of a new cluster. Returns the shards whose local replica is
+    /// missing, outdated or incomplete; they start empty or from that replica.
     pub(super) async fn force(&self, confirm: &str) -> Result<Vec<ShardId>, ClusterError> {
         self.config.check()?;
         self.blocking(set_aside::finish).await?;
@@ -56,9 +57,10 @@ impl Parts {
         }
         identity.stage = Stage::Forcing;
         identity.peers.clear();
-        tracing::warn!(%me, "a new cluster is formed out of this node alone: what only other nodes had is lost, and they must never come back");
+        tracing::warn!(%me, "forcing a new cluster from this node alone; data that only other \
+                             nodes had is lost, and those nodes must never return");
         self.audit(&format!(
-            "{me} is made the only node of a new cluster: id {old:016x} becomes {:016x}",
+            "forcing {me} to be the only node of a new cluster: id {old:016x} becomes {:016x}",
             identity.cluster_id
         ))
         .await?;
@@ -66,7 +68,8 @@ impl Parts {
         let log = self.log_config(&identity).await?;
         let left = self.open.left(log.clone(), self.env.clone(), me).await?;
         if !left.is_empty() {
-            self.audit(&format!("what is here of {left:?} is old or not complete")).await?;
+            self.audit(&format!("the local replicas of {left:?} are outdated or incomplete"))
+                .await?;
         }
         let kept = self.open.force_single_voter(log, self.env.clone(), me).await?;
         let snapshots = self.drop_lost_snapshots(&identity, &kept).await?;
@@ -77,19 +80,21 @@ impl Parts {
             shards.filter(|shard| !kept.contains(shard) || left.contains(shard)).collect();
         let shards = kept.len();
         self.audit(&format!(
-            "{shards} shards kept, no replica here, or an old one, of {lost:?}; {snapshots}"
+            "{shards} shards kept; local replica missing or outdated for {lost:?}; {snapshots}"
         ))
         .await?;
         if !lost.is_empty() {
             tracing::warn!(
                 ?lost,
-                "this node has no replica of these shards, or an old one: they begin empty, or with that"
+                "this node's replicas of these shards are missing or outdated; they start empty \
+                 or from the outdated data"
             );
         }
         Ok(lost)
     }
 
-    /// Deletes the snapshots of events that this node's log does not have. Returns what to note.
+    /// Deletes snapshots that cover events missing from this node's log. Returns a summary for the
+    /// audit log.
     async fn drop_lost_snapshots(
         &self,
         identity: &Identity,
@@ -97,7 +102,8 @@ impl Parts {
     ) -> Result<String, ClusterError> {
         let names =
             |disk: &dyn Disk, dir: &Path| disk.list(dir).map_err(|error| file_error(dir, &error));
-        // What was salvaged of a damaged store counts: it takes its name when it is opened.
+        // Also match the salvaged copy of a damaged store, which takes the store's name when it is
+        // opened.
         if !self.blocking(names).await?.iter().any(|name| name.starts_with(SNAPSHOTS)) {
             return Ok("no snapshots".into());
         }
@@ -112,9 +118,10 @@ impl Parts {
         dropped
     }
 
-    /// The groups that this node leads: of those it knows how much of its log counts.
+    /// Waits for this node to lead the groups, and returns those that it leads. Only for those does
+    /// it know how much of its log is committed.
     async fn wait_led(&self, groups: &dyn Groups, kept: &[ShardId]) -> Vec<ShardId> {
-        // Until it stands for election it waits for its old peers.
+        // The node waits for its old peers before it starts an election.
         let election = Duration::from_millis(self.config.timing.election_max_ms);
         let until = Instant::now() + LED_WITHIN + 4 * election;
         let mut led = Vec::new();
@@ -123,7 +130,8 @@ impl Parts {
                 match groups.barrier(*shard).await {
                     Ok(_) => break led.push(*shard),
                     Err(error) if Instant::now() >= until => {
-                        break tracing::error!(%shard, %error, "its snapshots are not checked");
+                        break tracing::error!(%shard, %error, "this node did not become the shard's leader in time; its \
+                                 snapshots are not checked");
                     }
                     Err(_) => sleep(AGAIN).await,
                 }
@@ -167,16 +175,17 @@ impl Parts {
         let done = done?;
         let count = |what| done.iter().filter(|done| **done == what).count();
         Ok(format!(
-            "snapshots of {} entities dropped, as their events are lost, and of {} left as they are, \
-             unchecked or the last trace of deleted events",
+            "snapshots of {} entities dropped because their events are lost; snapshots of {} \
+             entities kept because they are unchecked or are the only record of deleted events",
             count(Checked::Dropped),
             count(Checked::Left)
         ))
     }
 }
 
-/// Nothing may be written while the node runs: it would go on, and refuse its next start. The lock is let
-/// go at once, for the log takes it when it is opened.
+/// Checks that the node is not running. If its files were changed while it ran, it would continue
+/// and then fail its next start. The lock is released immediately, because the log takes it when it
+/// opens.
 fn expect_stopped(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     let path = dir.join("log/LOCK");
     match disk.lock(&path) {
@@ -196,26 +205,29 @@ enum Checked {
     Left,
 }
 
-/// Deletes an entity's snapshots that are ahead of its events, where it is known how far these go.
+/// Deletes an entity's snapshots that are ahead of its events, if the last event is known.
 async fn drop_ahead(
     snapshots: &RedbSnapshots,
     entity: &EntityId,
     head: Option<Head>,
 ) -> Result<Checked, SnapshotError> {
     let Some(Head { last_seq: last, deleted_to }) = head else {
-        tracing::error!(%entity, "its snapshots are left: its events cannot be read");
+        tracing::error!(%entity, "cannot read the entity's events; keeping its snapshots");
         return Ok(Checked::Left);
     };
     let fitting = Criteria::between(deleted_to, last);
     if deleted_to > Seq::ZERO && snapshots.load(entity, fitting).await?.is_none() {
-        // It cannot run: nobody takes those events' numbers, and a person may want to see the state.
-        tracing::error!(%entity, %last, "events are deleted, and no snapshot fits what is left");
+        // The entity cannot run, so its sequence numbers are not reused, and an operator may want
+        // to inspect the state.
+        tracing::error!(%entity, %last, "the entity's old events are deleted, and no snapshot \
+                                         matches its remaining events");
         return Ok(Checked::Left);
     }
     let ahead = Criteria { min_seq: Seq(last.0.saturating_add(1)), ..Criteria::ALL };
     if snapshots.delete(entity, ahead).await? == 0 {
         return Ok(Checked::Good);
     }
-    tracing::warn!(%entity, %last, "its newer snapshots are dropped: their events are lost");
+    tracing::warn!(%entity, %last, "dropped the entity's newer snapshots because their events \
+                                    are lost");
     Ok(Checked::Dropped)
 }

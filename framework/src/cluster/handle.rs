@@ -1,4 +1,4 @@
-//! The handle on a running cluster: [`Cluster`].
+//! [`Cluster`], the handle to a running cluster node.
 
 use std::{
     sync::{
@@ -42,14 +42,15 @@ use super::{
 };
 use crate::{config::Config, support::task::deadline};
 
-/// How often a condition is looked at that something waits for.
+/// The polling interval while waiting for a condition.
 const LOOK: Duration = Duration::from_millis(20);
-/// A pause between attempts to reach the leader.
+/// The delay between attempts to reach the leader.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// This process's node in its cluster. Cheap to clone; all clones are the same node.
+/// A handle to this process's node in its cluster. Cheap to clone; all clones refer to the same
+/// node.
 ///
-/// Dropping it does not stop the node: call [`shutdown`](Cluster::shutdown).
+/// Dropping the handle does not stop the node. Call [`shutdown`](Cluster::shutdown) instead.
 #[derive(Clone)]
 pub struct Cluster {
     pub(super) shared: Arc<Shared>,
@@ -58,42 +59,63 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Forms a new cluster with this node, whose data directory must be empty, as its first. To be
-    /// called once in a cluster's life, on one node; other nodes [`start`](Self::start) and join.
+    /// Forms a new cluster with this node as its first member. The data directory must be empty.
+    ///
+    /// Call this once in a cluster's lifetime, on one node. The other nodes call
+    /// [`start`](Self::start) and join.
     ///
     /// # Errors
-    /// [`ClusterError::AlreadyFormed`], [`ClusterError::NotEmpty`], [`ClusterError::ClusterExists`]
-    /// where a seed knows the cluster: nothing was written. After other errors `start` goes on with
-    /// what was begun.
+    ///
+    /// Nothing has been written after these errors:
+    ///
+    /// - [`ClusterError::AlreadyFormed`] if the data directory already belongs to a cluster.
+    /// - [`ClusterError::NotEmpty`] if the data directory contains other files.
+    /// - [`ClusterError::ClusterExists`] if a seed node reports that the cluster already exists.
+    ///
+    /// After any other error, `start` resumes the interrupted bootstrap.
     pub async fn bootstrap(config: Config, env: Env) -> Result<Self, ClusterError> {
         Self::bootstrap_with(Parts::configured(config, env)?).await
     }
 
-    /// Starts this node: as the member that its data directory belongs to, or, where that is empty,
-    /// by joining the cluster that its seeds know. Nodes may start in any order. Returns when the
-    /// node runs; it may not be [ready](Self::wait_ready) yet.
+    /// Starts this node as the member that owns its data directory or, if that is empty, by joining
+    /// the cluster through its seed nodes.
     ///
-    /// A log that is damaged or gone is set aside where other nodes have what was in it, and the node joins
-    /// anew.
+    /// Nodes can start in any order. Returns once the node is running, which can be before it is
+    /// [ready](Self::wait_ready).
+    ///
+    /// If the log is damaged or missing and other nodes have its contents, the node sets its data
+    /// aside and rejoins.
     ///
     /// # Errors
-    /// [`ClusterError`] says what to do.
+    ///
+    /// Returns a [`ClusterError`], whose message describes the remedy.
     pub async fn start(config: Config, env: Env) -> Result<Self, ClusterError> {
         Self::start_with(Parts::configured(config, env)?).await
     }
 
-    /// Makes this node, which must not run, the only one of a new cluster: for a cluster that has
-    /// lost a majority of its nodes for good. `confirm` is `CLUSTER/NODE`, as `"orders/2"`.
+    /// Makes this node the only member of a new cluster, to recover from the permanent loss of a
+    /// majority of nodes.
     ///
-    /// What only the lost nodes had is lost, and they must never be started with their disks again.
-    /// This node's data are kept, but for snapshots in the data directory that are ahead of its log.
-    /// Returns the shards that it has no replica of, or an old or unfinished one: they begin empty, or with that.
-    /// [`start`](Self::start) the node then. May be repeated where it failed.
+    /// The node must not be running. `confirm` must be `CLUSTER/NODE`, such as `"orders/2"`. The
+    /// operation can take several minutes. Afterwards, [`start`](Self::start) the node.
+    ///
+    /// Data that only the lost nodes had is lost, and those nodes must never be started with their
+    /// disks again. This node's data is kept, except for snapshots in the data directory that are
+    /// ahead of its log.
+    ///
+    /// Returns the shards whose local replica is missing, outdated or incomplete. They start empty
+    /// or from that replica.
     ///
     /// # Errors
-    /// [`ClusterError::NotConfirmed`] with the text to give, [`JournalError::Locked`] where the node runs:
-    /// nothing was written then. After another error the node may not start until this was repeated. It may
-    /// take some minutes.
+    ///
+    /// Nothing has been written after these errors:
+    ///
+    /// - [`ClusterError::NotConfirmed`] if `confirm` is wrong. The error contains the expected
+    ///   text.
+    /// - [`JournalError::Locked`] if the node is running.
+    ///
+    /// The call can be repeated after a failure. After any other error, the node may not start
+    /// until the call has been repeated.
     pub async fn force_new_cluster(
         config: Config,
         env: Env,
@@ -102,24 +124,27 @@ impl Cluster {
         Self::force_new_cluster_with(Parts::configured(config, env)?, confirm).await
     }
 
-    /// As [`bootstrap`](Self::bootstrap), of these parts.
+    /// Forms a cluster like [`bootstrap`](Self::bootstrap), using the given components.
     ///
     /// # Errors
-    /// As [`bootstrap`](Self::bootstrap).
+    ///
+    /// See [`bootstrap`](Self::bootstrap).
     pub async fn bootstrap_with(parts: Parts) -> Result<Self, ClusterError> {
         Self::begin(parts, true).await
     }
 
-    /// As [`start`](Self::start), of these parts.
+    /// Starts the node like [`start`](Self::start), using the given components.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    ///
+    /// See [`start`](Self::start).
     pub async fn start_with(parts: Parts) -> Result<Self, ClusterError> {
         Self::begin(parts, false).await
     }
 
-    /// A plain function that boxes its work: a node is compiled with this crate. What an `async fn` does
-    /// is compiled again by every crate that awaits it.
+    /// Starts the node. This is a plain function that returns a boxed future, so that it is
+    /// compiled once in this crate; the body of an `async fn` is compiled again by every crate that
+    /// awaits it.
     #[inline(never)]
     fn begin(parts: Parts, new: bool) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
@@ -129,10 +154,12 @@ impl Cluster {
         run.boxed()
     }
 
-    /// As [`force_new_cluster`](Self::force_new_cluster), of these parts.
+    /// Forces a new cluster like [`force_new_cluster`](Self::force_new_cluster), using the given
+    /// components.
     ///
     /// # Errors
-    /// As [`force_new_cluster`](Self::force_new_cluster).
+    ///
+    /// See [`force_new_cluster`](Self::force_new_cluster).
     pub async fn force_new_cluster_with(
         parts: Parts,
         confirm: &str,
@@ -154,7 +181,7 @@ impl Cluster {
         let arguments = (shared.clone(), records, ticking.clone(), rules);
         let spawned = Actor::spawn(None, Manager, arguments).await;
         let (manager, _) = spawned.map_err(|error| ClusterError::Links {
-            reason: format!("the cluster's manager does not start: {error}"),
+            reason: format!("the cluster manager failed to start: {error}"),
         })?;
         let desk = Desk {
             shared: Arc::downgrade(&shared),
@@ -171,37 +198,41 @@ impl Cluster {
         shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
         shared.spawn(part_with_log(shared.groups.clone(), connect.clone()));
-        tracing::info!(me = %shared.me, address = shared.address, "the node is in its cluster");
+        tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
         Ok(Self { shared, connect, manager })
     }
 
-    /// This node.
+    /// Returns this node's member id.
     #[must_use]
     pub fn me(&self) -> Member {
         self.shared.me
     }
 
-    /// The replicated journal.
+    /// Returns the replicated journal.
     #[must_use]
     pub fn journal(&self) -> Arc<dyn Journal> {
         self.shared.groups.clone()
     }
 
-    /// The journal with its groups.
+    /// Returns the journal with its Raft group operations.
     #[must_use]
     pub fn groups(&self) -> Arc<dyn Groups> {
         self.shared.groups.clone()
     }
 
-    /// The links to members of this cluster; peers that do not belong to it are not seen.
+    /// Returns the transport to the members of this cluster. Peers that do not belong to it are
+    /// hidden.
     #[must_use]
     pub fn transport(&self) -> Arc<dyn Transport> {
         self.shared.gate.clone()
     }
 
-    /// Says that no [`Node`](crate::Node) will run on this cluster: the application uses the journal
-    /// itself. Until a node runs or this is called, groups that this node leads keep their members,
-    /// because entities have a say in that, and other nodes get to lead them.
+    /// Declares that no [`Node`](crate::Node) will run on this cluster, because the application
+    /// uses the journal directly.
+    ///
+    /// Membership changes need the entity runtime. Until a node runs or this method is called, the
+    /// groups that this node leads therefore keep their members, and their leadership moves to
+    /// other nodes.
     pub fn without_entities(&self) {
         self.shared.tenancy.nobody();
     }
@@ -213,31 +244,39 @@ impl Cluster {
         self.shared.tenancy.take(tenant);
     }
 
-    /// Hands the leadership of a shard to another of its voters, and returns when that leads. What the
-    /// shard runs stops first; commands wait meanwhile, within their time. Any node may be asked.
+    /// Transfers a shard's leadership to another of its voters, and returns once that voter leads.
+    /// Can be called on any node.
+    ///
+    /// The shard's work stops first. Commands wait during the transfer, up to their timeouts.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] with [`Refusal::NotNow`]: nobody is known to lead the shard, or it is being
-    /// changed; [`Refusal::UnknownNode`], [`Refusal::NoVote`], [`Refusal::Unreachable`],
-    /// [`Refusal::Drained`], [`Refusal::Lags`]: the other is not fit to lead it. Nothing was done then.
-    /// [`Refusal::Unfinished`]: it did not take over in time; the shard is served by whoever leads it then.
+    ///
+    /// Returns [`ClusterError::Refused`] with one of these reasons:
+    ///
+    /// - [`Refusal::NotNow`] if the shard has no known leader or is being changed. Nothing was
+    ///   done.
+    /// - [`Refusal::UnknownNode`], [`Refusal::NoVote`], [`Refusal::Unreachable`],
+    ///   [`Refusal::Drained`] or [`Refusal::Lags`] if the target cannot lead the shard. Nothing was
+    ///   done.
+    /// - [`Refusal::Unfinished`] if the target did not take over in time. Whichever node then leads
+    ///   the shard serves it.
     pub async fn hand_over(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
         hand_over(&self.shared, shard, to, HOPS).await.map_err(ClusterError::Refused)
     }
 
-    /// Where others reach this node.
+    /// Returns the address at which other nodes reach this node.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.shared.address
     }
 
-    /// The cluster's state as far as this node has it.
+    /// Returns this node's copy of the cluster state.
     #[must_use]
     pub fn state(&self) -> Arc<ClusterState> {
         self.shared.state()
     }
 
-    /// How the cluster is, as this node sees it. Serialisable.
+    /// Returns a serializable status report of the cluster, as seen by this node.
     #[must_use]
     pub fn status(&self) -> ClusterStatus {
         status(&self.shared, &*self.connect)
@@ -246,8 +285,10 @@ impl Cluster {
     /// Waits until this node is a member and all its groups have a leader.
     ///
     /// # Errors
-    /// [`ClusterError::TimedOut`] with what is missing; [`ClusterError::Refused`] where the cluster
-    /// does not want the node.
+    ///
+    /// - [`ClusterError::TimedOut`] if the node is not ready in time. The error says what is
+    ///   missing.
+    /// - [`ClusterError::Refused`] if the cluster rejects the node.
     pub async fn wait_ready(&self, timeout: Duration) -> Result<(), ClusterError> {
         let until = deadline(timeout);
         loop {
@@ -257,40 +298,51 @@ impl Cluster {
             }
             if Instant::now() >= until {
                 let after_ms = timeout.as_millis() as u64;
-                return Err(ClusterError::TimedOut { what: "getting ready", after_ms, last });
+                return Err(ClusterError::TimedOut {
+                    what: "waiting for the node to become ready",
+                    after_ms,
+                    last,
+                });
             }
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// Leaves the cluster: leaderships and replicas move to other nodes, and then this one is removed.
-    /// Shut it down afterwards; its data directory is of no use any more. Where the only others are still
-    /// joining, this waits for one of them.
+    /// Leaves the cluster: moves this node's leaderships and replicas to other nodes, and then
+    /// removes it.
+    ///
+    /// Shut the node down afterwards; its data directory is no longer usable. If all other nodes
+    /// are still joining, this waits until one has joined.
     ///
     /// # Errors
-    /// [`Refusal`] says what stands against it; nothing was done then. After
-    /// [`ClusterError::TimedOut`], which says what was missing, the node may go on leaving: call it again
-    /// to wait on, and keep its data directory until this has returned without an error.
+    ///
+    /// - A [`Refusal`] if the node cannot leave. Nothing was done.
+    /// - [`ClusterError::TimedOut`], which says what is missing. The node may still be leaving.
+    ///   Call this method again to keep waiting, and keep the data directory until it returns `Ok`.
     pub async fn leave(&self) -> Result<(), ClusterError> {
         let left = async {
             self.ask_leader("leaving", Request::Leave).await?;
             self.wait_gone("leaving", self.shared.me).await
         };
         match left.await {
-            // So it hears that it is done, once it is out.
+            // A node that has been removed learns of its success through this rejection.
             Err(ClusterError::Refused(Refusal::Removed { .. })) => Ok(()),
             other => other,
         }
     }
 
-    /// Takes a node out whose disk or machine is gone for good. `force` also takes one out that is
-    /// up. Returns when no group counts on it any more. To bring a node back with an empty disk,
-    /// just start it: it takes its old place.
+    /// Removes a node whose disk or machine is permanently lost, and returns once no group depends
+    /// on it. With `force`, also removes a node that is up.
+    ///
+    /// To bring a node back with an empty disk, just start it: it replaces its previous
+    /// incarnation.
     ///
     /// # Errors
-    /// [`Refusal::StillUp`], [`Refusal::WouldBreakQuorum`], [`Refusal::UnknownNode`],
-    /// [`Refusal::LastNode`]: nothing was done. After [`ClusterError::TimedOut`] the removal goes on:
-    /// call it again to wait on.
+    ///
+    /// - [`Refusal::StillUp`], [`Refusal::WouldBreakQuorum`], [`Refusal::UnknownNode`] or
+    ///   [`Refusal::LastNode`] if the node cannot be removed. Nothing was done.
+    /// - [`ClusterError::TimedOut`] if the removal has not finished. It continues; call this method
+    ///   again to keep waiting.
     pub async fn remove(
         &self,
         node: NodeId,
@@ -301,7 +353,7 @@ impl Cluster {
         let member = known.newest(node).ok_or(Refusal::UnknownNode { node })?;
         let request = Request::Remove { node, force, reason: reason.to_owned() };
         match self.ask_leader("removing a node", request).await {
-            // Gone since it was asked for.
+            // The removal completed in the meantime.
             Err(ClusterError::Refused(Refusal::UnknownNode { .. }))
                 if known.phase_of(member) == Some(Phase::Removing) =>
             {
@@ -312,9 +364,9 @@ impl Cluster {
         self.wait_gone("removing a node", member).await
     }
 
-    /// Stops the node in good order. Entities must be stopped before.
+    /// Stops the node gracefully. Its entities must be stopped first.
     pub async fn shutdown(&self) {
-        // An actor that has ended has nothing left to stop.
+        // An error means that the actor has already stopped.
         let _ = self.manager.stop_and_wait(None, None).await;
         self.shared.abort_tasks();
         self.shared.groups.shutdown().await;
@@ -332,13 +384,13 @@ impl Cluster {
                 return Ok(());
             }
             if Instant::now() >= until {
-                return Err(self.timed_out(what, format!("groups still count on {member}")));
+                return Err(self.timed_out(what, format!("groups still depend on {member}")));
             }
             tokio::time::sleep(AGAIN).await;
         }
     }
 
-    /// Asks the leader of shard 0, whoever that is, until it answers or time is up.
+    /// Sends a request to the leader of shard 0, retrying until it responds or the timeout expires.
     pub(super) async fn ask_leader(
         &self,
         what: &'static str,
@@ -347,8 +399,8 @@ impl Cluster {
         let until = Instant::now() + self.operation_time();
         let (mut tries, mut last) = (0, String::new());
         loop {
-            // Who leads as far as is known here, and in turn everybody else: this node may have missed
-            // that shard 0 has moved on without it.
+            // Alternate between the known leader and each other peer, because this node may have
+            // missed that shard 0 moved on without it.
             let peers = self.shared.gate.peers();
             let other = peers.get(tries / 2 % peers.len().max(1)).copied();
             let known = self.shared.groups.group(ShardId(0)).leader;
@@ -364,9 +416,10 @@ impl Cluster {
             };
             match answer {
                 Ok(reply) => return Ok(reply),
-                // Who does not lead does not know what stands against it.
+                // Keep the earlier error, because a non-leader does not know what blocks the
+                // request.
                 Err(Refusal::NotLeader { .. }) if !last.is_empty() => {}
-                // These pass; a repeat of what took effect already does no harm.
+                // These are transient, and the requests are idempotent.
                 Err(
                     again @ (Refusal::NotLeader { .. }
                     | Refusal::NotNow { .. }
@@ -395,19 +448,19 @@ impl Cluster {
     }
 }
 
-/// Has the manager look at the cluster, again and again; never twice for one look.
+/// Sends periodic ticks to the manager, with at most one outstanding.
 async fn tick(shared: Arc<Shared>, manager: ActorRef<ManagerMessage>, ticking: Arc<AtomicBool>) {
     loop {
         if !ticking.swap(true, Ordering::Relaxed) && manager.cast(ManagerMessage::Tick).is_err() {
-            let what = "it has ended: the node takes no part in changes of the cluster any more";
-            shared.problem("the cluster's manager", Some(what.to_owned()));
+            let what = "it has stopped, so this node no longer takes part in cluster changes";
+            shared.problem("the cluster manager", Some(what.to_owned()));
             return;
         }
         tokio::time::sleep(TICK).await;
     }
 }
 
-/// Has the manager look at once when a group changes.
+/// Sends the manager a tick as soon as a group changes.
 async fn nudge(
     groups: Arc<dyn Groups>,
     manager: ActorRef<ManagerMessage>,
@@ -421,20 +474,20 @@ async fn nudge(
     }
 }
 
-/// A node whose log has failed counts as one that is down: others take over what it led and, in time, its
-/// replicas, and nobody takes it for a part of a quorum.
+/// Disconnects the node when its log stops, so that it counts as down. Other nodes then take over
+/// its leaderships and eventually its replicas, and no quorum relies on it.
 async fn part_with_log(groups: Arc<dyn Groups>, connect: Arc<dyn Connect>) {
     let why = groups.stopped().await;
     if matches!(why, JournalError::Closed) {
-        tracing::info!("the log is closed, as when the node stops: its links end");
+        tracing::info!("the log was closed, as during shutdown; closing the links");
     } else {
-        tracing::error!(%why, "the log takes nothing more: this node has no part in its cluster until it is restarted");
+        tracing::error!(%why, "the log no longer accepts writes; this node is disconnected from \
+                               its cluster until it is restarted");
     }
     connect.disconnect().await;
 }
 
-/// Looks for other nodes by the configured ways, for as long as the node runs: addresses behind a
-/// name change.
+/// Runs discovery for as long as the node runs, because the addresses behind a name can change.
 async fn find(
     shared: Arc<Shared>,
     connect: Arc<dyn Connect>,
@@ -450,7 +503,7 @@ async fn find(
         let own = [shared.address.as_str(), shared.config.net.listen.as_str()];
         found.retain(|address| !own.contains(&address.as_str()));
         let is_away = |address: &str| errors.is_empty() && connect.unreached(address).is_some();
-        // Before the state is read, those of the last start count.
+        // Include the peers from the previous run, which matter until the state is loaded.
         let is_member = |address: &str| {
             let (last, now) = (shared.identity().peers, shared.state().present());
             last.iter().map(|(_, known)| known).chain(now.values()).any(|known| known == address)

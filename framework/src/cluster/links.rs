@@ -1,4 +1,4 @@
-//! Links over TCP as a cluster's way to other nodes.
+//! The TCP implementation of a cluster node's links.
 
 use std::{
     net::SocketAddr,
@@ -19,27 +19,27 @@ use crate::{
     net::link::{LinkConfig, Links, Security, TlsFiles},
 };
 
-/// A certificate is a problem when it expires within so many days.
+/// A certificate is reported as a problem if it expires within this many days.
 const SOON_DAYS: u64 = 30;
 const DAY_MS: u64 = 86_400_000;
-/// How often that is looked at.
+/// The interval between certificate expiry checks.
 const LOOK: Duration = Duration::from_secs(3600);
 
-/// The links that a configuration asks for.
+/// A transport factory for the configured TCP links.
 pub(super) struct OverLinks {
     config: Config,
     env: Env,
     now: Mutex<Option<Arc<Links>>>,
 }
 
-/// Links as configured: mutual TLS, or none at all where there are neither certificates nor other
-/// nodes.
+/// Returns the configured transport factory: mutual TLS, or no links if there are neither
+/// certificates nor other nodes.
 pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>, ClusterError> {
     let no_files = config.tls.key.as_os_str().is_empty();
     match (no_files && !config.net.insecure, is_alone(config)) {
         (true, true) => Ok(Arc::new(Alone)),
         (true, false) => Err(ClusterError::Links {
-            reason: "set tls.ca, tls.cert and tls.key; or, for nodes on one machine alone, \
+            reason: "set tls.ca, tls.cert and tls.key; or, only for nodes on a single machine, \
                      net.insecure"
                 .into(),
         }),
@@ -50,7 +50,7 @@ pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>,
     }
 }
 
-/// Whether no other node is named.
+/// Returns whether the configuration names no other nodes.
 pub(super) fn is_alone(config: &Config) -> bool {
     let discovery = &config.discovery;
     discovery.seeds.is_empty() && discovery.dns.is_empty()
@@ -84,7 +84,7 @@ impl OverLinks {
     }
 }
 
-/// The address to listen on, which may be given by name.
+/// Resolves the listen address, which may be a host name.
 async fn resolve(listen: &str) -> Result<SocketAddr, String> {
     let found = tokio::net::lookup_host(listen).await;
     let first = found.map_err(|error| format!("net.listen = {listen}: {error}"))?.next();
@@ -121,8 +121,8 @@ impl Connect for OverLinks {
     }
 }
 
-/// Says from a month before on, and once a day, that this node's certificate expires. Links that stand go on
-/// then, so it would show only when a node starts or a line breaks.
+/// Reports this node's certificate expiry once a day, starting a month in advance. Established
+/// links survive expiry, so it would otherwise show only when a node starts or a link breaks.
 pub(super) async fn watch_certificate(shared: Arc<Shared>, connect: Arc<dyn Connect>) {
     let Some(until) = connect.valid_until() else { return };
     loop {
@@ -131,12 +131,12 @@ pub(super) async fn watch_certificate(shared: Arc<Shared>, connect: Arc<dyn Conn
     }
 }
 
-/// What is wrong with a certificate that is valid until then.
+/// Describes the problem, if any, with a certificate that is valid until the given time.
 fn expiry(until: Timestamp, now: Timestamp) -> Option<String> {
     let days = now.0.abs_diff(until.0) / DAY_MS;
     match now < until {
         true if days >= SOON_DAYS => None,
         true => Some(format!("it expires in {days} days")),
-        false => Some(format!("it expired {days} days ago: there are no new links")),
+        false => Some(format!("it expired {days} days ago, so no new links can be established")),
     }
 }

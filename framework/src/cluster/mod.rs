@@ -1,39 +1,40 @@
-//! A cluster: which nodes it has, how a node becomes one of them, and which of them keep what.
+//! Cluster management: membership, joining, and shard placement.
 //!
-//! The cluster's state is an entity of shard 0, so it is ordered, durable and replicated like
-//! everything else, and every change of it is an event with a reason and a time. Whoever leads shard
-//! 0 decides what to do next ([`plan`](mod@plan), pure) and has it done by the groups' leaders. Every
-//! node follows shard 0, and so knows the members, their addresses, and who was removed.
+//! The cluster state is an entity of shard 0, so it is ordered, durable and replicated like any
+//! other entity. Every change is an event with a reason and a timestamp. The leader of shard 0
+//! decides the next steps with a pure planner ([`plan`](mod@plan)), and the groups' leaders execute
+//! them. Every node replicates shard 0, and therefore knows the members, their addresses, and which
+//! nodes were removed.
 //!
 //! ```text
 //!             empty directory                              identity
-//!  bootstrap ───────────────► forming ─► all groups with this voter ─► member
+//!  bootstrap ───────────────► forming ─► sole voter of all groups ───► member
 //!  start ──► ask the seeds ─► joining: learner of shard 0 ─► caught up ─► joined: gets its share
 //!                                                                          │ leave, remove
-//!  removed: never comes back ◄── no group counts on it ◄── replicas move ◄─┘
+//!  removed permanently ◄──────── no group depends on it ◄─ replicas move ◄─┘
 //! ```
 //!
-//! The modules, in an order in which each uses only those above it:
+//! The modules, from the lowest layer to the highest:
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`error`] | what can go wrong, and what to do |
-//! | [`properties`], [`event`], [`state`] | what members are, what happened to the cluster, and what it amounts to |
-//! | `spread`, [`placement`] | which node keeps which shard. Pure |
-//! | [`view`], `wanted`, [`checks`] | what the leader of shard 0 sees, what the state wants; what may be drained, removed, stopped. Pure |
-//! | [`sight`], `sickness` | who sees whom; who had better lead nothing for a while. Pure |
-//! | `noted`, [`plan`](mod@plan), [`balance`], [`forecast`], [`moves`], [`overview`] | what to record, the next steps, what to move for load, a dry run, what is under way, how far it is. Pure |
-//! | `identity`, `audit`, `damage` | the data directory: whose it is, what was done to it, setting it aside |
-//! | `wire`, `calls` | what nodes say to each other |
-//! | `gate` | nobody but members gets through to the journal |
-//! | [`groups`], [`connect`] | what a journal and its links must be able to do |
-//! | [`discovery`], `join` | finding other nodes, and asking to be let in |
-//! | `records` | the state in the journal |
-//! | `tenant` | what runs on top of the journal, and is asked before a group changes |
-//! | `guests` | clients that are linked to this node |
-//! | `shared`, `hello`, `probe`, `execute`, `decide`, `manager`, `desk` | what runs on every node |
-//! | [`status`], `links`, `start`, `force`, `handle`, `operate`, `changes` | the ways in: [`Cluster`] |
-//! | `visit` | a client's side: who the members are, and the links to them |
+//! | [`error`](model::error) | errors and their remedies |
+//! | [`properties`](model::properties), [`event`](model::event), [`state`](model::state) | member properties, cluster events and the resulting state |
+//! | `spread`, [`placement`](planner::placement) | the assignment of shards to nodes; pure |
+//! | [`view`](model::view), `desired`, [`safety_checks`](planner::safety_checks) | the observed state, the desired state, and safety checks for draining, removing and stopping nodes; pure |
+//! | [`reachability`](planner::reachability), `health` | reachability between members, and unhealthy members that should not lead; pure |
+//! | `auto_events`, [`plan`](mod@plan), [`balance`](planner::balance), [`dry_run`](planner::dry_run), [`moves`](planner::moves), [`balance_status`](planner::balance_status) | automatic events, next steps, load balancing, dry runs, moves in progress and rebalancing status; pure |
+//! | `identity`, `audit`, `set_aside` | the data directory: its identity, its audit log, and setting it aside |
+//! | `wire`, `rpc` | messages and RPCs between nodes |
+//! | `peer_filter` | the filter that lets only members reach the journal |
+//! | [`groups`](protocol::groups), [`connect`](protocol::connect) | the traits that a journal and its links must implement |
+//! | [`discovery`](protocol::discovery), `join` | discovering other nodes and joining a cluster |
+//! | `state_store` | storage of the cluster state in the journal |
+//! | `handoff_hooks` | hooks into the entity runtime, called before a group changes |
+//! | `clients` | the clients connected to this node |
+//! | `context`, `handshake`, `probe`, `execute`, `decide`, `manager`, `request_handler` | the controller that runs on every node |
+//! | [`status`], `links`, `start`, `force_new`, `handle`, `operations`, `changes` | the public API: [`Cluster`] |
+//! | `client_connection` | the client side: tracking members and connecting to them |
 
 mod changes;
 mod client_connection;

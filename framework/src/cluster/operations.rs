@@ -1,4 +1,4 @@
-//! What operators do with a running cluster: draining nodes, moving shards, trying that out first.
+//! Operator actions on a running cluster: draining nodes, moving shards, and dry runs.
 
 use std::{
     sync::{Weak, atomic::Ordering},
@@ -23,26 +23,33 @@ use super::{
 };
 use crate::cluster::model::load::Load;
 
-/// A pause between two looks at how far it is.
+/// The polling interval while waiting for progress.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Draining nodes, for maintenance or for good.
+/// Draining nodes, for maintenance or permanently.
 impl Cluster {
-    /// Takes a node's leaderships away, or everything that it keeps, and returns when that is done. It
-    /// gets nothing back until it is [resumed](Self::resume), whoever restarts meanwhile. To be asked of
-    /// any node.
+    /// Moves a node's leaderships, or all its replicas, to other nodes, and returns when that is
+    /// done. Can be called on any node.
     ///
-    /// Leaderships go to other voters that have all data, one at a time from a node and to a node.
-    /// Replicas go as in every other move, a few shards at a time. While a node is drained of leaderships,
-    /// nothing is moved for balance: it is in maintenance, and comes back.
+    /// The node gets nothing back until it is [resumed](Self::resume), even if nodes restart in the
+    /// meantime. [`DrainStatus::safe_to_stop`] reports whether it can be stopped now.
     ///
-    /// [`DrainStatus::safe_to_stop`] says whether the node may be stopped now.
+    /// Leaderships move to other voters that are caught up, with one transfer at a time per node.
+    /// Replicas move as in any other rebalancing, a few shards at a time. A node that is drained of
+    /// leaderships is in maintenance and is expected to return, so rebalancing is suspended
+    /// meanwhile.
     ///
     /// # Errors
-    /// [`Refusal::WouldBreakQuorum`]: with this node and all others that are drained or down, the shards
-    /// named would have no quorum. [`Refusal::NobodyTakesOver`], [`Refusal::UnknownNode`]. Nothing was
-    /// done then. After [`ClusterError::TimedOut`] the draining goes on: call it again to wait on, or
-    /// [`resume`](Self::resume) to take it back.
+    ///
+    /// Nothing has been done after these errors:
+    ///
+    /// - [`Refusal::WouldBreakQuorum`] if the named shards would have no quorum without this node
+    ///   and all others that are drained or down.
+    /// - [`Refusal::NobodyTakesOver`] if no other node is up and not drained.
+    /// - [`Refusal::UnknownNode`] if the node is not a member.
+    ///
+    /// After [`ClusterError::TimedOut`], the drain continues. Call this method again to keep
+    /// waiting, or [`resume`](Self::resume) to cancel it.
     pub async fn drain(
         &self,
         node: NodeId,
@@ -58,7 +65,7 @@ impl Cluster {
                 Some(status) if Instant::now() < until => drop(status),
                 Some(status) => return Err(self.timed_out("draining a node", status.why)),
                 None => {
-                    let reason = format!("node {node} was resumed meanwhile");
+                    let reason = format!("node {node} was resumed during the drain");
                     return Err(Refusal::NotNow { reason }.into());
                 }
             }
@@ -66,37 +73,44 @@ impl Cluster {
         }
     }
 
-    /// How far the draining of a node is, as the leader of shard 0 sees it; `None` where it is not
-    /// drained.
+    /// Returns the progress of a node's drain as seen by the leader of shard 0, or `None` if the
+    /// node is not drained.
     ///
     /// # Errors
-    /// [`Refusal::UnknownNode`]; [`ClusterError::TimedOut`] where nobody leads shard 0.
+    ///
+    /// - [`Refusal::UnknownNode`] if the node is not a member.
+    /// - [`ClusterError::TimedOut`] if shard 0 has no leader.
     pub async fn draining(&self, node: NodeId) -> Result<Option<DrainStatus>, ClusterError> {
-        let what = "asking about a node that is drained";
+        let what = "querying a node's drain status";
         match self.ask_leader(what, Request::Draining { node }).await? {
             Reply::Draining { status } => Ok(status),
             _ => Err(not_understood()),
         }
     }
 
-    /// Uses a node again that was drained: it gets its leaderships and replicas back.
+    /// Returns a drained node to service, so that it gets its leaderships and replicas back.
     ///
     /// # Errors
-    /// [`Refusal::UnknownNode`]: nothing was done.
+    ///
+    /// Fails with [`Refusal::UnknownNode`] if the node is not a member. Nothing was done.
     pub async fn resume(&self, node: NodeId, reason: &str) -> Result<(), ClusterError> {
         self.operate("resuming a node", Operation::Resume { node }, reason).await
     }
 
-    /// Hands every leadership of this node to others, as before it stops, and returns when that is done
-    /// or `within` is over. Where its singletons were told to finish, that time begins once they have.
-    /// Nobody gives it any leadership from now on, until it is started again. Shutting a
-    /// [`Node`](crate::Node) down does this, unless `cluster.hand_over_ms` is 0.
+    /// Transfers all of this node's leaderships to other nodes, in preparation for stopping it.
+    ///
+    /// Returns when that is done or `within` has elapsed. If singletons were asked to finish,
+    /// `within` starts once they have. The node receives no further leaderships until it is
+    /// restarted.
+    ///
+    /// Shutting down a [`Node`](crate::Node) calls this automatically, unless
+    /// `cluster.hand_over_ms` is 0.
     pub async fn step_down(&self, within: Duration) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         hand_over_all(&self.shared, within).await;
     }
 
-    /// As configured, when the node on top shuts down.
+    /// Steps down with the configured timeout. Called when the `Node` shuts down.
     pub(crate) async fn step_down_as_configured(&self) {
         let within = Duration::from_millis(self.shared.config.cluster.hand_over_ms);
         if !within.is_zero() {
@@ -107,18 +121,23 @@ impl Cluster {
 
 /// Moving shards.
 impl Cluster {
-    /// What would be moved as things are, and why: a dry run. It prints itself.
+    /// Performs a dry run of rebalancing: returns the moves that the current state requires, with
+    /// their reasons. The result implements `Display`.
     ///
     /// # Errors
-    /// [`ClusterError::TimedOut`] where nobody leads shard 0.
+    ///
+    /// Returns [`ClusterError::TimedOut`] if shard 0 has no leader.
     pub async fn plan(&self) -> Result<Forecast, ClusterError> {
         self.plan_if(WhatIf::Nothing).await
     }
 
-    /// What would be moved after a change that is not made.
+    /// Performs a dry run of a hypothetical change: returns the moves that it would cause, without
+    /// making it.
     ///
     /// # Errors
-    /// As [`plan`](Self::plan); [`Refusal::UnknownNode`].
+    ///
+    /// Fails like [`plan`](Self::plan), or with [`Refusal::UnknownNode`] if the node is not a
+    /// member.
     pub async fn plan_if(&self, what_if: WhatIf) -> Result<Forecast, ClusterError> {
         match self.ask_leader("planning", Request::Forecast { what_if }).await? {
             Reply::Forecast { forecast } => Ok(forecast),
@@ -126,38 +145,47 @@ impl Cluster {
         }
     }
 
-    /// Moves nothing for balance until [`rebalance_resume`](Self::rebalance_resume), whoever restarts
-    /// meanwhile. What is under way is finished. What an operator asked for by name goes on: draining,
-    /// leaving, removing, and replacing a lost disk.
+    /// Pauses rebalancing until [`rebalance_resume`](Self::rebalance_resume) is called, even if
+    /// nodes restart in the meantime.
+    ///
+    /// Moves in progress are completed. Operations that an operator requested explicitly continue:
+    /// draining, leaving, removing, and replacing a lost disk.
     ///
     /// # Errors
-    /// [`ClusterError::TimedOut`]: it may have taken effect; may be repeated.
+    ///
+    /// After [`ClusterError::TimedOut`], the call may have taken effect. It is safe to repeat.
     pub async fn rebalance_pause(&self, reason: &str) -> Result<(), ClusterError> {
         self.operate("pausing", Operation::Pause, reason).await
     }
 
-    /// As [`rebalance_pause`](Self::rebalance_pause), and calls off what is under way: replicas that are
-    /// being caught up are dropped again. A change of voters that has begun is finished.
+    /// Pauses rebalancing like [`rebalance_pause`](Self::rebalance_pause), and cancels the moves in
+    /// progress.
+    ///
+    /// Replicas that are still catching up are dropped. A voter change that has already started is
+    /// completed.
     ///
     /// # Errors
-    /// As [`rebalance_pause`](Self::rebalance_pause).
+    ///
+    /// See [`rebalance_pause`](Self::rebalance_pause).
     pub async fn rebalance_cancel(&self, reason: &str) -> Result<(), ClusterError> {
         self.operate("cancelling", Operation::Cancel, reason).await
     }
 
-    /// Moves again what is out of balance.
+    /// Resumes rebalancing.
     ///
     /// # Errors
-    /// As [`rebalance_pause`](Self::rebalance_pause).
+    ///
+    /// See [`rebalance_pause`](Self::rebalance_pause).
     pub async fn rebalance_resume(&self, reason: &str) -> Result<(), ClusterError> {
         self.operate("resuming", Operation::Unpause, reason).await
     }
 
-    /// Says where a shard had better be; `None` takes it back. Where not enough nodes fit, others get the
-    /// rest.
+    /// Sets a shard's affinity for certain nodes, or removes it with `None`. If too few nodes
+    /// match, the remaining replicas go to other nodes.
     ///
     /// # Errors
-    /// [`Refusal::UnknownShard`]: nothing was done.
+    ///
+    /// Fails with [`Refusal::UnknownShard`] if the shard does not exist. Nothing was done.
     pub async fn bind_shard(
         &self,
         shard: ShardId,
@@ -167,37 +195,44 @@ impl Cluster {
         self.operate("binding a shard", Operation::Bind { shard, affinity }, reason).await
     }
 
-    /// Says who had better lead a shard, among those that keep it; `None` takes it back. Without it, a
-    /// leadership that was [handed over](Self::hand_over) goes back for balance.
+    /// Sets a shard's preferred leader among its replicas, or removes the preference with `None`.
+    ///
+    /// Without a preference, rebalancing undoes a manual [leadership transfer](Self::hand_over).
     ///
     /// # Errors
-    /// [`Refusal::UnknownShard`], [`Refusal::UnknownNode`]: nothing was done.
+    ///
+    /// Fails with [`Refusal::UnknownShard`] or [`Refusal::UnknownNode`] if the shard or the node
+    /// does not exist. Nothing was done.
     pub async fn prefer_leader(
         &self,
         shard: ShardId,
         node: Option<NodeId>,
         reason: &str,
     ) -> Result<(), ClusterError> {
-        self.operate("preferring a leader", Operation::PreferLeader { shard, node }, reason).await
+        self.operate("setting a preferred leader", Operation::PreferLeader { shard, node }, reason)
+            .await
     }
 
-    /// Whether only nodes of the newest version (`node.version`) among those that keep a shard lead it, as
-    /// far as they can: for upgrades. Off unless set.
+    /// Sets whether each shard is led, if possible, only by those of its replicas that have the
+    /// newest `node.version`. Intended for rolling upgrades. Off by default.
     ///
     /// # Errors
-    /// As [`rebalance_pause`](Self::rebalance_pause).
+    ///
+    /// See [`rebalance_pause`](Self::rebalance_pause).
     pub async fn prefer_newest(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
-        self.operate("preferring a version", Operation::PreferNewest { on }, reason).await
+        self.operate("setting the version preference", Operation::PreferNewest { on }, reason).await
     }
 
-    /// Whether shards are placed in turn, shard after shard to node after node, whatever the nodes are: for
-    /// tests that want to know where a shard is. Nearly everything moves when it changes, or when a node
-    /// comes or goes. Off unless set.
+    /// Sets whether shards are placed round-robin, ignoring node properties. Off by default.
+    ///
+    /// Intended for tests that need to know where a shard is. Almost every replica moves when this
+    /// setting changes or, while it is on, when a node joins or leaves.
     ///
     /// # Errors
-    /// As [`rebalance_pause`](Self::rebalance_pause).
+    ///
+    /// See [`rebalance_pause`](Self::rebalance_pause).
     pub async fn place_in_turn(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
-        self.operate("choosing the placement", Operation::Modulo { on }, reason).await
+        self.operate("setting the placement strategy", Operation::Modulo { on }, reason).await
     }
 
     async fn operate(
@@ -214,19 +249,19 @@ impl Cluster {
         Duration::from_millis(self.shared.config.timing.operation_timeout_ms)
     }
 
-    /// An operation took longer than that.
+    /// Returns the error for an operation that exceeded the operation timeout.
     pub(super) fn timed_out(&self, what: &'static str, last: String) -> ClusterError {
         let after_ms = self.shared.config.timing.operation_timeout_ms;
         ClusterError::TimedOut { what, after_ms, last }
     }
 
-    /// What is asked of this node's entities is counted there.
+    /// Registers the load counters of this node's entities.
     pub(crate) fn measure(&self, load: Weak<Load>) {
-        // A node on this cluster is set up once.
+        // Only one `Node` is ever set up on a cluster handle.
         let _ = self.shared.load.set(load);
     }
 }
 
 fn not_understood() -> ClusterError {
-    Refusal::NotNow { reason: "the answer is not understood".into() }.into()
+    Refusal::NotNow { reason: "unexpected response from the cluster leader".into() }.into()
 }

@@ -1,5 +1,5 @@
-//! Starting a node: whose its data directory is, what to do where it is nobody's, and how it comes
-//! back where it is damaged.
+//! Node startup: identifying the data directory, initializing an empty one, and recovering from a
+//! damaged one.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -24,28 +24,29 @@ use super::{
 };
 use crate::{config::Config, net::link::ASKING};
 
-/// What a node starts from.
+/// The components from which a cluster node starts.
 #[derive(Clone)]
 pub struct Parts {
-    /// Its configuration.
+    /// The node's configuration.
     pub config: Config,
-    /// The seams.
+    /// The injectable dependencies, such as the disk and the clock.
     pub env: Env,
-    /// Its links.
+    /// The factory for the node's links.
     pub connect: Arc<dyn Connect>,
-    /// Its journal.
+    /// The factory for the node's journal.
     pub open: Arc<dyn OpenGroups>,
-    /// How it finds other nodes.
+    /// The sources for discovering other nodes.
     pub discovery: Vec<Arc<dyn Discovery>>,
-    /// Whether a [`Node`](crate::Node) will run on it; see [`Cluster::without_entities`].
+    /// Whether a [`Node`](crate::Node) will run on this cluster node. See
+    /// [`Cluster::without_entities`].
     ///
     /// [`Cluster::without_entities`]: super::Cluster::without_entities
     pub entities: bool,
-    /// When leaderships move for load. `None`: as configured.
+    /// The thresholds for load-based leader balancing, or `None` to use the configuration.
     pub rules: Option<Rules>,
 }
 
-/// What a node runs on.
+/// The opened resources of a node.
 pub(super) struct Opened {
     pub(super) identity: Identity,
     pub(super) address: String,
@@ -54,18 +55,19 @@ pub(super) struct Opened {
 }
 
 impl Parts {
-    /// A node as configured: links over TCP, the journal in files.
+    /// Creates the production components for a configuration: TCP links and a file-based journal.
     ///
     /// # Errors
-    /// [`ClusterError::Config`]; [`ClusterError::Links`] where there are other nodes to talk to and
-    /// no certificates.
+    ///
+    /// - [`ClusterError::Config`] if the configuration is invalid.
+    /// - [`ClusterError::Links`] if other nodes are configured but no certificates are.
     pub fn configured(config: Config, env: Env) -> Result<Self, ClusterError> {
         config.check()?;
         let connect = links::configured(&config, &env)?;
         Ok(Self::new(config, env, connect))
     }
 
-    /// A node whose journal is in files, over these links, finding others as configured.
+    /// Creates components with the given links, a file-based journal and the configured discovery.
     #[must_use]
     pub fn new(config: Config, env: Env, connect: Arc<dyn Connect>) -> Self {
         let discovery = discovery::configured(&config);
@@ -73,7 +75,7 @@ impl Parts {
         Self { config, env, connect, open, discovery, entities: true, rules: None }
     }
 
-    /// Forms a new cluster: gives this node's directory its identity.
+    /// Starts forming a new cluster by writing an identity to this node's data directory.
     pub(super) async fn form(&self) -> Result<Identity, ClusterError> {
         self.config.check()?;
         let dir = &self.config.node.data_dir;
@@ -93,11 +95,12 @@ impl Parts {
         let cluster_id = self.env.entropy.next_u64();
         let identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
         self.write_identity(&identity).await?;
-        tracing::info!(cluster = identity.cluster, cluster_id, "a new cluster is formed");
+        tracing::info!(cluster = identity.cluster, cluster_id, "forming a new cluster");
         Ok(identity)
     }
 
-    /// Whose this node's directory is; where it is empty, after joining the cluster.
+    /// Returns the identity of this node's data directory. If the directory is empty, joins the
+    /// cluster first.
     pub(super) async fn identify(&self) -> Result<Identity, ClusterError> {
         self.config.check()?;
         self.blocking(set_aside::finish).await?;
@@ -116,14 +119,14 @@ impl Parts {
         Ok(identity)
     }
 
-    /// Asks the cluster to let this node in, with an empty disk.
+    /// Asks the cluster to admit this node with an empty disk.
     async fn join(&self, extra: BTreeSet<String>) -> Result<Identity, ClusterError> {
         let (mut asker, address) = self.asker(extra).await?;
         let joined = asker.join(&*self.connect).await;
         drop(asker);
         self.connect.disconnect().await;
         let identity = joined?;
-        tracing::info!(member = %identity.member(), address, "the cluster lets this node in");
+        tracing::info!(member = %identity.member(), address, "the cluster admitted this node");
         Ok(identity)
     }
 
@@ -142,9 +145,9 @@ impl Parts {
         chosen.unwrap_or_else(|| self.config.advertised().to_owned())
     }
 
-    /// Opens the journal. Where it is damaged or gone and other nodes have what it had, the directory is set
-    /// aside and the node joins anew: only after the cluster has agreed, so that nothing is put away
-    /// while there is no quorum.
+    /// Opens the journal. If it is damaged or missing and other nodes have its contents, the node
+    /// rejoins and sets the directory aside. Files move only after the cluster has agreed, so
+    /// nothing is set aside while there is no quorum.
     pub(super) async fn open(&self, identity: Identity) -> Result<Opened, ClusterError> {
         let damage = match self.try_open(identity.clone()).await {
             Err(ClusterError::Journal(JournalError::Corrupt(damage))) => damage,
@@ -154,12 +157,13 @@ impl Parts {
             tracing::error!(%damage, "the log is damaged, and no other node has a replica");
             return Err(JournalError::Corrupt(damage).into());
         }
-        tracing::error!(%damage, "the log is damaged: this node asks to come back with an empty disk");
+        tracing::error!(%damage, "the log is damaged; this node is asking to rejoin with an \
+                                  empty disk");
         let peers = identity.peers.iter().map(|(_, address)| address.clone());
         let next = self.join(peers.collect()).await?;
         let aside = self.blocking(set_aside::set_aside).await?;
         let what = format!(
-            "{} is set aside as {}: {damage}; the node goes on as {}",
+            "{} was set aside as {}: {damage}; the node continues as {}",
             self.config.node.data_dir.display(),
             aside.display(),
             next.member()
@@ -193,13 +197,16 @@ impl Parts {
         let mut replication = Replication::new(transport);
         replication.timing = self.config.timing();
         let groups = self.open.open(log, self.env.clone(), replication).await?;
-        // While no peer is let in: from now on the node may promise something, and must not forget it.
+        // Record the log id before any peer is admitted. From then on the node can make promises
+        // that it must not forget.
         if !is_known
             && let Some(id) = groups.log_id()
             && let Err(error) = self.blocking(move |disk, dir| write_log_id(disk, dir, id)).await
         {
-            // As on a full disk, with which the release before did start. The next start tries again.
-            tracing::warn!(%error, "it is not written down which log belongs to this node");
+            // Not fatal, because the previous release could start on a full disk. The next start
+            // retries.
+            tracing::warn!(%error, "failed to record the id of this node's log; will retry at \
+                                    the next start");
         }
         Ok(groups)
     }
@@ -213,7 +220,7 @@ impl Parts {
         }
     }
 
-    /// The log's: as many shards as the directory has, and the log that belongs to it.
+    /// Returns the log configuration, with the data directory's shard count and log id.
     pub(super) async fn log_config(&self, identity: &Identity) -> Result<LogConfig, ClusterError> {
         let mut log = self.config.log_config();
         if log.shards != identity.shards {
@@ -221,7 +228,8 @@ impl Parts {
             tracing::warn!(
                 configured,
                 shards,
-                "cluster.shards is ignored: the cluster has its own"
+                "cluster.shards is ignored: the cluster was formed with a different number of \
+                 shards"
             );
         }
         log.shards = identity.shards;
@@ -243,7 +251,7 @@ impl Parts {
         self.blocking(move |_, dir| audit::write(&env, dir, &line)).await
     }
 
-    /// Work on the data directory, by the offload seam.
+    /// Runs blocking work on the data directory through the environment's offload facility.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce(&dyn duractor_journal::disk::Disk, &std::path::Path) -> Result<T, ClusterError>

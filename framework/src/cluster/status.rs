@@ -1,4 +1,4 @@
-//! How a cluster is, as one node sees it.
+//! Cluster status reporting, from one node's point of view.
 
 use std::collections::BTreeMap;
 
@@ -15,86 +15,88 @@ use super::{
     protocol::connect::Connect,
 };
 
-/// How a cluster is, as one node sees it.
+/// The status of a cluster, from one node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// This node, as `2.1`: its number and its incarnation.
+    /// This node's number and incarnation, such as `2.1`.
     pub me: String,
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's id, in hexadecimal digits.
+    /// The cluster's id, in hexadecimal.
     pub cluster_id: String,
-    /// Whether the node is a member, and all its groups have a leader and work here.
+    /// Whether this node is a member and each of its groups has a leader and a working local
+    /// replica.
     pub ready: bool,
-    /// The revision of the cluster's state that this node has.
+    /// The revision of this node's copy of the cluster state.
     pub revision: u64,
-    /// On how many nodes each event is kept.
+    /// The number of nodes that store each event.
     pub replication: u8,
-    /// The members that are not removed.
+    /// All members that have not been removed.
     pub members: Vec<MemberStatus>,
-    /// This node's groups.
+    /// The groups that have a replica on this node.
     pub groups: Vec<GroupRow>,
-    /// How many clients are linked to this node. They are no members.
+    /// The number of clients connected to this node. Clients are not members.
     pub clients: usize,
-    /// What is wrong, as far as this node sees: why it is not ready, who cannot be reached, who is sick, what
-    /// failed.
+    /// The problems that this node knows of: why it is not ready, unreachable or unhealthy members,
+    /// and failures.
     pub problems: Vec<String>,
-    /// How the cluster is balanced: what moves, what is drained, what is hot. `None` where the leader of
-    /// shard 0 has not said so for 2 seconds.
+    /// The rebalancing status: moves in progress, drains and hot spots. `None` if the leader of
+    /// shard 0 has not reported it for 2 seconds.
     pub balance: Option<BalanceStatus>,
 }
 
-/// A member.
+/// The status of one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// As `2.1`.
+    /// The member's number and incarnation, such as `2.1`.
     pub member: String,
-    /// Its number.
+    /// The node number.
     pub node: u32,
-    /// Where it is.
+    /// The member's network address.
     pub address: String,
-    /// How it stands.
+    /// The membership phase.
     pub phase: Phase,
-    /// Whether it can be reached from this node.
+    /// Whether the member is reachable from this node.
     pub up: bool,
-    /// How likely it is gone although it is linked still, as seen from this node: the probability that
-    /// its silence is chance is 10^-phi. Rounded down; it is given up at 8. `None` where nothing is known.
+    /// This node's phi accrual suspicion level for a member that is still connected, rounded down.
+    /// The probability that the member's silence is due to chance is 10^-phi. The member is
+    /// considered down at 8. `None` if there is no data.
     pub phi: Option<u32>,
-    /// Since when it stands so, in milliseconds since 1970.
+    /// When the member entered this phase, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Why.
+    /// Why the member entered this phase.
     pub reason: String,
-    /// What it says of itself.
+    /// The properties that the member reports.
     pub properties: Properties,
-    /// Of what it is drained, and since when and why.
+    /// The member's drain, if any: its mode, start time and reason.
     pub drain: Option<Drain>,
 }
 
-/// A group that this node has a replica of.
+/// The status of a group that has a replica on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct GroupRow {
     /// The shard.
     pub shard: u16,
-    /// What this node is in it.
+    /// This node's Raft role in the group.
     pub role: &'static str,
-    /// Who leads, as `2.1`.
+    /// The leader, such as `2.1`.
     pub leader: Option<String>,
     /// The Raft term.
     pub term: u64,
-    /// Who votes.
+    /// The voting members.
     pub voters: Vec<String>,
-    /// Who follows without a vote.
+    /// The non-voting members.
     pub learners: Vec<String>,
-    /// Whether a change of its members is under way.
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The last entry in this node's log.
+    /// The index of the last entry in this node's log.
     pub last_index: Option<u64>,
-    /// The last one that is applied.
+    /// The index of the last applied entry.
     pub applied_index: Option<u64>,
-    /// Why the replica does not work, where it does not.
+    /// Why the replica is not working, or `None` if it is.
     pub problem: Option<String>,
 }
 
@@ -108,17 +110,17 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-/// Why a node is not ready; `None` where it is.
+/// Returns why the node is not ready, or `None` if it is ready.
 pub(super) fn not_ready(shared: &Shared) -> Option<String> {
     if let Some(refusal) = shared.out() {
         return Some(refusal.to_string());
     }
     if let Some(why) = shared.log_failure() {
-        return Some(format!("the log has stopped, restart the node: {why}"));
+        return Some(format!("the log has stopped and the node must be restarted: {why}"));
     }
     match shared.state().phase_of(shared.me) {
-        None => return Some("the cluster's state has not arrived".into()),
-        Some(Phase::Joining) => return Some("the node is being caught up".into()),
+        None => return Some("the cluster state has not been received yet".into()),
+        Some(Phase::Joining) => return Some("the node is still catching up".into()),
         Some(Phase::Removed) => return Some("the node was removed".into()),
         Some(Phase::Joined | Phase::Leaving | Phase::Removing) => {}
     }
@@ -137,7 +139,7 @@ pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
     let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
     let groups: Vec<GroupStatus> = groups.collect();
     let forgetful = forgetful(&groups);
-    // One that failed is outside until it is started anew.
+    // A failed replica has the role `Outside` until it is restarted.
     let here = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(here).map(|group| GroupRow {
         shard: group.shard.0,
@@ -156,18 +158,21 @@ pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
     let ready = why.is_none() && groups.iter().all(|group| group.problem.is_none());
     let mut problems: Vec<_> = why.map(|why| format!("not ready: {why}")).into_iter().collect();
     let broken = groups.iter().filter_map(|group| Some((group.shard, group.problem.as_ref()?)));
-    problems.extend(broken.map(|(shard, why)| format!("the replica of shard {shard}: {why}")));
+    problems.extend(broken.map(|(shard, why)| format!("replica of shard {shard}: {why}")));
     problems.extend(shared.lacks_room().map(|error| error.to_string()));
     let away = members.iter().filter(|member| !member.up);
     problems.extend(away.map(|MemberStatus { member, address, .. }| {
         let why = connect.unreached(address).map(|why| format!(": {why}"));
-        format!("node {member}: cannot be reached{}", why.unwrap_or_default())
+        format!("node {member}: unreachable{}", why.unwrap_or_default())
     }));
     let balance = shared.overview().map(|balance| corrected(shared, balance));
     let sights = balance.iter().flat_map(|balance| &balance.sights);
     problems.extend(sights.filter_map(|sight| {
         let why = sight.sick.as_ref()?;
-        Some(format!("node {}: leads nothing until it is well: {why}", sight.member))
+        Some(format!(
+            "node {}: unhealthy and will not lead shards until it recovers: {why}",
+            sight.member
+        ))
     }));
     problems.extend(forgetful);
     problems.extend(shared.problems());
@@ -186,7 +191,7 @@ pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
     }
 }
 
-/// Whose disks have forgotten what they had acknowledged to this node.
+/// Describes each member whose disk has lost entries that it had acknowledged to this node.
 fn forgetful(groups: &[GroupStatus]) -> Vec<String> {
     let mut found: BTreeMap<Member, Vec<ShardId>> = BTreeMap::new();
     for group in groups {
@@ -196,12 +201,15 @@ fn forgetful(groups: &[GroupStatus]) -> Vec<String> {
     }
     let say = |(member, shards): (Member, Vec<ShardId>)| {
         let shards = list(&shards);
-        format!("node {member}: its disk has forgotten acknowledged events of {shards}: replace it")
+        format!(
+            "node {member}: its disk has lost acknowledged events of {shards}; replace the node"
+        )
     };
     found.into_iter().map(say).collect()
 }
 
-/// What the leader of shard 0 says may be a moment old. Of itself a node knows better.
+/// Corrects this node's drain status from local state, because the report from the leader of shard
+/// 0 may be slightly stale.
 fn corrected(shared: &Shared, mut balance: BalanceStatus) -> BalanceStatus {
     let led: Vec<ShardId> = shared.led().into_iter().map(|group| group.shard).collect();
     for drain in balance.drains.iter_mut().filter(|drain| drain.node == shared.me.node.0) {
@@ -235,17 +243,18 @@ fn members(shared: &Shared, state: &ClusterState) -> Vec<MemberStatus> {
 mod tests {
     use super::*;
 
-    /// Cause: a node whose disk was put back to an earlier state joined without a word. Consequence: nobody
-    /// replaced it, and it could forget more. Fix: whoever notices it names the node.
+    /// Cause: a node whose disk was restored to an earlier state rejoined silently. Consequence: it
+    /// was not replaced and could lose more data. Fix: the node that detects the loss reports the
+    /// affected node.
     #[test]
-    fn who_has_forgotten_something_is_named_once_with_its_shards() {
+    fn member_with_lost_data_is_reported_once_with_its_shards() {
         let mut groups = [1, 2, 3].map(|shard| GroupStatus::outside(ShardId(shard)));
         assert_eq!(forgetful(&groups), Vec::<String>::new());
         for shard in [0, 2] {
             groups[shard].forgetful.insert(Member::new(3, 1));
         }
-        let what =
-            "node 3.1: its disk has forgotten acknowledged events of shard 1, shard 3: replace it";
+        let what = "node 3.1: its disk has lost acknowledged events of shard 1, shard 3; replace \
+                    the node";
         assert_eq!(forgetful(&groups), [what]);
     }
 }

@@ -1,11 +1,13 @@
-//! Commands: what is asked of an entity, and the reply that each must get.
+//! Commands: requests to an entity, each with a reply type.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::codec::{CodecError, Decoder, Encoder, Schema};
 
-/// A command: a struct with the type of its reply.
+/// A command: a struct that an entity handles, together with the type of its reply.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::Command;
@@ -22,31 +24,38 @@ use crate::codec::{CodecError, Decoder, Encoder, Schema};
 /// # Ok::<(), duractor::CodecError>(())
 /// ```
 ///
-/// # Attributes of the derive
+/// # Derive attributes
+///
 /// On the struct, as `#[command(...)]`:
 ///
-/// | | |
+/// | Attribute | Meaning |
 /// |---|---|
-/// | `reply = Type` | The type of the reply; `()` for none but the confirmation. Must be given. A failure that the caller should see is a reply too: `reply = Result<Receipt, Refused>`. |
-/// | `name = "add"` | The stable name, 1 to 255 bytes. The identifier unless given. |
-/// | `version = 2` | The version of the fields. 1 unless given. |
-/// | `reply_version = 2` | The version in which the reply got the type that it has now. 1 unless given. |
-/// | `upcast(1 = AddV1)` | What the older versions are decoded as: a struct with `#[derive(Payload)]`, and `From<AddV1>` for the next version or for the command itself. |
-/// | `oldest = 2` | The oldest version that may still arrive, or still waits in a delivery or a reminder. 1 unless given. |
+/// | `reply = Type` | The reply type, or `()` for a plain acknowledgement. Required. A failure that the caller should see is also a reply: `reply = Result<Receipt, Rejected>`. |
+/// | `name = "add"` | The stable name, 1 to 255 bytes. Defaults to the identifier. |
+/// | `version = 2` | The version of the fields. Defaults to 1. |
+/// | `reply_version = 2` | The version that introduced the current reply type. Defaults to 1. |
+/// | `upcast(1 = AddV1)` | The type that an older version is decoded as: a struct with `#[derive(Payload)]`. The next version, or the command itself, must implement `From<AddV1>`. |
+/// | `oldest = 2` | The oldest version that can still arrive, or that is still stored in a delivery or a reminder. Defaults to 1. |
 ///
-/// On a named field: `#[command(rename = "old")]`, its stable name where the field was renamed. On a field that
-/// came later: `#[command(since = 2)]`, the version that brought it, and beside it `default = ...`, an expression
-/// for what it is in older ones; `Default::default()` unless given.
+/// On a named field:
+///
+/// | Attribute | Meaning |
+/// |---|---|
+/// | `#[command(rename = "old")]` | The stable name of a field that was renamed. |
+/// | `#[command(since = 2)]` | The version that added the field. Add `default = ...` to give an expression for its value in older versions; otherwise that is `Default::default()`. |
 ///
 /// # Changing a command
-/// While a cluster is upgraded, nodes of two releases talk to each other, and deliveries and reminders
-/// keep their commands until they are due, which may be many releases later. So the rules are those
-/// of [`event`](crate::event): order is of no account, everything else takes a new version. A node
-/// that gets a version it does not know refuses the command, typed, and nothing has happened.
 ///
-/// Replies are kept as well: with the request id, and where a sender wants to know what came of its delivery.
-/// Where the type of the reply changes, raise `version` and give `reply_version` the same number. Otherwise
-/// leave it: a repeat of a request from before an upgrade then gets the first reply.
+/// During a rolling upgrade, nodes of two releases exchange commands. Deliveries and reminders also
+/// store their commands until they are due, which can be many releases later. The rules for an
+/// [`event`](crate::codec::event) therefore apply: field order does not matter, and any other change needs
+/// a new version. A node that receives an unknown version rejects the command with a typed error,
+/// and the command has no effect.
+///
+/// Replies are stored too: with a request id, and when a sender wants the outcome of its delivery.
+/// If the reply type changes, raise `version` and set `reply_version` to the same number. Otherwise
+/// leave `reply_version` unchanged, so that a retry of a request from before the upgrade receives
+/// the original reply.
 ///
 /// ```
 /// use duractor::{Command, Payload};
@@ -78,40 +87,46 @@ use crate::codec::{CodecError, Decoder, Encoder, Schema};
     label = "add `#[derive(duractor::Command)]` and `#[command(reply = ...)]` to this struct"
 )]
 pub trait Command: Sized + Send + 'static {
-    /// What the entity answers. Kept in the journal where the command came with a request id.
+    /// The entity's reply. It is stored in the journal if the command has a request id.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
-    /// The stable name: one command of an entity kind has it.
+    /// The stable name, unique among the commands of an entity kind.
     const NAME: &'static str;
-    /// The version of the fields, counted from 1.
+    /// The version of the fields, starting at 1.
     const VERSION: u16;
-    /// The version in which the reply got the type that it has now: [`VERSION`](Self::VERSION) or less.
+    /// The version that introduced the current reply type. At most [`VERSION`](Self::VERSION).
     const REPLY_VERSION: u16 = 1;
 
-    /// The fields as bytes, at [`VERSION`](Self::VERSION).
+    /// Encodes the fields at [`VERSION`](Self::VERSION).
     ///
     /// # Errors
-    /// [`CodecError::Encode`] where a field cannot be serialized.
+    ///
+    /// Returns [`CodecError::Encode`] if a field cannot be serialized.
     fn encode(&self) -> Result<Bytes, CodecError>;
 
-    /// Back from the bytes of any version that is known.
+    /// Decodes a command from the payload of any known version.
     ///
     /// # Errors
-    /// [`CodecError::UnknownVersion`] for a version that is newer, or older than the oldest that
-    /// is kept; [`CodecError::Malformed`] where the bytes are not of that version.
+    ///
+    /// - [`CodecError::UnknownVersion`] if `version` is newer than the current version or older
+    ///   than the oldest supported one.
+    /// - [`CodecError::Malformed`] if the bytes do not match that version.
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError>;
 
-    /// Name and version together.
+    /// Returns the name and version.
     #[must_use]
     fn schema() -> Schema {
         Schema { name: Self::NAME, version: Self::VERSION }
     }
 }
 
-/// A reply as bytes, marked with the command's name and [`REPLY_VERSION`](Command::REPLY_VERSION): a
-/// request id that is used again for another command must not get its bytes read as something else.
+/// Encodes a reply, tagged with the command's name and [`REPLY_VERSION`](Command::REPLY_VERSION).
+///
+/// The tag prevents the bytes from being decoded as another type if a request id is reused for a
+/// different command.
 ///
 /// # Errors
-/// [`CodecError::Encode`] where the reply cannot be serialized.
+///
+/// Returns [`CodecError::Encode`] if the reply cannot be serialized.
 pub fn encode_reply<C: Command>(reply: &C::Reply) -> Result<Bytes, CodecError> {
     let mut out = Encoder::new(C::NAME);
     out.field("name", C::NAME)?;
@@ -120,16 +135,18 @@ pub fn encode_reply<C: Command>(reply: &C::Reply) -> Result<Bytes, CodecError> {
     Ok(out.finish())
 }
 
-/// A reply back from [`encode_reply`].
+/// Decodes a reply encoded by [`encode_reply`].
 ///
 /// # Errors
-/// [`CodecError::OtherReply`] where it answers another command, or is of another type than this one's;
-/// [`CodecError::Malformed`] where the bytes do not decode.
+///
+/// - [`CodecError::OtherReply`] if the reply belongs to another command or has a different reply
+///   type.
+/// - [`CodecError::Malformed`] if the bytes cannot be decoded.
 pub fn decode_reply<C: Command>(bytes: &[u8]) -> Result<C::Reply, CodecError> {
     let mut input = Decoder::new(C::NAME, C::VERSION, bytes);
     let name: String = input.field("name")?;
     let version: u16 = input.field("version")?;
-    // Replies were marked with the command's own version once.
+    // Older stored replies are tagged with the command's version rather than the reply version.
     let is_known = (C::REPLY_VERSION..=C::VERSION).contains(&version);
     if name != C::NAME || !is_known {
         return Err(CodecError::OtherReply {

@@ -1,10 +1,11 @@
-//! Events: what is stored, and how it may change once it is.
+//! Events: how they are stored, and how their schemas can evolve.
 //!
 //! An event is a fact that an entity has persisted. It stays in the journal, often for years, and
-//! every release of the application must still read it. This page is about that.
+//! every later release of the application must be able to read it.
 //!
 //! # What is stored
-//! Of each event, three things: its **name**, the **version** of its schema, and its **fields**.
+//!
+//! Each event is stored as its **name**, its schema **version** and its **fields**.
 //!
 //! ```
 //! use duractor::{Event, Schema};
@@ -24,26 +25,27 @@
 //! # Ok::<(), duractor::CodecError>(())
 //! ```
 //!
-//! Each variant is an event of its own; a plain struct is one event. The name is the identifier
-//! unless `name = "..."` says otherwise, and the version is 1 unless `version = n` says otherwise.
-//! The name of the Rust type, its module, and the order of variants are not stored. Named fields
-//! are stored in the order of their names, so their order in source is of no account either.
+//! Each enum variant is a separate event, and a struct is a single event. The name defaults to the
+//! identifier and can be set with `name = "..."`. The version defaults to 1 and can be set with
+//! `version = n`. The enum's name, its module and the order of its variants are not stored. Named
+//! fields are stored sorted by name, so their order in the source does not matter either.
 //!
-//! What cannot be read is never skipped or guessed: an unknown name, an unknown version, missing
-//! bytes or bytes left over quarantine the entity, with an error that says which event it was.
-//! Nothing is lost by that: a release that knows the event reads it again.
+//! An unreadable event is never skipped or guessed at. An unknown name, an unknown version, missing
+//! bytes or trailing bytes quarantine the entity, with an error that identifies the event. No data
+//! is lost: a release that knows the event can read it again.
 //!
 //! # What may change freely
-//! | change | what to do |
+//!
+//! | Change | What to do |
 //! |---|---|
 //! | reorder variants | nothing |
 //! | reorder named fields | nothing |
 //! | add a variant | nothing |
-//! | rename the enum or struct, or move it | nothing, except a struct needs `name = "OldName"` |
-//! | rename a variant | `#[event(name = "OldName")]` on the variant |
-//! | rename a named field | `#[event(rename = "old_name")]` on the field |
-//! | turn a tuple variant into named fields | nothing, if their names are in the order of position |
-//! | change a field to a type with equal bytes | nothing: `u16 → u32 → u64`, `i16 → i32 → i64`, `T → Box<T>`, `Vec<T> → VecDeque<T>`, `T →` a newtype of `T` |
+//! | rename or move the enum or struct | nothing, except that a renamed struct needs `name = "OldName"` |
+//! | rename a variant | add `#[event(name = "OldName")]` to the variant |
+//! | rename a named field | add `#[event(rename = "old_name")]` to the field |
+//! | give a tuple variant named fields | nothing, if the names sort in the order of the positions |
+//! | change a field to a type with the same encoding | nothing: `u16 → u32 → u64`, `i16 → i32 → i64`, `T → Box<T>`, `Vec<T> → VecDeque<T>`, `T →` a newtype of `T` |
 //!
 //! ```
 //! use duractor::Event;
@@ -74,22 +76,24 @@
 //! ```
 //!
 //! # What needs a new version
-//! Everything else that changes the bytes or **what they mean**: adding or removing a field, a
-//! field's type, its unit (`total` in cents, then in euros: equal bytes, another meaning), the
-//! order of unnamed fields. Also any such change *inside a field's type*:
 //!
-//! > Only the event's own fields are stored by name. The types within are encoded by serde in the
-//! > order of source: for them, adding, removing or **reordering** fields and variants changes the
-//! > bytes. Adding a variant at the end of an inner enum needs no new
-//! > version, but older releases cannot read what has it. Serde's `skip`, `skip_serializing_if`,
-//! > `flatten`, `untagged` and `tag = "..."` do not work in a format without names, at any depth.
+//! Any other change to the bytes or to **their meaning** needs a new version: adding or removing a
+//! field, changing a field's type, reordering unnamed fields, or changing a unit (`total` in euros
+//! instead of cents has the same encoding but a different meaning). This includes such changes
+//! *inside a field's type*.
 //!
-//! Keep types that are only ever used in events beside the events, and do not put into an event a
-//! type that other code wants to change. [Golden bytes](#golden-bytes) find what slips through.
+//! **Only the event's own fields are stored by name.** Serde encodes nested types in source order,
+//! so adding, removing or **reordering** their fields or variants changes the bytes. Adding a
+//! variant at the end of a nested enum needs no new version, but older releases cannot read events
+//! that use it. The encoding is not self-describing, so serde's `skip`, `skip_serializing_if`,
+//! `flatten`, `untagged` and `tag = "..."` do not work at any depth.
 //!
-//! Where all that changes is that there are more fields, add one to the event's `version`. The new fields
-//! say since which version they are there, and what they are in older ones: `default`, or
-//! `Default::default()` where that is not given.
+//! Define types that are used only in events next to the events, and do not put a type in an event
+//! if other code may need to change it. [Golden bytes](#golden-bytes) catch accidental changes.
+//!
+//! If you only add fields, increment the event's `version` and mark each new field with `since`.
+//! Its value in older versions is the `default` expression, or `Default::default()` if there is
+//! none.
 //!
 //! ```
 //! use duractor::Event;
@@ -107,9 +111,10 @@
 //! ```
 //!
 //! To change an event in any other way:
+//!
 //! 1. Copy its fields into a struct with `#[derive(Payload)]`, named after the old version.
-//! 2. Change the event, add one to its `version`, and name the struct in `upcast`.
-//! 3. Write [`Upcast`]: from the old fields to the event.
+//! 2. Change the event, increment its `version`, and list the struct in `upcast`.
+//! 3. Implement [`Upcast`] to convert the old fields into the event.
 //!
 //! ```
 //! use duractor::{Event, Payload, Upcast};
@@ -142,9 +147,9 @@
 //! # Ok::<(), duractor::CodecError>(())
 //! ```
 //!
-//! With version 3, `PlacedV2` joins, and only the newest old version knows the event: version 1
-//! becomes version 2, which becomes the event. So no `Upcast` is ever rewritten, except for the
-//! one line that says what comes next. A version that is left out does not compile.
+//! For version 3, add `PlacedV2`. Upcasts form a chain in which only the last link produces the
+//! event: version 1 becomes version 2, which becomes the event. An existing `Upcast` therefore
+//! never needs rewriting, apart from naming its new target. A missing version is a compile error.
 //!
 //! ```
 //! # use duractor::{Event, Payload, Upcast};
@@ -166,21 +171,22 @@
 //! # assert_eq!(OrderEvent::decode("Placed", 1, &[9]).unwrap().len(), 1);
 //! ```
 //!
-//! An upcast yields any number of events: several where one became too big and was split, none
-//! where it says nothing any more. The stored event keeps its one sequence number. An upcast must
-//! be pure, and must not fail or panic: where old data can be odd, choose what it means now.
+//! An upcast can yield any number of events: several if an event was split, or none if it is
+//! obsolete. The stored event keeps its single sequence number. An upcast must be pure, and must
+//! not fail or panic. If old data can be inconsistent, decide how to interpret it.
 //!
 //! # Retiring an event
-//! An event that is no longer written is still stored. Removing its variant alone would quarantine
-//! every entity that has one. Retire its name instead, on the enum; the variant can then go, and
-//! `apply` no longer has to know about it:
+//!
+//! An event that is no longer written is still stored, so simply removing its variant would
+//! quarantine every entity that has one. Retire its name on the enum instead. You can then remove
+//! the variant, and `apply` no longer needs to handle it:
 //!
 //! ```
 //! use duractor::{Event, Payload, Upcast};
 //!
 //! #[derive(Event, Debug, PartialEq)]
-//! #[event(retired(name = "PaidInTwo", 1 = PaidInTwo))] // became two payments
-//! #[event(retired(name = "Viewed", 1 = Viewed))] // means nothing any more
+//! #[event(retired(name = "PaidInTwo", 1 = PaidInTwo))] // split into two payments
+//! #[event(retired(name = "Viewed", 1 = Viewed))] // obsolete
 //! enum OrderEvent {
 //!     Paid { cents: u64 },
 //! }
@@ -210,101 +216,121 @@
 //! # Ok::<(), duractor::CodecError>(())
 //! ```
 //!
-//! A retired name stays taken: giving it to another event does not compile.
+//! A retired name stays reserved: using it for another event is a compile error.
 //!
-//! Once no journal holds versions before `n` (their events were deleted below snapshots, in every
-//! environment and every backup that may be restored), `oldest = n` beside `version` or in
-//! `retired` lets their types go. If one does turn up, it is refused like any unknown version.
+//! You can remove the types of versions before `n` once no journal holds them, which means that
+//! their events were deleted below snapshots in every environment and in every backup that might be
+//! restored. Add `oldest = n` next to `version` or inside `retired`. If such an event does appear,
+//! it is rejected like any unknown version.
 //!
 //! # Upgrading a cluster
-//! A release reads everything older than itself and nothing newer. While nodes of two releases
-//! run, or when a release is rolled back, an old node can meet an event that it does not know; it
-//! quarantines that entity until a newer release runs it. To never see that, ship a new event in
-//! two steps: first the release that can read it, then the one that writes it.
+//!
+//! A release can read everything written by older releases, but not events or versions introduced
+//! by newer ones. During a rolling upgrade or after a rollback, an old node can therefore meet an
+//! event that it does not know. It quarantines that entity until a newer release runs it. To avoid
+//! this, ship a new event in two steps: first a release that can read it, then one that writes it.
 //!
 //! # Golden bytes
-//! A compiler does not see what is on disk. [`golden`](crate::golden()) does: a test with the
-//! stored bytes of each event in each version. It fails when a change of code changes what is
-//! stored, and says what to do about it; it also fails until each version has its row.
+//!
+//! The compiler cannot check what is on disk, but a [`golden`](crate::golden()) test can. It lists
+//! the stored bytes of each event in each version. It fails, with instructions, if a code change
+//! alters the encoding or if a version has no row.
 
 use bytes::Bytes;
 
 use crate::codec::{CodecError, Schema};
 
-/// Events of one entity kind: an enum, or a struct where there is but one.
+/// The events of one entity kind: an enum, or a struct if there is only one event.
 ///
-/// See the [module's page](self) for what is stored and how events may change.
+/// See the [module documentation](self) for how events are stored and how they can change.
 ///
-/// # Attributes of the derive
-/// On a variant, or on a struct, as `#[event(...)]`:
+/// # Derive attributes
 ///
-/// | | |
+/// On a variant or a struct, as `#[event(...)]`:
+///
+/// | Attribute | Meaning |
 /// |---|---|
-/// | `name = "order-placed"` | The stable name, 1 to 255 bytes. The identifier unless given. |
-/// | `version = 2` | The version of the fields. 1 unless given. |
-/// | `upcast(1 = PlacedV1)` | What each older version is decoded as: a [`Payload`](crate::Payload) with [`Upcast`]. |
-/// | `oldest = 2` | The oldest version that may still be stored. 1 unless given. |
+/// | `name = "order-placed"` | The stable name, 1 to 255 bytes. Defaults to the identifier. |
+/// | `version = 2` | The version of the fields. Defaults to 1. |
+/// | `upcast(1 = PlacedV1)` | The type that each older version is decoded as: a [`Payload`](crate::Payload) that implements [`Upcast`]. |
+/// | `oldest = 2` | The oldest version that may still be stored. Defaults to 1. |
 ///
-/// On the enum or struct: `retired(name = "...", 1 = OldType)` keeps decoding a name whose variant
-/// is gone; once per name. On a named field: `rename = "..."`, its stable name where the field was
-/// renamed. On a field that came later: `since = 2`, the version that brought it, and `default = ...`, an
-/// expression for what it is in older ones (`Default::default()` unless given); pure, as an [`Upcast`].
+/// On the enum or struct:
 ///
-/// Field types must implement serde's `Serialize` and `Deserialize`; the event itself need not. Serde's attributes
-/// on the event and its own fields (`skip`, `default`, `with`, `rename`) do not count here: every field is stored, by
-/// its type. An event that would not decode again is refused, as one with a `serde_json::Value`.
-/// Events are not generic: a name must say what is stored.
+/// | Attribute | Meaning |
+/// |---|---|
+/// | `retired(name = "...", 1 = OldType)` | Keeps decoding a name whose variant was removed. Use it once per name. |
+///
+/// On a named field:
+///
+/// | Attribute | Meaning |
+/// |---|---|
+/// | `rename = "..."` | The stable name of a field that was renamed. |
+/// | `since = 2` | The version that added the field. |
+/// | `default = ...` | With `since`: an expression for the field's value in older versions. It must be pure, like an [`Upcast`]. Defaults to `Default::default()`. |
+///
+/// # Field types
+///
+/// Field types must implement serde's `Serialize` and `Deserialize`; the event itself does not have
+/// to. Serde attributes on the event and its own fields (`skip`, `default`, `with`, `rename`) are
+/// ignored: every field is stored, using its type's encoding. An event that could not be decoded
+/// again, such as one containing a `serde_json::Value`, is rejected.
+///
+/// Events cannot be generic, because the name must determine the stored type.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an event",
     label = "add `#[derive(duractor::Event)]` to this type"
 )]
 pub trait Event: Sized + Send + Sync + 'static {
-    /// Every name that is known, each with its newest version: that of each variant, then the
-    /// retired ones.
+    /// Returns every known name with its newest version: first the variants, then the retired
+    /// names.
     fn schemas() -> &'static [Schema];
 
-    /// What this event is stored as.
+    /// Returns the name and version under which this event is stored.
     fn schema(&self) -> Schema;
 
-    /// The fields as bytes, of the version that [`schema`](Self::schema) says.
+    /// Encodes the fields at the version returned by [`schema`](Self::schema).
     ///
     /// # Errors
-    /// [`CodecError::Encode`] where a field cannot be serialized.
+    ///
+    /// Returns [`CodecError::Encode`] if a field cannot be serialized.
     fn encode(&self) -> Result<Bytes, CodecError>;
 
-    /// Back from what is stored: one event, or what an old one is upcast to, which may be several
-    /// or none.
+    /// Decodes a stored event. An old version is upcast, which can yield any number of events.
     ///
     /// # Errors
-    /// [`CodecError::UnknownName`] and [`CodecError::UnknownVersion`] for what this type does not
-    /// know; [`CodecError::Malformed`] where the bytes are not of that version, to the last byte.
+    ///
+    /// - [`CodecError::UnknownName`] or [`CodecError::UnknownVersion`] if this type does not know
+    ///   the name or version.
+    /// - [`CodecError::Malformed`] if the bytes do not match that version exactly.
     fn decode(name: &str, version: u16, payload: &[u8]) -> Result<Vec<Self>, CodecError>;
 
-    /// Whether each event is a whole state: those before it are of no account then.
+    /// Returns whether each event holds the whole state, which makes earlier events irrelevant.
     #[doc(hidden)]
     fn is_whole_state() -> bool {
         false
     }
 }
 
-/// From an old version of an event to the next one: to the payload of the version after it, or, for
-/// the newest old version, to the event.
+/// A conversion from an old version of an event to the next one. The target is the next version's
+/// payload or, for the newest old version, the event itself.
 ///
-/// Must be pure: it runs at every recovery of an entity, and the same bytes must give the same
-/// events each time.
+/// The conversion must be pure: it runs in every recovery, and the same bytes must always produce
+/// the same events.
 #[diagnostic::on_unimplemented(
-    message = "there is no way from `{Self}` to the next version",
-    label = "write `impl duractor::Upcast` for this type"
+    message = "`{Self}` cannot be upcast to the next version",
+    label = "implement `duractor::Upcast` for this type"
 )]
 pub trait Upcast: Sized {
-    /// What it becomes.
+    /// The next version's payload, or the event type.
     type Next;
 
-    /// One for one as a rule; several where the event was split, none where it is dropped.
+    /// Converts this version. Usually yields one item, but yields several if the event was split
+    /// and none if it is dropped.
     fn upcast(self) -> impl IntoIterator<Item = Self::Next>;
 }
 
-/// One step of a chain. That the types meet is checked here, at compile time.
+/// Runs one step of an upcast chain. The bounds check at compile time that consecutive types match.
 #[doc(hidden)]
 pub fn upcast<A: Upcast<Next = B>, B>(old: Vec<A>) -> Vec<B> {
     old.into_iter().flat_map(Upcast::upcast).collect()

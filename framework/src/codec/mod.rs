@@ -1,16 +1,16 @@
-//! How events, commands and replies become bytes: a stable name, a schema version, and the fields.
+//! The encoding of events, commands and replies: a stable name, a schema version and the fields.
 //!
-//! The fields are encoded one after the other with [postcard](https://docs.rs/postcard), with
-//! nothing before, between or after them:
+//! The fields are encoded one after another with [postcard](https://docs.rs/postcard), with no
+//! header, separators or trailer:
 //!
 //! ```text
-//! named fields    in the order of their stable names (bytewise), whatever their order in source
+//! named fields    sorted bytewise by stable name, regardless of their order in the source
 //! unnamed fields  by position
 //! no fields       no bytes
 //! ```
 //!
-//! Neither the name nor the version is in the payload: the journal's record holds them beside it.
-//! [`event`](crate::event) says what may change in an event once it is stored.
+//! The name and the version are not part of the payload; the journal record stores them separately.
+//! See [`event`](crate::codec::event) for what may change in an event once it is stored.
 
 pub mod command;
 pub mod event;
@@ -25,12 +25,12 @@ use postcard::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The stable name of an event or command, and the version of its payload's schema.
+/// The stable name of an event or command, and the schema version of its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Schema {
-    /// What it is stored as: 1 to 255 bytes of UTF-8.
+    /// The stored name: 1 to 255 bytes of UTF-8.
     pub name: &'static str,
-    /// Counted from 1.
+    /// The schema version, starting at 1.
     pub version: u16,
 }
 
@@ -40,64 +40,65 @@ impl fmt::Display for Schema {
     }
 }
 
-/// Why an event, a command or a reply could not be encoded or decoded.
+/// An error encoding or decoding an event, a command or a reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// No event or command of the type has this name. It was removed without being retired, or it
-    /// was written by a newer release.
+    /// The type has no event or command with this name. It was renamed, removed without being
+    /// retired, or written by a newer release.
     #[error(
-        "{name:?} is not known here: it was renamed (then say `name = {name:?}` on it), or removed \
-         and not retired, or comes from a newer release"
+        "unknown name {name:?}: it was renamed (add `name = {name:?}` to it), removed without \
+         being retired, or written by a newer release"
     )]
     UnknownName {
-        /// The name that was asked for.
+        /// The requested name.
         name: String,
     },
-    /// The name is known, and this version of it is not.
-    #[error("{name:?} is known up to version {newest}, and version {version} has no decoder here")]
+    /// The name is known, but this version is not.
+    #[error("no decoder for version {version} of {name:?}; the newest known version is {newest}")]
     UnknownVersion {
-        /// The name, which is known.
+        /// The event or command name.
         name: String,
-        /// The version that was asked for.
+        /// The requested version.
         version: u16,
-        /// The newest version that is known.
+        /// The newest known version.
         newest: u16,
     },
-    /// The bytes are not what this name and version says. Either the type was changed without a
-    /// new version, or the bytes are damaged.
+    /// The bytes do not match this name and version. Either the type was changed without a new
+    /// version, or the bytes are corrupted.
     #[error(
-        "the payload of {name:?} version {version} does not decode: {reason} (was a field or its \
+        "cannot decode the payload of {name:?} version {version}: {reason} (was a field or its \
          type changed without a new `version`?)"
     )]
     Malformed {
-        /// The name.
+        /// The event or command name.
         name: String,
-        /// The version.
+        /// The version of the payload.
         version: u16,
-        /// Which field, and what is wrong with it.
+        /// The field that failed, and the cause.
         reason: String,
     },
-    /// The value has no encoding, as where a field's own `Serialize` fails.
-    #[error("{name:?} does not encode: {reason}")]
+    /// The value cannot be encoded, for example because a field's `Serialize` implementation fails.
+    #[error("cannot encode {name:?}: {reason}")]
     Encode {
-        /// The name.
+        /// The event or command name.
         name: String,
-        /// Which field, and what is wrong with it.
+        /// The field that failed, and the cause.
         reason: String,
     },
-    /// A stored reply belongs to another command, or to a version of it whose reply had another type. So it
-    /// is where a request id was used again for something else.
-    #[error("the stored reply answers {found}, and the command is {expected}")]
+    /// A stored reply belongs to another command, or to a version of this command with a different
+    /// reply type. This happens if a request id is reused for a different command.
+    #[error("the stored reply belongs to {found}, but the command is {expected}")]
     OtherReply {
-        /// Name and version of the command that the reply was wanted for.
+        /// The name and version of the command that needs the reply.
         expected: String,
-        /// Name and version of the command that was answered.
+        /// The name and version of the command that produced the stored reply.
         found: String,
     },
 }
 
 impl CodecError {
-    /// Whether a stored reply answers the same command: its type was changed then.
+    /// Returns whether the stored reply belongs to the same command, which means that the reply
+    /// type changed.
     pub(crate) fn is_of_same_command(&self) -> bool {
         let CodecError::OtherReply { expected, found } = self else { return true };
         let name = |schema: &str| schema.rsplit_once(" version ").map(|(name, _)| name.to_owned());
@@ -106,61 +107,69 @@ impl CodecError {
 }
 
 impl CodecError {
-    /// Nothing was written: encoding comes before every write, and decoding changes nothing.
+    /// Returns the commit status, which is always `None`: encoding precedes every write, and
+    /// decoding changes nothing.
     #[must_use]
     pub fn effect(&self) -> Effect {
         Effect::None
     }
 }
 
-/// Why a list of schemas cannot be used.
+/// An error in a list of schemas, found by [`check_schemas`] or when a node starts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaError {
-    /// A name has no characters.
+    /// A name is empty.
     #[error("a name must not be empty")]
     EmptyName,
     /// A name is too long for a record.
-    #[error("the name {name:?} has {bytes} bytes, and at most {MAX_NAME_BYTES} are allowed")]
+    #[error("the name {name:?} is {bytes} bytes long, but the limit is {MAX_NAME_BYTES}")]
     LongName {
-        /// The name.
+        /// The offending name.
         name: &'static str,
         /// Its length in bytes.
         bytes: usize,
     },
-    /// Versions count from 1.
-    #[error("{name:?} has version 0, and versions count from 1")]
+    /// A version is 0, but versions start at 1.
+    #[error("{name:?} has version 0, but versions start at 1")]
     VersionZero {
-        /// The name.
+        /// The name of the schema with version 0.
         name: &'static str,
     },
-    /// Names that begin with `duractor.` are the framework's.
-    #[error("the name {name:?} is taken: those that begin with `duractor.` are the framework's")]
+    /// A name starts with `duractor.`, which is reserved for the framework.
+    #[error(
+        "the name {name:?} is reserved: names starting with `duractor.` belong to the framework"
+    )]
     Reserved {
-        /// The name.
+        /// The offending name.
         name: &'static str,
     },
-    /// Two events, or two commands, have the same name: what is stored could mean either.
-    #[error("two of them are called {name:?}: give one another name")]
+    /// Two events, or two commands, have the same name, which would make stored data ambiguous.
+    #[error("duplicate event or command name {name:?}; rename one of them")]
     Duplicate {
-        /// The name.
+        /// The duplicated name.
         name: &'static str,
     },
 }
 
 impl SchemaError {
-    /// Nothing was done: the check is made before a node starts.
+    /// Returns the commit status, which is always `None`: schemas are checked before a node starts.
     #[must_use]
     pub fn effect(&self) -> Effect {
         Effect::None
     }
 }
 
-/// Checks names and versions that must stand beside each other: all events of one entity kind, or
-/// all its commands. The derives check each type by itself at compile time; this check also sees
-/// names across types, and types whose traits were written by hand.
+/// Validates a set of schemas that are used together, such as all events or all commands of one
+/// entity kind.
+///
+/// The derives check each type on its own at compile time. This function also finds duplicate names
+/// across types, and covers hand-written trait implementations.
 ///
 /// # Errors
-/// [`SchemaError`] says which name is wrong. The first in the list is reported.
+///
+/// Returns a [`SchemaError`] for the first invalid schema in the list.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::{Schema, SchemaError, check_schemas};
@@ -185,26 +194,30 @@ pub fn check_schemas(schemas: &[Schema]) -> Result<(), SchemaError> {
     Ok(())
 }
 
-/// The fields of one version of an event or command: what an old version is decoded as.
+/// The fields of one version of an event or command, used to decode an old version.
 ///
-/// `#[derive(Payload)]` implements it for a struct with the fields that the version had. Field
-/// order is of no account, as everywhere; `#[event(rename = "...")]` and `#[command(rename =
-/// "...")]` on a field give its stable name. A type that only derives serde's `Deserialize` will
-/// not do: serde takes the fields in the order of source, which is not the order of storage.
+/// Use `#[derive(Payload)]` on a struct with the fields that the version had. As with events and
+/// commands, field order does not matter, and `#[event(rename = "...")]` or
+/// `#[command(rename = "...")]` on a field sets its stable name.
+///
+/// Deriving only serde's `Deserialize` is not enough: serde reads fields in source order, which
+/// differs from the stored order.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not the payload of an old version",
     label = "add `#[derive(duractor::Payload)]` to this struct",
-    note = "serde's `Deserialize` is not enough: it depends on the order of fields in source"
+    note = "serde's `Deserialize` is not enough: it depends on the order of the fields in the \
+            source"
 )]
 pub trait Payload: Sized {
-    /// Decodes the fields. `name` and `version` are for the error's text.
+    /// Decodes the fields. `name` and `version` are used in error messages.
     ///
     /// # Errors
-    /// [`CodecError::Malformed`] where the bytes are not exactly these fields.
+    ///
+    /// Returns [`CodecError::Malformed`] if the bytes do not encode exactly these fields.
     fn decode(name: &str, version: u16, payload: &[u8]) -> Result<Self, CodecError>;
 }
 
-/// Writes the fields of one payload, in the order of the calls.
+/// An encoder for the fields of one payload, which are written in call order.
 #[doc(hidden)]
 pub struct Encoder {
     name: &'static str,
@@ -233,7 +246,7 @@ impl Encoder {
     }
 }
 
-/// Reads the fields of one payload, in the order of the calls.
+/// A decoder for the fields of one payload, which are read in call order.
 #[doc(hidden)]
 pub struct Decoder<'a> {
     name: &'a str,
@@ -253,14 +266,15 @@ impl<'a> Decoder<'a> {
             .map_err(|error| self.malformed(reason(field, &error)))
     }
 
-    /// All bytes must have been read: bytes left over mean that the fields were others.
+    /// Checks that all bytes were consumed. Trailing bytes mean that the payload had different
+    /// fields.
     pub fn finish(self) -> Result<(), CodecError> {
         let Self { name, version, deserializer } = self;
         let rest = deserializer.finalize().map_or(0, <[u8]>::len);
         if rest == 0 {
             return Ok(());
         }
-        let reason = format!("{rest} bytes are left over after the last field");
+        let reason = format!("{rest} trailing bytes after the last field");
         Err(CodecError::Malformed { name: name.to_owned(), version, reason })
     }
 
@@ -269,7 +283,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// The error for a name and version that no decoder took.
+/// Returns the error for a name and version that no decoder accepted.
 #[doc(hidden)]
 #[must_use]
 pub fn unknown(schemas: &[Schema], name: &str, version: u16) -> CodecError {
@@ -282,14 +296,16 @@ pub fn unknown(schemas: &[Schema], name: &str, version: u16) -> CodecError {
     }
 }
 
-/// So much of the stack may be taken by writing or reading one payload; threads mostly have 2 MiB. A type that
-/// contains itself takes some for each level, and a level may be a single byte. Where a stack ends, so does
-/// the process, and a delivery would then be sent to the next one.
+/// The stack space that encoding or decoding one payload may use. Most threads have 2 MiB.
+///
+/// A recursive type uses stack for each level, and a level can be a single byte. A stack overflow
+/// aborts the process, and a delivery would then be resent to the next node and abort that one too.
 const MAX_STACK: usize = 1 << 20;
-/// Postcard has no word for it, and says this whatever goes wrong with a buffer; none is ever full here.
+/// The error for excessive nesting. Postcard has no variant for it and reports every buffer failure
+/// as this one, which is unambiguous because buffers here never fill up.
 const TOO_DEEP: postcard::Error = postcard::Error::SerializeBufferFull;
 
-/// About where the stack is now.
+/// Returns the approximate current stack address.
 #[inline]
 fn stack() -> usize {
     let here = 0_u8;
@@ -301,18 +317,18 @@ fn check_stack(began: usize) -> postcard::Result<()> {
     if stack().abs_diff(began) > MAX_STACK { Err(TOO_DEEP) } else { Ok(()) }
 }
 
-/// What is wrong with a field.
+/// Formats a field's error.
 fn reason(field: &str, error: &postcard::Error) -> String {
     match *error == TOO_DEEP {
-        true => format!("field `{field}`: it is nested too deeply"),
+        true => format!("field `{field}`: nested too deeply"),
         false => format!("field `{field}`: {error}"),
     }
 }
 
-/// Where postcard reads from.
+/// A postcard input that limits stack usage.
 struct Input<'a> {
     bytes: Slice<'a>,
-    /// Where the stack was.
+    /// The stack address when decoding started.
     began: usize,
 }
 
@@ -341,15 +357,15 @@ impl<'a> de_flavors::Flavor<'a> for Input<'a> {
     }
 }
 
-/// Most payloads fit here, so that encoding allocates once, and exactly what it needs.
+/// The inline buffer size. Most payloads fit, so encoding makes one allocation of the exact size.
 const INLINE_BYTES: usize = 256;
 
-/// Where postcard writes to: on the stack first, on the heap from there on.
+/// A postcard output that starts on the stack and spills to the heap.
 struct Buffer {
     inline: [u8; INLINE_BYTES],
     len: usize,
     heap: Vec<u8>,
-    /// Where the stack was.
+    /// The stack address when encoding started.
     began: usize,
 }
 
@@ -362,7 +378,7 @@ impl Buffer {
         if self.heap.is_empty() {
             Bytes::copy_from_slice(&self.inline[..self.len])
         } else {
-            // Exact, because an event waits in memory until it is committed.
+            // Shrink to the exact size, because an event stays in memory until it is committed.
             Bytes::from(self.heap.into_boxed_slice())
         }
     }
@@ -396,13 +412,14 @@ impl Flavor for Buffer {
     }
 }
 
-/// Adds a state to `before`, as snapshots hold it. Like a payload, it is refused where it is nested too deeply.
+/// Appends a state to `before` in the snapshot encoding. Fails if the state is nested too deeply,
+/// as for payloads.
 pub(crate) fn write_state<S: Serialize>(state: &S, before: Vec<u8>) -> Result<Bytes, String> {
     let out = Buffer { heap: before, ..Buffer::new() };
     postcard::serialize_with_flavor(state, out).map_err(|error| reason("state", &error))
 }
 
-/// A state from [`write_state`], and the bytes after it.
+/// Decodes a state written by [`write_state`], and returns it with the remaining bytes.
 pub(crate) fn read_state<S: DeserializeOwned>(bytes: &[u8]) -> Result<(S, &[u8]), String> {
     let input = Input { bytes: Slice::new(bytes), began: stack() };
     let mut input = postcard::Deserializer::from_flavor(input);
@@ -416,22 +433,24 @@ mod tests {
 
     use super::*;
 
-    /// The second field keeps the compiler from making a loop of what follows the first.
+    /// A recursive type. The second field stops the compiler from turning the recursion into a
+    /// loop.
     #[derive(Serialize, serde::Deserialize)]
     struct Nest {
         inner: Option<Box<Nest>>,
         last: u8,
     }
 
-    /// Cause: payloads were bounded, and states were not. Consequence: one that got a level deeper with each event ended
-    /// the process when its snapshot was made, and then the next owner's. Fix: there is no snapshot of it.
+    /// Cause: nesting depth was limited for payloads but not for states. Consequence: a state that
+    /// grew one level deeper with each event aborted the process when it was snapshotted, and then
+    /// the next owner's process. Fix: such a state is not snapshotted.
     #[test]
-    fn a_state_that_is_nested_too_deeply_is_refused() {
+    fn deeply_nested_state_is_rejected() {
         let mut nest = Nest { inner: None, last: 0 };
         for _ in 0..1 << 17 {
             nest = Nest { inner: Some(Box::new(nest)), last: 0 };
         }
-        // To drop it takes the stack as well.
+        // Dropping the value would overflow the stack too.
         let nest = ManuallyDrop::new(nest);
         let written = write_state(&*nest, Vec::new()).unwrap_err();
         assert!(written.contains("nested too deeply"), "{written}");

@@ -1,17 +1,17 @@
-//! What is wrong with a configuration: everything at once, each with its key.
+//! Configuration errors, which report all problems at once, each with its key.
 
 use std::fmt;
 
-/// One thing that is wrong.
+/// One problem with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Which key, as `"timing.heartbeat_ms"`; or the file that cannot be read.
+    /// The key, such as `"timing.heartbeat_ms"`, or the file that could not be read.
     pub key: String,
-    /// What was given, as text. `None` where that is not the point, or must not be shown.
+    /// The given value as text. `None` if it is irrelevant or must not be shown.
     pub value: Option<String>,
-    /// Where it was given.
+    /// The source of the value.
     pub origin: String,
-    /// What is wrong, or what is allowed.
+    /// A description of the problem, or of the allowed values.
     pub what: String,
 }
 
@@ -25,15 +25,16 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A configuration that is refused. Nothing was started.
+/// An invalid configuration. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the configuration is refused:{}", list(.problems))]
+#[error("invalid configuration:{}", list(.problems))]
 pub struct ConfigError {
-    /// All that is wrong.
+    /// All problems found.
     pub problems: Vec<Problem>,
 }
 
-/// Its text: this is what `unwrap`, and a `main` that returns it, print.
+/// Formats like `Display`, because `unwrap` and a `main` that returns the error print the `Debug`
+/// form.
 impl fmt::Debug for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -44,8 +45,8 @@ fn list(problems: &[Problem]) -> String {
     problems.iter().map(|problem| format!("\n  {problem}")).collect()
 }
 
-/// What may be shown of a value. Whoever puts the contents of a key file where its path belongs must
-/// not find them in a log.
+/// Redacts a value that looks like key material, so that the contents of a key file given in place
+/// of its path never reach a log.
 pub(super) fn redact(value: &str) -> &str {
     let secret = value.contains("PRIVATE KEY") || value.contains("-----BEGIN");
     if secret { "<not shown: this looks like the contents of a key file>" } else { value }

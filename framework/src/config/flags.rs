@@ -1,4 +1,4 @@
-//! A command-line flag for every key, to flatten into an application's own.
+//! A command-line flag for every key, to flatten into an application's own arguments.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,9 @@ use super::{
     sections::Config,
 };
 
-/// `--config FILE` and one flag for each key, as `--node-number 2`.
+/// `--config FILE` and one flag for each key, such as `--node-number 2`.
+///
+/// # Examples
 ///
 /// ```
 /// use clap::Parser;
@@ -44,10 +46,11 @@ impl Flags {
         self.values.iter().fold(loader, |loader, (key, value)| loader.set(key, value.as_str()))
     }
 
-    /// The configuration from the file, the process's variables and these flags.
+    /// Loads the configuration from the file, the process's environment variables and these flags.
     ///
     /// # Errors
-    /// [`ConfigError`] with all that is wrong.
+    ///
+    /// Returns a [`ConfigError`] that lists all problems.
     pub fn load(&self) -> Result<Config, ConfigError> {
         let file = match &self.file {
             Some(file) => Loader::new().file(file),

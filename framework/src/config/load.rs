@@ -1,4 +1,5 @@
-//! Putting the sources together, checking every value, and saying all that is wrong at once.
+//! Configuration loading: merges the sources, validates every value and reports all problems at
+//! once.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -11,8 +12,8 @@ use super::{
     sources::Texts,
 };
 
-/// Loads a [`Config`]: give it what there is, then [`load`](Loader::load). Reads neither files nor
-/// variables that it was not told of.
+/// A builder that loads a [`Config`]. Add the sources, then call [`load`](Loader::load). It reads
+/// only the files and variables that were added.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct Loader {
@@ -23,12 +24,12 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Nothing but defaults.
+    /// Creates a loader with only the defaults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Reads a TOML file. One that cannot be read is a problem that [`load`](Self::load) tells.
+    /// Adds a TOML file. If the file cannot be read, [`load`](Self::load) reports the error.
     pub fn file(self, path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         let origin = path.display().to_string();
@@ -38,14 +39,14 @@ impl Loader {
         }
     }
 
-    /// Takes TOML text; `origin` says where it is from.
+    /// Adds TOML text. `origin` names its source in messages.
     pub fn text(mut self, origin: impl Into<String>, text: impl Into<String>) -> Self {
         self.texts.push((origin.into(), text.into()));
         self
     }
 
-    /// Takes the process's variables whose names begin with `DURACTOR_`. The file is the one that
-    /// `DURACTOR_CONFIG` names, if it is set and no other file was given.
+    /// Adds the process's environment variables whose names start with `DURACTOR_`. If
+    /// `DURACTOR_CONFIG` is set and no other file was added, also adds the file that it names.
     pub fn environment(self) -> Self {
         let ours = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok()?;
@@ -60,7 +61,7 @@ impl Loader {
         }
     }
 
-    /// Takes variables as if they were the process's.
+    /// Adds the given variables as if they came from the environment.
     pub fn variables<N: Into<String>, V: Into<String>>(
         mut self,
         variables: impl IntoIterator<Item = (N, V)>,
@@ -69,7 +70,7 @@ impl Loader {
         self
     }
 
-    /// Sets a key, as a flag does: wins over file and variables. `key` is as `"node.number"`.
+    /// Sets a key, such as `"node.number"`. Like a flag, this overrides files and variables.
     pub fn set(mut self, key: &str, value: impl Into<String>) -> Self {
         let Some(known) = Key::find(key) else {
             return self.problem(key, "set by the program", unknown(key));
@@ -85,21 +86,23 @@ impl Loader {
         self
     }
 
-    /// The configuration.
+    /// Merges the sources and returns the validated configuration.
     ///
     /// # Errors
-    /// [`ConfigError`] with all that is wrong.
+    ///
+    /// Returns a [`ConfigError`] that lists all problems.
     pub fn load(self) -> Result<Config, ConfigError> {
         let mut problems = self.problems;
         let (variables, strangers) = Texts::from_variables(&self.variables);
         for name in strangers {
-            let what = "there is no key for this variable".to_owned();
+            let what = "this variable does not match any key".to_owned();
             let origin = "the environment".to_owned();
             problems.push(Problem { key: name, value: None, origin, what });
         }
         let mut builder = config::Config::builder().add_source(Texts::defaults());
         for (origin, text) in self.texts {
-            // Parsed by itself first: one broken file must not hide what else is wrong.
+            // Parse each file separately first, so that one malformed file does not hide other
+            // problems.
             match parse(&origin, &text) {
                 Ok(table) => builder = builder.add_source(table),
                 Err(problem) => problems.push(problem),
@@ -126,7 +129,7 @@ impl Loader {
     }
 }
 
-/// An error that is not about one key.
+/// Builds an error that is not specific to one key.
 fn refused(problems: &mut Vec<Problem>, what: String) -> ConfigError {
     let (key, origin) = ("the configuration".to_owned(), "all sources".to_owned());
     problems.push(Problem { key, value: None, origin, what: redact(&what).to_owned() });
@@ -157,7 +160,8 @@ fn parse(origin: &str, text: &str) -> Result<Table, Problem> {
     Ok(Table(table))
 }
 
-/// What the parser says. It quotes a line, which must not be one of a key's.
+/// Returns the parser's error, without the quoted source lines if the text may contain a private
+/// key.
 fn parse_error(error: &str, text: &str) -> String {
     if redact(text) == text {
         return error.to_owned();
@@ -176,7 +180,7 @@ fn named(value: Value, origin: &str) -> Value {
     Value::new(Some(&origin.to_owned()), kind)
 }
 
-/// All values that are no tables, by their full names.
+/// Collects all non-table values by their full names.
 fn flatten<'a>(name: String, value: &'a Value, into: &mut BTreeMap<String, &'a Value>) {
     match &value.kind {
         ValueKind::Table(table) => {
@@ -195,30 +199,30 @@ fn origin(value: &Value) -> String {
     value.origin().unwrap_or("the configuration file").to_owned()
 }
 
-/// What is wrong with one value.
+/// Returns the problem with one value, if any.
 fn check(name: &str, value: &Value) -> Option<Problem> {
     let origin = origin(value);
     let text = text(value);
     let Some(key) = Key::find(name) else {
-        // A section given as a value, as `node = 3`.
+        // A section may have been given as a value, as in `node = 3`.
         let prefix = format!("{name}.");
         let is_section = KEYS.iter().any(|key| key.name.starts_with(&prefix));
         let what = if is_section { "this is a section, not a value".into() } else { unknown(name) };
         return Some(Problem { key: name.to_owned(), value: None, origin, what });
     };
     let fits = match &value.kind {
-        // One by one: with a comma in it, one would pass for two.
+        // Check elements separately: one that contains a comma would otherwise pass as two.
         ValueKind::Array(each) => each.iter().all(|one| key.fits_one(&one.to_string())),
         _ => key.fits(&text),
     };
     if is_kind(key, value) && fits {
         return None;
     }
-    let what = format!("allowed are {}", key.range());
+    let what = format!("expected {}", key.range());
     Some(Problem { key: name.to_owned(), value: Some(redact(&text).to_owned()), origin, what })
 }
 
-/// Whether a value is of its key's kind: a file must not say `"3"` for 3.
+/// Returns whether a value has its key's type. For example, a file must not give `"3"` for 3.
 fn is_kind(key: &Key, value: &Value) -> bool {
     match (&key.allowed, &value.kind) {
         (
@@ -241,25 +245,25 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// A key that was there once, and what to do.
+/// A removed key and its migration hint.
 const GONE: (&str, &str) = (
     "discovery.env",
-    "this key is gone: discovery.seeds, or DURACTOR_DISCOVERY_SEEDS, has the seeds",
+    "this key was removed; set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS",
 );
 
-/// "There is no such key", and which one may be meant.
+/// Returns the message for an unknown key, suggesting a similar key if there is one.
 fn unknown(name: &str) -> String {
     if name == GONE.0 {
         return GONE.1.into();
     }
     let near = KEYS.iter().min_by_key(|key| distance(key.name, name));
     match near.filter(|key| distance(key.name, name) <= 3) {
-        Some(key) => format!("there is no such key; is {} meant?", key.name),
-        None => "there is no such key".into(),
+        Some(key) => format!("unknown key; did you mean {}?", key.name),
+        None => "unknown key".into(),
     }
 }
 
-/// How many letters differ.
+/// Returns the Levenshtein distance between two strings.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
@@ -276,7 +280,7 @@ fn distance(a: &str, b: &str) -> usize {
 
 impl Default for Config {
     fn default() -> Self {
-        // A test loads them: they are fit.
-        Loader::new().load().expect("the defaults are a configuration")
+        // A test verifies that the defaults are valid.
+        Loader::new().load().expect("the default configuration is valid")
     }
 }

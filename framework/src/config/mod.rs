@@ -1,9 +1,10 @@
-//! The configuration of a node: one typed [`Config`] from a file, the environment and flags.
+//! Node configuration: one typed [`Config`] loaded from a file, the environment and flags.
 //!
-//! Each of these wins over those before it: defaults, a TOML file, variables named
-//! `DURACTOR_SECTION_KEY`, flags named `--section-key` (feature `cli`). Every key has a default, and
-//! [`keys::KEYS`] is the one list of them: flags, variables, checks and help all come from it. A key
-//! that nobody knows is refused, and so is a value out of range; all problems are told at once.
+//! The sources, in increasing precedence, are the defaults, a TOML file, environment variables
+//! named `DURACTOR_SECTION_KEY`, and flags named `--section-key` (feature `cli`). Every key has a
+//! default. [`keys::KEYS`] lists all keys; the flags, variables, validation and help texts are
+//! derived from it. Unknown keys and out-of-range values are rejected, and all problems are
+//! reported at once.
 //!
 //! ```
 //! use duractor::config::{Config, Loader};
@@ -15,9 +16,9 @@
 //! assert_eq!((config.cluster.name.as_str(), config.timing.heartbeat_ms), ("orders", 40));
 //! assert!(config.explain().contains("the variable DURACTOR_TIMING_HEARTBEAT_MS"));
 //!
-//! let refused = Loader::new().text("node1.toml", "[cluster]\nshards = 1000").load();
-//! let why = refused.expect_err("there are at most 256").to_string();
-//! assert!(why.contains("cluster.shards = 1000 (node1.toml): allowed are 1 to 256"), "{why}");
+//! let result = Loader::new().text("node1.toml", "[cluster]\nshards = 1000").load();
+//! let error = result.expect_err("at most 256 shards are allowed").to_string();
+//! assert!(error.contains("cluster.shards = 1000 (node1.toml): expected 1 to 256"), "{error}");
 //! # Ok::<(), duractor::config::ConfigError>(())
 //! ```
 

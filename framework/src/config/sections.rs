@@ -1,4 +1,4 @@
-//! The configuration as types. What each key is for, and may be, is in [`keys`](super::keys).
+//! The configuration types. See [`keys`](super::keys) for each key's meaning and allowed values.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
@@ -10,25 +10,25 @@ use super::{
     keys::KEYS,
 };
 
-/// Everything that can be set of a node. Made by a [`Loader`]; [`Config::default`] has the defaults.
+/// All settings of a node. Built by a [`Loader`]; [`Config::default`] returns the defaults.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// This node.
+    /// Settings of this node.
     pub node: NodeSection,
-    /// The cluster.
+    /// Cluster settings.
     pub cluster: ClusterSection,
-    /// Addresses.
+    /// Network settings.
     pub net: NetSection,
-    /// Certificates.
+    /// TLS certificates.
     pub tls: TlsSection,
-    /// Finding other nodes.
+    /// Node discovery.
     pub discovery: DiscoverySection,
-    /// How long things may take.
+    /// Intervals and timeouts.
     pub timing: TimingSection,
-    /// The log.
+    /// Log settings.
     pub log: LogSection,
-    /// Where each value was given.
+    /// The source of each value.
     #[serde(skip)]
     pub(super) origins: BTreeMap<String, String>,
 }
@@ -43,57 +43,58 @@ macro_rules! section {
 }
 
 section! {
-    /// This node.
+    /// Settings of this node.
     NodeSection {
-        /// Its number within the cluster, from 1.
+        /// The node's number within the cluster, starting at 1.
         number: u32,
-        /// The folder with everything that it keeps.
+        /// The directory for all of the node's data.
         data_dir: PathBuf,
-        /// What it is for.
+        /// The node's roles.
         roles: Vec<String>,
-        /// Its zone; nodes that give none are in one zone together.
+        /// The node's zone. All nodes without a zone count as one zone.
         zone: String,
-        /// Its rack within the zone.
+        /// The node's rack within its zone.
         rack: String,
         /// The version of the application.
         version: String,
-        /// How much it carries beside others.
+        /// The node's capacity relative to other nodes.
         weight: u32,
     }
 }
 section! {
-    /// The cluster.
+    /// Cluster settings.
     ClusterSection {
-        /// Its name.
+        /// The cluster's name.
         name: String,
-        /// Shards of a new cluster; a cluster that is there keeps its number.
+        /// The number of shards in a new cluster. An existing cluster keeps its shard count.
         shards: u16,
-        /// On how many nodes a new cluster keeps each event.
+        /// The number of nodes that store each event in a new cluster.
         replication: u8,
-        /// How many groups may take in replicas at once.
+        /// The maximum number of groups that may add replicas at once.
         moves: usize,
-        /// A node that is not reached for so long loses its replicas to others, in milliseconds.
+        /// How long a node may be unreachable before its replicas are reassigned, in milliseconds.
         replace_after_ms: u64,
-        /// How long a node that shuts down may hand its leaderships over, in milliseconds.
+        /// The time limit for transferring leaderships during shutdown, in milliseconds.
         hand_over_ms: u64,
-        /// By how much more than its share a node must have before leaderships move for load.
+        /// The percentage by which a node's load must exceed its share before leaderships are
+        /// moved.
         load_margin_percent: u64,
     }
 }
 section! {
-    /// Addresses.
+    /// Network settings.
     NetSection {
-        /// Where this node listens for others, `HOST:PORT`.
+        /// The address on which this node listens, as `HOST:PORT`.
         listen: String,
-        /// What others dial; empty for `listen`.
+        /// The address that other nodes dial. If empty, `listen` is used.
         advertise: String,
-        /// Plain TCP instead of mutual TLS, on loopback alone.
+        /// Whether to use plain TCP instead of mutual TLS. Allowed only on loopback.
         insecure: bool,
-        /// How many clients may be linked to this node at once.
+        /// The maximum number of clients connected to this node at once.
         max_clients: usize,
     }
 }
-/// PEM files for mutual TLS: all of them or none.
+/// PEM files for mutual TLS. Set either all of them or none.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsSection {
@@ -101,7 +102,7 @@ pub struct TlsSection {
     pub ca: PathBuf,
     /// This node's certificate.
     pub cert: PathBuf,
-    /// This node's private key. Only its path is kept here.
+    /// This node's private key. Only the path is stored here.
     pub key: PathBuf,
 }
 
@@ -115,80 +116,81 @@ impl fmt::Debug for TlsSection {
 }
 
 section! {
-    /// Finding other nodes.
+    /// Node discovery settings.
     DiscoverySection {
-        /// Addresses of nodes, `HOST:PORT`.
+        /// Addresses of seed nodes, as `HOST:PORT`.
         seeds: Vec<String>,
-        /// A DNS name whose addresses are nodes: `HOST:PORT`, or the name of an SRV record.
+        /// A DNS name that resolves to nodes: `HOST:PORT`, or the name of an SRV record.
         dns: String,
-        /// First pause between attempts, in milliseconds.
+        /// The initial delay between attempts, in milliseconds.
         retry_min_ms: u64,
-        /// Longest pause between attempts, in milliseconds.
+        /// The maximum delay between attempts, in milliseconds.
         retry_max_ms: u64,
     }
 }
 section! {
-    /// How long things may take, in milliseconds.
+    /// Intervals and timeouts, in milliseconds.
     TimingSection {
-        /// A leader is heard of this often.
+        /// The leader's heartbeat interval.
         heartbeat_ms: u64,
-        /// Shortest time without a leader before an election.
+        /// The minimum election timeout.
         election_min_ms: u64,
-        /// Longest such time, and a leader's lease.
+        /// The maximum election timeout, and the duration of a leader's lease.
         election_max_ms: u64,
-        /// A peer that is not heard of for so long is down, at the latest.
+        /// The maximum silence before a peer is considered down.
         peer_timeout_ms: u64,
-        /// How long a node tries to join before it gives up.
+        /// The time limit for joining the cluster.
         join_timeout_ms: u64,
-        /// How long an operation on members may take.
+        /// The time limit for a membership operation.
         operation_timeout_ms: u64,
-        /// How long a node is up before it gets its leaderships back.
+        /// How long a node must be up before it gets its leaderships back.
         settle_ms: u64,
     }
 }
 section! {
-    /// The log. See [`LogConfig`].
+    /// Log settings. See [`LogConfig`].
     LogSection {
-        /// Bytes of a segment.
+        /// The size of a segment in bytes.
         segment_bytes: u64,
-        /// Bytes that may wait to be written before appends are refused as busy.
+        /// The maximum bytes queued for writing. Beyond this, appends are rejected as busy.
         queue_bytes: usize,
-        /// How many entities' heads are kept in memory.
+        /// The number of entity heads cached in memory.
         cached_heads: usize,
-        /// How many full segments may wait to be sealed.
+        /// The maximum number of full segments waiting to be sealed.
         unsealed_segments: usize,
-        /// Bytes a second that the node sends of copies of whole shards, of all together; 0 for no bound.
+        /// The node's total rate limit for sending copies of whole shards, in bytes per second. 0
+        /// means no limit.
         copy_bytes_per_s: u64,
-        /// Bytes of one event's payload.
+        /// The maximum size of one event's payload in bytes.
         max_payload_bytes: usize,
-        /// Events in one batch.
+        /// The maximum number of events in one batch.
         max_batch_events: usize,
-        /// Bytes of one batch.
+        /// The maximum size of one batch in bytes.
         max_batch_bytes: usize,
     }
 }
 
 impl Config {
-    /// This node's number.
+    /// Returns this node's number.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         NodeId(self.node.number)
     }
 
-    /// What other nodes dial.
+    /// Returns the address that other nodes dial.
     #[must_use]
     pub fn advertised(&self) -> &str {
         if self.net.advertise.is_empty() { &self.net.listen } else { &self.net.advertise }
     }
 
-    /// Heartbeats and elections of the journal's groups.
+    /// Returns the heartbeat and election timing of the journal groups.
     #[must_use]
     pub fn timing(&self) -> Timing {
         let TimingSection { heartbeat_ms, election_min_ms, election_max_ms, .. } = self.timing;
         Timing { heartbeat_ms, election_min_ms, election_max_ms }
     }
 
-    /// The settings of the node's log, which is in `log` within the data directory.
+    /// Returns the settings of the node's log, which is stored in `log` within the data directory.
     #[must_use]
     pub fn log_config(&self) -> LogConfig {
         let mut log = LogConfig::new(self.node.data_dir.join("log"));
@@ -206,14 +208,14 @@ impl Config {
         log
     }
 
-    /// Where a value was given, as `"default"` or `"the flag --node-number"`; `None` where there is
-    /// no such key.
+    /// Returns the source of a key's value, such as `"default"` or `"the flag --node-number"`, or
+    /// `None` if the key does not exist.
     #[must_use]
     pub fn origin(&self, key: &str) -> Option<&str> {
         self.origins.get(key).map(String::as_str)
     }
 
-    /// All values in force, each with where it was given, one a line. Has no secrets.
+    /// Returns all effective values with their sources, one per line. Secrets are redacted.
     #[must_use]
     pub fn explain(&self) -> String {
         let values = serde_json::to_value(self).unwrap_or_default();
@@ -227,10 +229,12 @@ impl Config {
         lines
     }
 
-    /// Checks what concerns more than one key, also after the program changed fields by hand.
+    /// Checks the constraints that involve several keys. Can also be called after changing fields
+    /// directly.
     ///
     /// # Errors
-    /// [`ConfigError`] with all that is wrong.
+    ///
+    /// Returns a [`ConfigError`] that lists all problems.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
         let mut refuse = |key: &str, value: String, what: String| {
@@ -254,7 +258,7 @@ impl Config {
             refuse("discovery.retry_max_ms", retry_max_ms.to_string(), what);
         }
         if cfg!(not(feature = "dns")) && !self.discovery.dns.is_empty() {
-            let what = "this program was built without the feature `dns` of duractor".to_owned();
+            let what = "this program was built without duractor's `dns` feature".to_owned();
             refuse("discovery.dns", self.discovery.dns.clone(), what);
         }
         if self.log.max_batch_bytes < self.log.max_payload_bytes {
@@ -266,17 +270,19 @@ impl Config {
         }
         let given = [&self.tls.ca, &self.tls.cert, &self.tls.key];
         let missing = given.iter().filter(|path| path.as_os_str().is_empty()).count();
-        let files = || "tls.ca, tls.cert and tls.key go together".to_owned();
+        let files = || "tls.ca, tls.cert and tls.key must be set together".to_owned();
         if missing == 1 || missing == 2 {
             refuse("tls", format!("{} of 3 files", 3 - missing), files());
         }
         if self.net.insecure && missing < 3 {
-            let what = "must be false where there are certificates".to_owned();
+            let what = "must be false if certificates are configured".to_owned();
             refuse("net.insecure", "true".into(), what);
         }
         let any = ["0.0.0.0:", "[::]:"].iter().any(|any| self.advertised().starts_with(any));
         if any {
-            let what = "others cannot dial this: set it to an address of this node".to_owned();
+            let what = "other nodes cannot dial a wildcard address; set it to an address of this \
+                        node"
+                .to_owned();
             refuse("net.advertise", self.advertised().to_owned(), what);
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
@@ -291,7 +297,7 @@ impl fmt::Debug for Config {
     }
 }
 
-/// As [`Config::explain`].
+/// Formats like [`Config::explain`].
 impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.explain())

@@ -1,4 +1,4 @@
-//! Where values come from, beside the file: defaults, variables and flags.
+//! Configuration sources other than files: defaults, environment variables and flags.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,18 @@ use config::{ConfigError, Map, Source, Value, ValueKind};
 
 use super::keys::{Allowed, KEYS, Key};
 
-/// Values as text, each with a word on where it was given.
+/// Values as text, each with a description of its source.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Texts(pub(super) Vec<(&'static Key, String, String)>);
 
 impl Texts {
-    /// The defaults of all keys.
+    /// Returns the defaults of all keys.
     pub(super) fn defaults() -> Self {
         Self(KEYS.iter().map(|key| (key, key.default.to_owned(), "default".to_owned())).collect())
     }
 
-    /// What variables say; and those that look as if they were meant for a key and are for none.
+    /// Returns the values set by the variables, and the names of variables that look like keys but
+    /// match none.
     pub(super) fn from_variables(variables: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let find = |name: &str| KEYS.iter().find(|key| key.variable() == name);
         let mut texts = Vec::new();
@@ -32,10 +33,11 @@ impl Texts {
     }
 }
 
-/// Whether a variable has the name of a section, and is none that container platforms set for a
-/// service of that name by themselves.
+/// Returns whether a variable looks like a configuration key: it names a section, and is not one
+/// that container platforms set automatically for a service of that name.
 fn is_meant_for_us(name: &str) -> bool {
-    // It had the seeds once: whoever still sets it would look for no cluster.
+    // This variable is obsolete. If it were ignored, a node that relies on it would not look for
+    // its cluster.
     if name == "DURACTOR_SEEDS" {
         return true;
     }
@@ -59,8 +61,8 @@ impl Source for Texts {
     }
 }
 
-/// A text as the kind of value that its key holds; left a text where it is not fit, for the check
-/// to find.
+/// Converts text to its key's value type. Invalid text stays a string, so that validation reports
+/// it.
 fn to_kind(key: &Key, text: &str, origin: &String) -> ValueKind {
     let as_text = || ValueKind::String(text.to_owned());
     match key.allowed {

@@ -1,9 +1,11 @@
-//! Versions of an application, as `1.4.0` or `2.0.0-rc.1`: which of two is newer.
+//! Parsing and ordering of application versions such as `1.4.0` or `2.0.0-rc.1`.
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 
-/// A version by the rules of semantic versioning: `MAJOR.MINOR.PATCH`, then perhaps `-PRERELEASE` and
-/// `+BUILD`. What is built is of no account for the order, and a prerelease comes before its release.
+/// A semantic version: `MAJOR.MINOR.PATCH`, optionally followed by `-PRERELEASE` and `+BUILD`.
+/// Build metadata does not affect the order, and a prerelease sorts before its release.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::config::Version;
@@ -20,7 +22,7 @@ pub struct Version {
     prerelease: Vec<Part>,
 }
 
-/// A part of a prerelease, between its dots. Numbers come before texts.
+/// A dot-separated prerelease identifier. Numbers sort before text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Number(u64),
@@ -31,7 +33,7 @@ impl FromStr for Version {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("{text:?} is no version as 1.4.0 or 2.0.0-rc.1");
+        let refused = || format!("{text:?} is not a version such as 1.4.0 or 2.0.0-rc.1");
         let (rest, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
         let (core, prerelease) = rest.split_once('-').map_or((rest, None), |(a, b)| (a, Some(b)));
         let fits = |part: &str| {
@@ -96,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_ordered_as_released() {
+    fn versions_follow_semver_order() {
         let rows = [
             "0.9.0",
             "1.0.0-alpha",
@@ -119,7 +121,7 @@ mod tests {
             assert_eq!(version.to_string(), *row);
         }
         let one = |text: &str| text.parse::<Version>();
-        assert_eq!(one("1.0.0+a.1"), one("1.0.0+b"), "what is built is of no account");
+        assert_eq!(one("1.0.0+a.1"), one("1.0.0+b"), "build metadata is ignored");
         for bad in [
             "",
             "1",

@@ -1,4 +1,4 @@
-//! Tuples of commands: which commands an entity takes, and how one that arrives as bytes is read.
+//! Command tuples: the set of commands that an entity accepts, and their decoding from bytes.
 
 use std::{
     any::{Any, TypeId},
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// A command's bytes, with what its caller said beside them.
+/// An encoded command with its caller's options and reply handle.
 pub(crate) struct Raw {
     pub(crate) version: u16,
     pub(crate) payload: Bytes,
@@ -26,12 +26,13 @@ pub(crate) struct Raw {
     pub(crate) reply: Away,
 }
 
-/// Reads a command. Where it cannot be read, its caller has heard so.
+/// A function that decodes a command. On failure it sends the error to the caller and returns
+/// `None`.
 pub(crate) type Door<E> = fn(Raw) -> Option<BoxEnvelope<E>>;
 
 fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope<E>> {
     let Raw { version, payload, options, reply } = raw;
-    // It runs code of the user's, as an upcast, on the task that reads a link.
+    // Decoding can run user code, such as an upcast, on the task that reads a link.
     let decoded = catch_unwind(|| C::decode(version, &payload)).unwrap_or_else(|panic| {
         let (name, reason) = (C::NAME.to_owned(), panic_text(panic.as_ref()));
         Err(CodecError::Malformed { name, version, reason })
@@ -45,7 +46,7 @@ fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope<E>> {
     }
 }
 
-/// The door for a command of this name.
+/// Returns the decoder for the command with this name.
 pub(crate) fn door<E: EventSourced>(name: &str) -> Option<Door<E>> {
     E::Commands::door(name)?.downcast::<Door<E>>().ok().map(|door| *door)
 }
@@ -74,7 +75,7 @@ macro_rules! command_sets {
     };
 }
 
-/// Sets of each size up to that of the list.
+/// Implements `CommandSet` for tuples of every size up to the length of the list.
 macro_rules! command_sets_up_to {
     ($first:ident $($rest:ident)*) => {
         command_sets!($first $($rest)*);
@@ -85,7 +86,7 @@ macro_rules! command_sets_up_to {
 
 command_sets_up_to!(A B C D F G H I J K L M N O P Q R S T U V W X Y);
 
-/// Refuses a command that the kind does not list.
+/// Rejects a command that is not in the kind's `Commands`.
 pub(crate) fn check_known<E: Handle<C>, C: Command>() -> Result<(), AskError> {
     if E::Commands::contains(TypeId::of::<C>()) {
         return Ok(());
@@ -102,18 +103,19 @@ mod tests {
     use super::*;
     use crate::entity::state_machine::tests::Sum;
 
-    /// Cause: a command was read unguarded on the task that reads a link, and reading it may run code of
-    /// the user's that panics. Consequence: nothing more came over that link, which stayed up: commands
-    /// timed out, and its groups could not commit. Fix: the caller hears of the panic.
+    /// Cause: commands were decoded on the link's reader task without catching panics, and decoding
+    /// can run user code. Consequence: the link stayed up but delivered nothing more, so commands
+    /// timed out and its groups could not commit. Fix: the panic is returned to the caller as an
+    /// error.
     #[test]
-    fn a_command_whose_reading_panics_is_refused() {
+    fn panic_while_decoding_rejects_command() {
         let (said, heard) = mpsc::channel();
         let entity = EntityId::new("sum", "a").expect("valid");
         let reply = Away::new(entity, move |answer| drop(said.send(answer)));
         let (payload, options) = (Bytes::new(), Options::default());
-        let read = door::<Sum>("Add").expect("a command of its");
+        let read = door::<Sum>("Add").expect("a known command");
         assert!(read(Raw { version: 13, payload, options, reply }).is_none());
-        let heard = heard.recv().expect("an answer");
+        let heard = heard.recv().expect("a reply");
         let Err(AskError::Codec(CodecError::Malformed { reason, .. })) = heard else {
             panic!("{heard:?}")
         };

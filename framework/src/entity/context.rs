@@ -1,4 +1,4 @@
-//! What a handler knows beside the state and the command.
+//! The contexts passed to command handlers and side effects.
 
 use std::{
     any::{Any, TypeId},
@@ -11,7 +11,7 @@ use duractor_journal::{EntityId, RequestId, Seq, Timestamp};
 
 use crate::entity::system_state::Origin;
 
-/// What a handler knows beside the state and the command.
+/// Information available to a handler in addition to the state and the command.
 #[derive(Debug, Clone)]
 pub struct Context {
     pub(crate) entity: EntityId,
@@ -22,44 +22,49 @@ pub struct Context {
 }
 
 impl Context {
-    /// The entity that handles the command.
+    /// Returns the id of the entity that handles the command.
     #[must_use]
     pub fn id(&self) -> &EntityId {
         &self.entity
     }
 
-    /// The entity's key.
+    /// Returns the entity's key.
     #[must_use]
     pub fn key(&self) -> &str {
         self.entity.key()
     }
 
-    /// How many events made the state that the handler sees: the sequence number of the newest one.
+    /// Returns the revision of the state that the handler sees: the sequence number of its newest
+    /// event, which is also the number of events applied.
     #[must_use]
     pub fn revision(&self) -> Seq {
         self.revision
     }
 
-    /// The node's wall-clock time, in milliseconds since 1970: the time that the events will carry.
-    /// Use it in place of the system's clock, so that tests and simulations can set it.
+    /// Returns the node's wall-clock time in milliseconds since the Unix epoch. The command's
+    /// events carry this timestamp.
     ///
-    /// It may be earlier than that of the event before: clocks of nodes differ, and the entity may have
-    /// moved. [`Timestamp::since`] takes that for no time at all.
+    /// Use it instead of the system clock, so that tests and simulations can control time.
+    ///
+    /// It can be earlier than the previous event's timestamp, because node clocks differ and the
+    /// entity may have moved. [`Timestamp::since`] treats such a difference as zero.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// The command's request id, where it has one. In a transaction it has none.
+    /// Returns the command's request id, if it has one. A command in a transaction has none.
     #[must_use]
     pub fn request_id(&self) -> Option<&RequestId> {
         self.request_id.as_ref()
     }
 
-    /// A name of this command for calls to other systems, the same in each try: what they know repeats by. It
-    /// is the [request id](Self::request_id), or made from what tells a delivery or a reminder from all
-    /// others, in up to 400 bytes. `None` where the command has neither: a try again cannot be told from
-    /// another command.
+    /// Returns a key that identifies this command across retries, so that external systems can
+    /// deduplicate calls.
+    ///
+    /// The key is the [request id](Self::request_id) or, for a delivery or a reminder, is derived
+    /// from its unique identity. It is at most 400 bytes long. Returns `None` if the command has
+    /// neither, because a retry is then indistinguishable from a new command.
     #[must_use]
     pub fn idempotency_key(&self) -> Option<String> {
         if let Some(id) = &self.request_id {
@@ -74,17 +79,17 @@ impl Context {
     }
 }
 
-/// At which revisions and times handlers saw a request.
+/// The revisions and times at which handlers saw each request.
 type Seen = BTreeMap<(EntityId, RequestId), Vec<(Seq, Timestamp)>>;
 
 thread_local! {
-    /// Of this thread's handlers, for simulations: they have a handler decide once more where it did. `None`
-    /// where nobody wants to know.
+    /// The requests seen by this thread's handlers, or `None` if recording is off. Simulations use
+    /// them to re-run a handler at the same revision and time.
     static SEEN: RefCell<Option<Seen>> = const { RefCell::new(None) };
 }
 
 impl Context {
-    /// A handler is about to see this.
+    /// Records that a handler is about to run with this context.
     pub(crate) fn note(&self) {
         let Some(request) = &self.request_id else { return };
         SEEN.with_borrow_mut(|seen| {
@@ -96,25 +101,25 @@ impl Context {
     }
 }
 
-/// Begins to note of all handlers that this thread runs at which revision and time they see a command with a
-/// request id; or ends that. What was noted before is forgotten.
+/// Starts or stops recording the revision and time at which this thread's handlers see each command
+/// that has a request id. Discards earlier records.
 pub fn note_seen(begin: bool) {
     SEEN.set(begin.then(Seen::new));
 }
 
-/// At which revisions and times an entity's handler saw a request since then: several where a try came to
-/// nothing.
+/// Returns the revisions and times at which an entity's handler saw a request since recording
+/// started. There are several if an attempt had no effect.
 #[must_use]
 pub fn seen(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp)> {
     let of = (entity.clone(), request.clone());
     SEEN.with_borrow(|seen| seen.as_ref()?.get(&of).cloned()).unwrap_or_default()
 }
 
-/// The kinds of a node by the type that implements them. Looked up, never iterated.
+/// A node's entity registries, by the type that implements the kind. Used for lookups only, never
+/// iterated.
 pub(crate) type Kinds = HashMap<TypeId, Arc<dyn Any + Send + Sync>>;
 
-/// What a side effect gets to work with: see
-/// [`Unanswered::then`](crate::effect::Unanswered::then).
+/// The context passed to a side effect. See [`Unanswered::then`](crate::entity::effect::Unanswered::then).
 #[derive(Clone)]
 pub struct SideContext {
     pub(crate) entity: EntityId,
@@ -123,15 +128,17 @@ pub struct SideContext {
 }
 
 impl SideContext {
-    /// The entity whose command had this side effect.
+    /// Returns the id of the entity whose command produced this side effect.
     #[must_use]
     pub fn id(&self) -> &EntityId {
         &self.entity
     }
 
-    /// The entity's revision after that command. It is the same for all side effects of the command, and for
-    /// commands after it that write nothing. So it names none of them: to make calls to other systems
-    /// idempotent, take the name that the handler knows, [`Context::idempotency_key`].
+    /// Returns the entity's revision after that command.
+    ///
+    /// The revision does not identify a side effect: it is shared by all side effects of the
+    /// command, and by later commands that write nothing. To make calls to external systems
+    /// idempotent, use [`Context::idempotency_key`] in the handler.
     #[must_use]
     pub fn revision(&self) -> Seq {
         self.revision

@@ -1,4 +1,4 @@
-//! What came of a delivery, for the entity that sent it.
+//! The outcome of a delivery, as reported to the entity that sent it.
 
 use std::{fmt, marker::PhantomData};
 
@@ -11,8 +11,11 @@ use crate::codec::{
     command::{Command, decode_reply},
 };
 
-/// What came of a command that was [delivered](crate::Effect::deliver_then) to another entity: the one
-/// field of the command that brings it back.
+/// The outcome of a command that was [delivered](crate::Effect::deliver_then) to another entity.
+///
+/// The sender receives it in a command whose only field is the `Outcome`.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::{Command, Outcome};
@@ -38,7 +41,7 @@ pub struct Outcome<C: Command> {
     command: PhantomData<fn() -> C>,
 }
 
-/// Stored: its fields stay in this order.
+/// The contents of an outcome. Stored, so the field order must not change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Told {
     by: EntityId,
@@ -46,40 +49,42 @@ struct Told {
     result: Result<Bytes, String>,
 }
 
-/// Why there is no reply.
+/// The reason why a delivery has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Undelivered {
-    /// The receiver refused it each time, and it was given up: it was not carried out, unless the text
-    /// says otherwise.
-    #[error("the delivery was given up: {reason}")]
+    /// The receiver rejected every attempt, and the delivery was dead-lettered. The command was not
+    /// executed, unless `reason` says otherwise.
+    #[error("the delivery was abandoned: {reason}")]
     GivenUp {
-        /// What the receiver's node said last.
+        /// The last error from the receiver's node.
         reason: String,
     },
-    /// It was carried out, and its reply is of another version than this release knows, or was lost on the way
-    /// and is too large for the receiver to have kept it.
-    #[error("it was carried out, and its reply cannot be read: {0}")]
+    /// The command was executed, but its reply is unavailable. Either the reply has a version that
+    /// this release does not know, or it was lost in transit and was too large for the receiver to
+    /// store.
+    #[error("the command was executed, but its reply cannot be read: {0}")]
     Unreadable(CodecError),
 }
 
 impl<C: Command> Outcome<C> {
-    /// Who answered.
+    /// Returns the id of the receiver.
     #[must_use]
     pub fn by(&self) -> &EntityId {
         &self.told.by
     }
 
-    /// What tells the delivery from all others of this sender. Later ones have higher numbers, with gaps.
+    /// Returns the delivery's number, which is unique per sender. Numbers increase, with gaps.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.told.number
     }
 
-    /// The reply.
+    /// Returns the receiver's reply.
     ///
     /// # Errors
-    /// [`Undelivered`] where there is none.
+    ///
+    /// Returns [`Undelivered`] if the delivery was abandoned or the reply cannot be decoded.
     pub fn reply(&self) -> Result<C::Reply, Undelivered> {
         match &self.told.result {
             Ok(reply) => decode_reply::<C>(reply).map_err(Undelivered::Unreadable),
@@ -87,14 +92,14 @@ impl<C: Command> Outcome<C> {
         }
     }
 
-    /// As the payload of the command that brings it back.
+    /// Creates a placeholder outcome, used to check the encoding of the command that carries it.
     pub(crate) fn sample(by: EntityId) -> Self {
         let told = Told { by, number: 0, result: Err(String::new()) };
         Self { told, command: PhantomData }
     }
 }
 
-/// The payload of the command that brings an outcome back.
+/// Encodes the payload of the command that carries an outcome.
 pub(crate) fn payload(
     by: &EntityId,
     number: u64,

@@ -1,9 +1,9 @@
-//! Durable state: entities that keep their newest state, and not how they came to it.
+//! Durable-state entities, which store their latest state instead of a history of events.
 //!
-//! The runtime is that of event-sourced entities. The one event is "the state is now this", so
-//! everything holds that holds there: request ids, expected revisions, the pipeline, snapshots. What
-//! is superseded is deleted: a snapshot is taken every so many changes
-//! ([`EntitySettings::snapshot_every`]), and the states that were written before it go.
+//! They use the event-sourced runtime with a single event that replaces the whole state, so request
+//! ids, expected revisions, pipelining and snapshots all work the same way. Superseded states are
+//! deleted: a snapshot is taken every [`EntitySettings::snapshot_every`] changes, and the states
+//! written before it are removed.
 
 use std::{fmt, marker::PhantomData};
 
@@ -20,12 +20,19 @@ use crate::{
     },
 };
 
-/// Changes between two snapshots, unless the entity's settings say otherwise.
+/// The default number of changes between snapshots.
 const SNAPSHOT_EVERY: u64 = 100;
 
-/// An entity that keeps its newest state. Its commands are handled through
-/// [`Handle`](crate::Handle), as those of [`EventSourced`] entities, and change it with
-/// [`Replace::replace`]:
+/// An entity that stores only its latest state.
+///
+/// Like an [`EventSourced`] entity, it handles commands through [`Handle`](crate::Handle). Handlers
+/// change the state with [`Replace::replace`].
+///
+/// Each change increments the entity's revision. For optimistic concurrency control, use
+/// `ask(..).expected_revision(..)`, which rejects a command if another caller changed the entity
+/// first.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::{Command, Context, DurableState, Effect, Handle, Replace};
@@ -50,47 +57,47 @@ const SNAPSHOT_EVERY: u64 = 100;
 ///     }
 /// }
 /// ```
-///
-/// Each change raises the entity's revision by one; `ask(..).expected_revision(..)` refuses a
-/// command where somebody else was there first.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an entity",
-    label = "implement `EventSourced` for this type, or `DurableState`",
-    note = "an entity's state, events and commands are types of their own"
+    label = "implement `EventSourced` or `DurableState` for this type",
+    note = "an entity's state, events and commands are separate types"
 )]
 pub trait DurableState: Sized + Send + Sync + 'static {
-    /// See [`EventSourced::KIND`].
+    /// The name of the entity kind. See [`EventSourced::KIND`].
     const KIND: &'static str;
-    /// Version of the state's schema: raise it when the type changes, and take the old ones in
-    /// [`upgrade`](Self::upgrade).
+    /// The schema version of the state. Raise it when the type changes, and decode older versions
+    /// in [`upgrade`](Self::upgrade).
     const VERSION: u16 = 1;
-    /// The state; `Default` is that of an entity that was never changed.
+    /// The entity's state. An entity that was never changed has the `Default` value.
     type State: Default + Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// The commands that it takes, as a tuple.
+    /// The commands that the entity accepts, as a tuple.
     type Commands: CommandSet<Self>;
 
-    /// How entities of this kind behave. The state's version is [`VERSION`](Self::VERSION), and
-    /// superseded states are deleted, whatever is set here: with a snapshot every 100 changes, unless
-    /// [`snapshot_every`](EntitySettings::snapshot_every) is set.
+    /// Returns the settings for entities of this kind.
+    ///
+    /// Regardless of these settings, the state version is [`VERSION`](Self::VERSION) and superseded
+    /// states are deleted. [`snapshot_every`](EntitySettings::snapshot_every) defaults to 100
+    /// changes.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().keep_snapshots(1)
     }
 
-    /// Whether to take a snapshot of this state, which was just written, in addition to
-    /// [`snapshot_every`](EntitySettings::snapshot_every).
+    /// Returns whether to snapshot the state that was just written, in addition to the snapshots
+    /// taken by [`snapshot_every`](EntitySettings::snapshot_every).
     fn wants_snapshot(&self, state: &Self::State) -> bool {
         let _ = state;
         false
     }
 
-    /// Reads a state of an older version. `None`: it cannot be read, which quarantines the entity.
+    /// Decodes a state of an older version. Returning `None` marks it as unreadable, which
+    /// quarantines the entity.
     fn upgrade(version: u16, bytes: &[u8]) -> Option<Self::State> {
         let _ = (version, bytes);
         None
     }
 }
 
-/// The event of a [`DurableState`] entity: its state is now this.
+/// The only event of a [`DurableState`] entity, which replaces its whole state.
 pub struct Replaced<T: DurableState> {
     state: T::State,
     entity: PhantomData<fn() -> T>,
@@ -102,7 +109,7 @@ impl<T: DurableState> fmt::Debug for Replaced<T> {
     }
 }
 
-/// What its only event is stored as.
+/// The stored name of the event.
 const NAME: &str = "state";
 
 impl<T: DurableState> Replaced<T> {
@@ -169,14 +176,15 @@ impl<T: DurableState> EventSourced for T {
     }
 }
 
-/// Changes the state of a [`DurableState`] entity.
+/// Methods for changing the state of a [`DurableState`] entity.
 pub trait Replace: DurableState {
-    /// Writes the new state: an effect that still needs its answer.
+    /// Starts an effect that persists a new state. The effect still needs a reply.
     fn replace(state: Self::State) -> Unanswered<Self> {
         Effect::persist(Replaced { state, entity: PhantomData })
     }
 
-    /// Writes the state with a change: `Self::update(state, |profile| profile.name = name)`.
+    /// Starts an effect that persists a modified copy of the state:
+    /// `Self::update(state, |profile| profile.name = name)`.
     fn update(state: &Self::State, change: impl FnOnce(&mut Self::State)) -> Unanswered<Self> {
         let mut state = state.clone();
         change(&mut state);

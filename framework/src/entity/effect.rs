@@ -1,30 +1,32 @@
-//! Effects: what a handler decides, as a value.
+//! Effects: values that describe what a command handler decided.
 //!
-//! A handler that answers makes an [`Effect`] at once ([`Effect::reply`]), or from events
-//! ([`Effect::persist`]) that still need an answer: [`Unanswered`] has everything but that, and only
-//! [`reply`](Unanswered::reply) and [`no_reply`](Unanswered::no_reply) make an effect of it. So a
-//! handler that forgets to answer does not compile.
+//! A handler either builds an [`Effect`] directly with [`Effect::reply`], or starts from events
+//! with [`Effect::persist`], which returns an [`Unanswered`]. That builder holds everything except
+//! the reply, and becomes an effect only through a method such as [`reply`](Unanswered::reply) or
+//! [`no_reply`](Unanswered::no_reply). A handler that forgets to reply therefore fails to compile.
 
 use crate::{
     codec::command::Command,
     entity::{context::Context, erased_effect::Intent, event_sourced::EventSourced},
 };
 
-/// Handles one command of an entity.
+/// A handler for one command type of an entity.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not handle `{C}`",
     label = "add `impl Handle<{C}> for {Self}`"
 )]
 pub trait Handle<C: Command>: EventSourced {
-    /// Decides what the command does. It sees a state that includes all earlier commands, committed
-    /// or not; what it decides is undone if they are not committed.
+    /// Decides what the command does.
     ///
-    /// A panic here gives the caller [`AskError::Crashed`](crate::AskError::Crashed), and the entity
-    /// starts again from its events.
+    /// `state` includes the events of all earlier commands, whether or not they are committed yet.
+    /// If they fail to commit, this command's effect is discarded too.
+    ///
+    /// If this method panics, the caller receives [`AskError::Crashed`](crate::AskError::Crashed)
+    /// and the entity restarts from its stored events.
     fn handle(&self, state: &Self::State, command: C, context: &Context) -> Effect<Self, C::Reply>;
 }
 
-/// What a handler decided.
+/// The result of a command handler: the events to persist, the reply, and any other actions.
 #[must_use = "an effect does nothing until a handler returns it"]
 pub struct Effect<E: EventSourced, R> {
     pub(crate) intent: Intent<E>,
@@ -33,16 +35,16 @@ pub struct Effect<E: EventSourced, R> {
 
 type ReplyOn<S, R> = dyn FnOnce(&S) -> R + Send;
 
-/// How the caller is answered.
+/// The source of the caller's reply.
 pub(crate) enum Answer<E: EventSourced, R> {
     Ready(R),
-    /// On the state after the events.
+    /// Computed from the state after the events.
     From(Box<ReplyOn<E::State, R>>),
-    /// Not yet: the command comes again.
+    /// Deferred: the command is stashed and will be handled again.
     Later(Box<dyn Redo<E, R>>),
 }
 
-/// A command to be handled again, its type erased down to its reply.
+/// A stashed command, type-erased except for its reply type.
 pub(crate) trait Redo<E: EventSourced, R>: Send {
     fn redo(self: Box<Self>, entity: &E, state: &E::State, context: &Context) -> Effect<E, R>;
 }
@@ -54,35 +56,37 @@ impl<E: Handle<C>, C: Command> Redo<E, C::Reply> for C {
 }
 
 impl<E: EventSourced> Effect<E, ()> {
-    /// Writes an event. It is applied at once, and everything else of the effect waits for its
-    /// commit.
+    /// Starts an effect that persists one event. The event is applied immediately, and the rest of
+    /// the effect waits for its commit.
     ///
-    /// Where the closure in `reply` needs to know the state's type, write `Self::persist` (see
-    /// [`Persist`]), which tells it.
+    /// If the closure passed to `reply` needs to know the state's type, use `Self::persist` instead
+    /// (see [`Persist`]).
     pub fn persist(event: E::Event) -> Unanswered<E> {
         Self::persist_all(vec![event])
     }
 
-    /// Writes events together: all of them or none. No events: as [`nothing`](Self::nothing).
+    /// Starts an effect that persists several events atomically. An empty list is equivalent to
+    /// [`nothing`](Self::nothing).
     pub fn persist_all(events: Vec<E::Event>) -> Unanswered<E> {
         Unanswered { intent: Intent { events, ..Intent::default() } }
     }
 
-    /// Writes nothing: the start of an effect that only has side effects, timers and so on.
+    /// Starts an effect without events, for a command that only has side effects, timers or similar
+    /// actions.
     pub fn nothing() -> Unanswered<E> {
         Self::persist_all(Vec::new())
     }
 }
 
-/// [`Effect::persist`] by the entity's name, which tells closures the state's type:
-/// `Self::persist(event).reply(|state| state.total)`.
+/// [`Effect::persist`] as an associated function of the entity type, so that closures can infer the
+/// state's type: `Self::persist(event).reply(|state| state.total)`.
 pub trait Persist: EventSourced {
-    /// See [`Effect::persist`].
+    /// Starts an effect that persists one event. See [`Effect::persist`].
     fn persist(event: Self::Event) -> Unanswered<Self> {
         Effect::persist(event)
     }
 
-    /// See [`Effect::persist_all`].
+    /// Starts an effect that persists several events atomically. See [`Effect::persist_all`].
     fn persist_all(events: Vec<Self::Event>) -> Unanswered<Self> {
         Effect::persist_all(events)
     }
@@ -91,27 +95,30 @@ pub trait Persist: EventSourced {
 impl<E: EventSourced> Persist for E {}
 
 impl<E: EventSourced, R> Effect<E, R> {
-    /// Answers and changes nothing. The answer waits for the commit of the events that the handler
-    /// saw.
+    /// Replies without changing anything. The reply is sent once the events that the handler saw
+    /// are committed.
     pub fn reply(reply: R) -> Self {
         Self { intent: Intent::default(), answer: Answer::Ready(reply) }
     }
 
-    /// Says no: answers and changes nothing, as [`reply`](Self::reply) does, and where the command is
-    /// one of a [transaction](crate::Transaction), nothing of that is carried out. Its caller hears of
-    /// the answer in [`TransactionError::Vetoed`](crate::TransactionError::Vetoed).
+    /// Replies without changing anything, like [`reply`](Self::reply), and vetoes the enclosing
+    /// [transaction](crate::Transaction), if there is one.
+    ///
+    /// No command of a vetoed transaction takes effect. Its caller receives the reply in
+    /// [`TransactionError::Vetoed`](crate::TransactionError::Vetoed).
     pub fn veto(reply: R) -> Self {
         let intent = Intent { veto: true, ..Intent::default() };
         Self { intent, answer: Answer::Ready(reply) }
     }
 
-    /// Keeps the command until an effect with [`unstash`](Unanswered::unstash); it is handled then
-    /// as if it came in anew. Its caller waits on. Stashed commands are in memory: where the entity
-    /// restarts or leaves memory, they go back to the head of its mailbox. An entity with stashed
-    /// commands is not idle.
+    /// Stashes the command until a later effect calls [`unstash`](Unanswered::unstash). The command
+    /// is then handled as if it had just arrived. Its caller keeps waiting.
     ///
-    /// What this effect has beside it, as a delivery, is done each time the command is handled and stashed,
-    /// also for a repeat with the same request id.
+    /// Stashed commands are held in memory. If the entity restarts or is passivated, they return to
+    /// the front of its mailbox. An entity with stashed commands does not count as idle.
+    ///
+    /// Any other action in this effect, such as a delivery, is performed each time the command is
+    /// handled and stashed, including for a retry with the same request id.
     pub fn stash<C>(command: C) -> Self
     where
         C: Command<Reply = R>,
@@ -122,24 +129,24 @@ impl<E: EventSourced, R> Effect<E, R> {
     }
 }
 
-/// An effect that lacks its answer.
+/// A builder for an [`Effect`] that still needs its reply.
 #[must_use = "finish it with `reply` or `no_reply` and return it"]
 pub struct Unanswered<E: EventSourced> {
     pub(crate) intent: Intent<E>,
 }
 
 impl<E: EventSourced> Unanswered<E> {
-    /// Answers with what the closure makes of the state after the events.
+    /// Finishes the effect with a reply computed from the state after the events.
     pub fn reply<R>(self, reply: impl FnOnce(&E::State) -> R + Send + 'static) -> Effect<E, R> {
         Effect { intent: self.intent, answer: Answer::From(Box::new(reply)) }
     }
 
-    /// Answers with a value.
+    /// Finishes the effect with the given reply.
     pub fn reply_with<R>(self, reply: R) -> Effect<E, R> {
         Effect { intent: self.intent, answer: Answer::Ready(reply) }
     }
 
-    /// Answers nothing but that it is done.
+    /// Finishes the effect with the reply `()`, which only acknowledges completion.
     pub fn no_reply(self) -> Effect<E, ()> {
         self.reply_with(())
     }

@@ -1,7 +1,7 @@
-//! What an effect may have beside events and an answer: side effects, messages, timers, and so on.
+//! Effect builder methods for side effects, messages, timers and other actions.
 //!
-//! Each is a method of [`Effect`] and of [`Unanswered`], so the order in which they are written does
-//! not matter.
+//! Each method exists on both [`Effect`] and [`Unanswered`], so it can be called before or after
+//! the reply is set.
 
 use std::{future::Future, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// What an effect wants delivered.
+/// Builds the request for a delivery.
 fn delivery<F: Handle<C>, C: Command>(
     key: &str,
     command: &C,
@@ -37,8 +37,8 @@ fn delivery<F: Handle<C>, C: Command>(
     wish().unwrap_or_else(Wish::Invalid)
 }
 
-/// The command that brings an outcome back. Its payload is made when the outcome is there, so it must
-/// be that of its one field.
+/// Describes the command that returns an outcome. Its payload is built when the outcome arrives, so
+/// it must encode exactly like a lone `Outcome` field.
 fn then<E: Handle<T>, C: Command, T: Command + From<Outcome<C>>>(
     key: &str,
 ) -> Result<Then, AskError> {
@@ -47,13 +47,13 @@ fn then<E: Handle<T>, C: Command, T: Command + From<Outcome<C>>>(
     let is = T::from(Outcome::sample(sample()?)).encode().map_err(AskError::Codec)?;
     let wanted = delivery_outcome::payload(&sample()?, 0, Err(String::new()));
     if wanted.ok() != Some(is) {
-        let (name, reason) = (T::NAME.to_owned(), "it has other fields than an `Outcome`".into());
+        let (name, reason) = (T::NAME.to_owned(), "its only field must be an `Outcome`".into());
         return Err(AskError::Codec(CodecError::Encode { name, reason }));
     }
     Ok(Then { command: T::NAME.to_owned(), version: T::VERSION })
 }
 
-/// A command of the entity's own that is to come at a time.
+/// Builds the request for a reminder.
 fn reminder<E: Handle<C>, C: Command>(
     name: String,
     when: When,
@@ -72,16 +72,18 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The parts of an effect that come beside events and answer, for both types.
+/// Defines the builder methods that both effect types share.
 macro_rules! parts {
     ($($type:tt)*) => {
-        /// Runs a side effect once the events are committed: a call to another system, say. It
-        /// runs at most once: not again after a crash, and not at all if the node dies first. A
-        /// failure is logged. The caller's answer does not wait for it; the entity stays in
-        /// memory until it is done.
+        /// Runs a side effect, such as a call to another system, once the events are committed.
         ///
-        /// A repeat with the same [request id](crate::Ask::request_id) does not run it again. Where the
-        /// effect has no event, that is known only until the entity leaves memory, as when its shard moves.
+        /// The side effect runs at most once: it is not repeated after a crash, and does not run at
+        /// all if the node dies first. A failure is logged. The reply does not wait for it, but the
+        /// entity stays in memory until it finishes.
+        ///
+        /// A retry with the same [request id](crate::Ask::request_id) does not run it again. If the
+        /// effect has no events, this holds only until the entity is removed from memory, for
+        /// example when its shard moves.
         pub fn then<F>(mut self, side: impl FnOnce(SideContext) -> F + Send + 'static) -> Self
         where
             F: Future<Output = Result<(), SideError>> + Send + 'static,
@@ -91,9 +93,11 @@ macro_rules! parts {
             self
         }
 
-        /// Sends a command to another entity, wherever that is, once the events are committed, at most
-        /// once; its reply is dropped and a refusal is logged. What [`then`](Self::then) says of repeats
-        /// holds here, too.
+        /// Sends a command to another entity, on any node, once the events are committed. Delivery
+        /// is at most once.
+        ///
+        /// The reply is discarded, and a rejection is logged. Retries are deduplicated as described
+        /// for [`then`](Self::then).
         pub fn send<F, C>(mut self, key: impl Into<String>, command: C) -> Self
         where
             F: Handle<C>,
@@ -105,21 +109,24 @@ macro_rules! parts {
             self
         }
 
-        /// Delivers a command to another entity, wherever that is, *effectively once*: what is to be
-        /// delivered is kept with the events of this effect, or not at all; after the commit it is sent
-        /// until the receiver has carried it out, through crashes and moves of both; and the receiver
-        /// sees a repeat by what it keeps with its own events. Deliveries from one entity to another
-        /// come in their order.
+        /// Delivers a command to another entity, on any node, *effectively once*.
         ///
-        /// The reply is dropped: a refusal by the receiver's own rules is a reply and ends the delivery.
-        /// See [`deliver_then`](Self::deliver_then) for senders that want to know. Where the receiver
-        /// cannot take it (it knows no such command, its handler fails), it is given up after
-        /// [`delivery_attempts`](crate::EntitySettings::delivery_attempts): see
+        /// The delivery is stored atomically with this effect's events (a transactional outbox).
+        /// After the commit, it is resent until the receiver has executed it, even if either entity
+        /// crashes or moves. The receiver detects duplicates from a record stored with its own
+        /// events. Deliveries from one entity to another arrive in order.
+        ///
+        /// The reply is discarded; use [`deliver_then`](Self::deliver_then) to receive it. A
+        /// rejection by the receiver's business rules is a reply, and completes the delivery. If
+        /// the receiver cannot handle the command, for example because it does not know it or the
+        /// handler fails, the delivery is dead-lettered after
+        /// [`delivery_attempts`](crate::EntitySettings::delivery_attempts). See
         /// [`EntityRef::follow_ups`](crate::EntityRef::follow_ups).
         ///
-        /// The command is refused with [`AskError::LimitReached`](crate::AskError::LimitReached) where
-        /// [`outbox`](crate::EntitySettings::outbox) deliveries are pending, or waits where it comes of a
-        /// delivery or a reminder.
+        /// If [`outbox`](crate::EntitySettings::outbox) deliveries are already pending, the command
+        /// being handled is rejected with
+        /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
+        /// delivery or a reminder, it waits instead.
         pub fn deliver<F, C>(mut self, key: impl AsRef<str>, command: C) -> Self
         where
             F: Handle<C>,
@@ -129,8 +136,9 @@ macro_rules! parts {
             self
         }
 
-        /// [`deliver`](Self::deliver) that brings back what came of it, effectively once, as a command
-        /// `T` of this entity: one whose only field is an [`Outcome`](crate::Outcome).
+        /// Delivers a command like [`deliver`](Self::deliver), and returns the outcome to this
+        /// entity, effectively once, as a command `T`. The only field of `T` must be an
+        /// [`Outcome`](crate::Outcome).
         pub fn deliver_then<F, C, T>(mut self, key: impl AsRef<str>, command: C) -> Self
         where
             F: Handle<C>,
@@ -143,14 +151,18 @@ macro_rules! parts {
             self
         }
 
-        /// Sends the entity itself a command at a time (by the wall clock of the node that runs it), in
-        /// memory or not, through restarts and moves. That it came is written in one batch with the
-        /// events of its handler, so it takes effect once. A reminder of the same name is replaced.
+        /// Sets a durable reminder, which sends a command to this entity at the given time.
+        /// Replaces any reminder with the same name.
         ///
-        /// It comes as soon as possible after that time, never before it by that node's clock. The
-        /// command is refused with [`AskError::LimitReached`](crate::AskError::LimitReached) where there
-        /// would be more than [`reminders`](crate::EntitySettings::reminders), or waits where it comes of a
-        /// delivery or a reminder.
+        /// The reminder fires whether or not the entity is in memory, and survives restarts and
+        /// moves. Its completion is written in the same batch as its handler's events, so it takes
+        /// effect once. It fires as soon as possible after `at`, and never earlier, by the wall
+        /// clock of the node that runs the entity.
+        ///
+        /// If the entity would have more than [`reminders`](crate::EntitySettings::reminders), the
+        /// command being handled is rejected with
+        /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
+        /// delivery or a reminder, it waits instead.
         pub fn remind_at<C>(mut self, name: impl Into<String>, at: Timestamp, command: C) -> Self
         where
             E: Handle<C>,
@@ -161,7 +173,8 @@ macro_rules! parts {
             self
         }
 
-        /// [`remind_at`](Self::remind_at) the time after that, counted from now.
+        /// Sets a durable reminder that fires after the given delay, measured from now. See
+        /// [`remind_at`](Self::remind_at).
         pub fn remind_after<C>(
             mut self,
             name: impl Into<String>,
@@ -177,8 +190,11 @@ macro_rules! parts {
             self
         }
 
-        /// [`remind_after`](Self::remind_after) again and again, until it is cancelled. Times that were
-        /// missed are not made up for: the next one is the first that is still to come. At least 1 ms.
+        /// Sets a durable reminder that fires every `period` until it is cancelled. See
+        /// [`remind_after`](Self::remind_after).
+        ///
+        /// Missed occurrences are skipped: the next one is the first that is still in the future.
+        /// The minimum period is 1 ms.
         pub fn remind_every<C>(
             mut self,
             name: impl Into<String>,
@@ -195,18 +211,18 @@ macro_rules! parts {
             self
         }
 
-        /// Forgets a reminder. Its command does not come any more once this is committed.
+        /// Cancels a reminder. It does not fire once this effect is committed.
         pub fn cancel_reminder(mut self, name: impl Into<String>) -> Self {
             self.intent.wishes.push(Wish::CancelReminder { name: name.into() });
             self
         }
 
-        /// Sends the entity itself a command after a while, counted from the commit. A timer of
-        /// the same name is replaced.
+        /// Sets an in-memory timer, which sends a command to this entity after a delay measured
+        /// from the commit. Replaces any timer with the same name.
         ///
-        /// Timers are in memory: a restart of the entity or the node forgets them, and so does
-        /// leaving memory; an entity with timers is not idle. Start them again where the state
-        /// says so, as in the handler of a command that is sent at start.
+        /// Timers are lost when the entity or the node restarts, or when the entity is passivated.
+        /// An entity with timers does not count as idle. To restore timers, set them again from the
+        /// state, for example in the handler of a command that is sent at startup.
         pub fn timer<C>(mut self, name: impl Into<String>, after: Duration, command: C) -> Self
         where
             E: Handle<C>,
@@ -218,8 +234,8 @@ macro_rules! parts {
             self
         }
 
-        /// Stops a timer once the events are committed. A command that it has sent already is
-        /// still handled.
+        /// Cancels a timer once the events are committed. A command that the timer has already sent
+        /// is still handled.
         pub fn cancel_timer(mut self, name: impl Into<String>) -> Self {
             self.intent.after.timers.push(TimerChange::Cancel { name: name.into() });
             self
@@ -231,8 +247,8 @@ macro_rules! parts {
             self
         }
 
-        /// Leaves memory once this command is done. Commands that wait are handled by the next
-        /// incarnation, which recovers at once.
+        /// Passivates the entity once this command completes. Any queued commands are handled by
+        /// the next incarnation, which recovers immediately.
         pub fn passivate(mut self) -> Self {
             self.intent.passivate = true;
             self

@@ -1,4 +1,4 @@
-//! A command with its caller: what travels through the runtime as an [`Envelope`].
+//! A command paired with its caller, which passes through the runtime as an [`Envelope`].
 
 use std::mem;
 
@@ -19,18 +19,18 @@ use crate::{
     },
 };
 
-/// How a caller hears of the answer.
+/// The channel for sending a reply to the caller.
 pub(crate) enum Reply<C: Command> {
-    /// In this process.
+    /// The caller is in this process.
     Here(oneshot::Sender<Result<C::Reply, AskError>>),
-    /// On another node.
+    /// The caller is on another node.
     Away(Away),
 }
 
 type Answered = Box<dyn FnOnce(Result<Bytes, AskError>) + Send>;
 
-/// How a caller on another node hears of the answer: as bytes. Where it is dropped without one, the
-/// caller hears [`AskError::Lost`].
+/// A handle that sends an encoded reply to a caller on another node. If it is dropped unused, the
+/// caller receives [`AskError::Lost`].
 pub(crate) struct Away {
     entity: EntityId,
     answered: Option<Answered>,
@@ -59,28 +59,28 @@ impl Drop for Away {
     }
 }
 
-/// A command with its caller.
+/// A command paired with its caller.
 pub(crate) struct Delivery<E: Handle<C>, C: Command> {
     stage: Stage<E, C>,
     options: Options,
-    /// None for a command that was told.
+    /// `None` for a command sent with `tell`.
     reply: Option<Reply<C>>,
 }
 
 enum Stage<E: Handle<C>, C: Command> {
     Fresh(C),
-    /// It was stashed.
+    /// The command was stashed.
     Again(Box<dyn Redo<E, C::Reply>>),
-    /// Handled, and the answer waits for the state after the events.
+    /// The command was handled; its reply needs the state after the events.
     Decided(Answer<E, C::Reply>),
     Settled(Result<C::Reply, AskError>),
-    /// Carried out before: what it answered then, where that is known.
+    /// The command is a duplicate. Holds the original reply, if known.
     Repeated(Option<Bytes>),
-    /// Taken out while the user's code runs; it stays where that panics.
+    /// A placeholder while user code runs. It remains if that code panics.
     Empty,
 }
 
-/// A command whose caller waits.
+/// Wraps a command whose caller waits in this process.
 pub(crate) fn asked<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
@@ -89,7 +89,7 @@ pub(crate) fn asked<E: Handle<C>, C: Command>(
     Box::new(Delivery { stage: Stage::Fresh(command), options, reply: Some(Reply::Here(reply)) })
 }
 
-/// A command whose caller waits on another node.
+/// Wraps a command whose caller waits on another node.
 pub(crate) fn away<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
@@ -98,7 +98,7 @@ pub(crate) fn away<E: Handle<C>, C: Command>(
     Box::new(Delivery { stage: Stage::Fresh(command), options, reply: Some(Reply::Away(reply)) })
 }
 
-/// A command whose answer nobody waits for.
+/// Wraps a command that has no caller waiting for a reply.
 pub(crate) fn told<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope<E> {
     let options = Options::default();
     Box::new(Delivery { stage: Stage::Fresh(command), options, reply: None })
@@ -191,21 +191,23 @@ impl<E: Handle<C>, C: Command> Envelope<E> for Delivery<E, C> {
                 Some(reply.send(answer).map_or(Sent::DeadLettered, |()| sent))
             }
             (Some(Reply::Away(away)), answer) => {
-                // It was carried out, whatever becomes of its answer.
+                // The command was executed, even if its reply cannot be encoded.
                 let untold = |error: CodecError| {
                     let (entity, command) = (away.entity.clone(), C::NAME);
-                    tracing::error!(%entity, command, %error, "an answer cannot be sent");
+                    tracing::error!(%entity, command, %error, "cannot encode the reply for a remote caller");
                     AskError::Lost { entity }
                 };
                 let bytes = answer.and_then(|reply| encode_reply::<C>(&reply).map_err(untold));
                 away.send(bytes);
-                // A caller there that gives up does not say so. It does when its time is over.
+                // A remote caller does not report that it stopped waiting, but it stops at its
+                // deadline.
                 let is_late = self.options.is_expired(Instant::now());
                 Some(if is_late { Sent::DeadLettered } else { sent })
             }
             (None, Ok(_)) => Some(sent),
             (None, Err(error)) => {
-                tracing::warn!(command = C::NAME, %error, "a command without a caller was refused");
+                tracing::warn!(command = C::NAME, %error, "command sent without a waiting caller \
+                                                           was rejected");
                 Some(sent)
             }
         }

@@ -1,4 +1,4 @@
-//! What a handled command asks of the runtime, with the command's type erased.
+//! Type-erased commands and effects: what a handled command asks the runtime to do.
 
 use std::{any::Any, error::Error, time::Duration};
 
@@ -19,132 +19,134 @@ use crate::{
     },
 };
 
-/// A failure of a side effect: logged, nothing else.
+/// An error returned by a side effect. It is only logged.
 pub type SideError = Box<dyn Error + Send + Sync>;
 
-/// What the caller said beside the command.
+/// The options that a caller set on a command.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {
     pub(crate) request_id: Option<RequestId>,
     pub(crate) expected_revision: Option<Seq>,
-    /// A read of it needs no confirmation that this node is still the owner.
+    /// Whether a read can skip confirming that this node is still the owner.
     pub(crate) lease_read: bool,
-    /// Not started after this instant.
+    /// The command is not started after this instant.
     pub(crate) deadline: Option<Instant>,
-    /// Nobody waits for an answer, so it is to come before what is told after it.
+    /// Whether it was sent with `tell`. No caller waits, so it must stay ahead of later `tell`
+    /// commands.
     pub(crate) told: bool,
-    /// Where it comes from, if not from a caller.
+    /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
 }
 
 impl Options {
-    /// Whether nobody waits for the answer any more. A delivery's sender asks again until it has one, and
-    /// takes that of an earlier try.
+    /// Returns whether the caller has stopped waiting. A delivery never expires: its sender retries
+    /// until it has a reply, and accepts the reply to an earlier attempt.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         self.origin.is_none() && self.deadline.is_some_and(|deadline| deadline <= now)
     }
 }
 
-/// A step of a transaction at one of its entities; [`step`](crate::step) has what they are for.
+/// A transaction step at one participant. See [`step`](crate::entity::txn) for their purposes.
 pub(crate) enum Step<E: EventSourced> {
-    /// Decide on the command, write nothing, and be held.
+    /// Handles the command without writing, and locks the entity.
     Consider { command: BoxEnvelope<E>, ready: Readies },
-    /// Decide, write it down, and be held.
+    /// Handles the command, persists the prepared result, and locks the entity.
     Prepare { tx: TxId, command: BoxEnvelope<E>, patience_ms: u64 },
-    /// What was decided; with a number, on that preparation alone.
+    /// Applies the decision. With a `number`, it applies only to that prepare.
     Decide { tx: TxId, number: Option<u64>, commit: bool },
 }
 
-/// A command on its way through an entity, and then its answer on the way back.
+/// A type-erased command that passes through an entity and then carries its reply back.
 ///
-/// The order of calls: any number of [`handle`](Envelope::handle) (more than one where it is
-/// stashed), then [`settle`](Envelope::settle), [`recall`](Envelope::recall) or
-/// [`refuse`](Envelope::refuse) fixes the answer, and [`send`](Envelope::send) gives it to the
-/// caller.
+/// Calls occur in this order: [`handle`](Envelope::handle) any number of times (more than once if
+/// the command is stashed); then [`settle`](Envelope::settle), [`recall`](Envelope::recall) or
+/// [`refuse`](Envelope::refuse) to set the reply; and finally [`send`](Envelope::send) to return it
+/// to the caller.
 pub(crate) trait Envelope<E: EventSourced>: Send {
-    /// The command's stable name.
+    /// Returns the command's stable name.
     fn name(&self) -> &'static str;
 
     fn options(&self) -> &Options;
 
-    /// Whether an entity that handles it is not idle.
+    /// Returns whether handling it resets the entity's idle time.
     fn is_use(&self) -> bool {
         true
     }
 
-    /// Whether it is there to have the entity look for what it has to do.
+    /// Returns whether its purpose is to make the entity check for pending work.
     fn is_wake(&self) -> bool {
         false
     }
 
-    /// Sees what the framework keeps of the entity, before it is handled.
+    /// Inspects the entity's system state before the command is handled.
     fn look(&mut self, _: &Meta) {}
 
-    /// Whether it is a step of a transaction: those go before commands.
+    /// Returns whether it is a transaction step. Steps take priority over commands.
     fn is_step(&self) -> bool {
         false
     }
 
-    /// Whether it is a step that frees the entity.
+    /// Returns whether it is a step that unlocks the entity.
     fn is_decision(&self) -> bool {
         false
     }
 
-    /// The step, once.
+    /// Takes the step. Later calls return `None`.
     fn take_step(&mut self) -> Option<Step<E>> {
         None
     }
 
-    /// Runs the handler. May panic, as the handler is the user's.
+    /// Runs the handler. May panic, because the handler is user code.
     fn handle(&mut self, entity: &E, state: &E::State, context: &Context) -> Intent<E>;
 
-    /// Computes the reply on the state after the events. May panic, as the closure is the user's.
+    /// Computes the reply from the state after the events. May panic, because the closure is user
+    /// code.
     fn settle(&mut self, state: &E::State);
 
-    /// The settled reply as bytes, to be kept with the request id.
+    /// Encodes the settled reply, to be stored with the request id.
     fn encode_reply(&self) -> Result<Bytes, CodecError>;
 
-    /// Takes a kept reply as the answer.
+    /// Uses a stored reply as the reply.
     fn recall(&mut self, reply: &[u8]);
 
-    /// Takes bytes as the answer that a caller who sent the command as bytes gets as they are. `None`:
-    /// the command was carried out before, and what it answered then is not known.
+    /// Sets an encoded reply that a remote caller receives unchanged. `None` means that the command
+    /// was already executed and its reply is unknown.
     fn repeat(&mut self, reply: Option<Bytes>);
 
-    /// Takes an error as the answer.
+    /// Sets an error as the reply.
     fn refuse(&mut self, error: AskError);
 
-    /// Gives the answer to the caller and says what became of it.
-    /// `None` only where no answer was fixed, which is a mistake of the runtime.
+    /// Sends the reply to the caller and returns the outcome. Returns `None` only if no reply was
+    /// set, which is a bug in the runtime.
     fn send(self: Box<Self>) -> Option<Sent>;
 }
 
 pub(crate) type BoxEnvelope<E> = Box<dyn Envelope<E>>;
 
-/// Who hears what came of a command of the framework.
+/// The channel that receives the result of a framework command.
 pub(crate) type Tell = oneshot::Sender<Result<(), AskError>>;
 
-/// What became of an answer.
+/// The outcome of sending a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sent {
     Replied,
     Refused,
-    /// The caller was gone.
+    /// The caller had stopped waiting.
     DeadLettered,
 }
 
-/// What a handler wants done.
+/// The actions that a handler requested, without the reply.
 pub(crate) struct Intent<E: EventSourced> {
     pub(crate) events: Vec<E::Event>,
-    /// What is kept beside them, in the same batch.
+    /// Changes to the system state, persisted in the same batch as the events.
     pub(crate) wishes: Vec<Wish>,
-    /// A transaction with this command comes to nothing.
+    /// Whether to abort the transaction that contains this command.
     pub(crate) veto: bool,
-    /// Keep the command for later; the envelope has it again.
+    /// Whether to stash the command, which is back in the envelope.
     pub(crate) stash: bool,
-    /// Handle the stashed commands next.
+    /// Whether to handle the stashed commands next.
     pub(crate) unstash: bool,
-    /// Leave memory once this command is done.
+    /// Whether to passivate the entity once this command completes.
     pub(crate) passivate: bool,
     pub(crate) after: After<E>,
 }
@@ -158,7 +160,7 @@ impl<E: EventSourced> Default for Intent<E> {
 }
 
 impl<E: EventSourced> Intent<E> {
-    /// Whether the handler asked for nothing.
+    /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
         let Self { events, wishes, veto: _, stash, unstash, passivate, after } = self;
         let asked = *stash || *unstash || *passivate;
@@ -166,17 +168,17 @@ impl<E: EventSourced> Intent<E> {
     }
 }
 
-/// What is done once everything that the command depends on is committed.
+/// The actions that run once everything that the command depends on is committed.
 pub(crate) struct After<E: EventSourced> {
-    /// Each with the span of the command, for what it logs.
+    /// The side effects, each with its command's span for logging.
     pub(crate) sides: Vec<(Span, Side)>,
     pub(crate) timers: Vec<TimerChange<E>>,
-    /// Something was kept: deliveries and reminders up to these numbers are decided.
+    /// Set if system state was persisted: deliveries and reminders up to these numbers are decided.
     pub(crate) kept: Option<Given>,
 }
 
 impl<E: EventSourced> After<E> {
-    /// No side effects, and nothing about timers.
+    /// Returns whether there are no side effects or timer changes.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { sides, timers, kept: _ } = self;
         sides.is_empty() && timers.is_empty()
@@ -192,9 +194,9 @@ type SideTask = dyn FnOnce(SideContext) -> BoxFuture<'static, Result<(), SideErr
 type SideCall = dyn FnOnce(&SideContext) -> Result<(), SideError> + Send;
 
 pub(crate) enum Side {
-    /// Awaited in a task of its own.
+    /// Runs in its own task.
     Task(Box<SideTask>),
-    /// Called at once.
+    /// Runs inline.
     Call(Box<SideCall>),
 }
 
@@ -203,9 +205,9 @@ pub(crate) enum TimerChange<E: EventSourced> {
     Cancel { name: String },
 }
 
-/// What a panic said.
+/// Extracts the message from a panic payload.
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|s| (*s).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with a command and with a node, and whether the command may have taken effect.
+//! Command and node errors, and whether a failed operation may have taken effect.
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
@@ -9,200 +9,210 @@ use duractor_journal::{
 
 use crate::codec::CodecError;
 
-/// Why a command has no reply. [`AskError::effect`] says whether it may have taken effect, and
-/// [`AskError::may_pass`] whether to try again.
+/// The reason why a command received no reply.
 ///
-/// A refusal by the entity's own rules is not here: it is a reply (`reply = Result<_, _>`).
+/// [`AskError::effect`] reports whether the command may have taken effect, and
+/// [`AskError::may_pass`] whether a retry can succeed.
+///
+/// A rejection by the entity's own business rules is not an `AskError`. Model it as a reply, with
+/// `reply = Result<_, _>`.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
-    /// The command is not in the entity's `Commands`; or one that its effect delivers, or sets as a reminder,
-    /// is not in those of the entity that is to handle it.
+    /// The command is not in the entity's `Commands`. Also returned if the effect delivers a
+    /// command, or sets one as a reminder, that is not in the receiver's `Commands`.
     #[error(
-        "{kind:?} takes no command {command:?}: is it in the entity's `Commands`, and is the kind \
-         registered on every node?"
+        "entity kind {kind:?} does not accept the command {command:?}; check that it is in the \
+         entity's `Commands` and that the kind is registered on every node"
     )]
     UnknownCommand {
-        /// The kind of entity.
+        /// The entity kind.
         kind: String,
         /// The command's stable name.
         command: String,
     },
-    /// As many commands as the entity's mailbox may hold are waiting. Try again later.
+    /// The entity's mailbox is full (backpressure). Retry later.
     #[error("{entity} is busy: {waiting} commands are waiting")]
     Busy {
         /// The entity.
         entity: EntityId,
-        /// How many wait or are under way.
+        /// The number of commands that are queued or in progress.
         waiting: usize,
     },
-    /// As many commands as the node may hold are waiting. Try again later.
+    /// The node has reached its limit of pending commands (backpressure). Retry later.
     #[error("the node is busy: {open} commands are waiting")]
     NodeBusy {
-        /// How many wait or are under way.
+        /// The number of commands that are queued or in progress.
         open: u64,
     },
-    /// No answer within the time that the caller gave. The command may be carried out later.
-    #[error("{entity} did not answer in time")]
+    /// No reply arrived within the timeout. The command may have been executed, or may still be.
+    #[error("timed out waiting for a reply from {entity}")]
     Timeout {
         /// The entity.
         entity: EntityId,
     },
-    /// The caller's time was over before the entity came to the command. It was dropped.
-    #[error("{entity} came to the command too late: its time was over")]
+    /// The timeout expired while the command was in the mailbox. The command was dropped without
+    /// being executed.
+    #[error("command for {entity} expired in the mailbox and was not executed")]
     Expired {
         /// The entity.
         entity: EntityId,
     },
-    /// The entity is at another revision than the caller expected.
+    /// The entity is not at the revision that the caller expected.
     #[error("the entity is at revision {actual}, not at the expected {expected}")]
     RevisionMismatch {
-        /// What the caller expected.
+        /// The revision that the caller expected.
         expected: Seq,
-        /// What it is.
+        /// The entity's current revision.
         actual: Seq,
     },
-    /// The entity's stored events cannot be made into its state. It takes no commands until the
-    /// cause is mended; see [`EntityRef::release`](crate::EntityRef::release).
+    /// The entity's state cannot be recovered from its stored events. It rejects commands until the
+    /// cause is fixed; see [`EntityRef::release`](crate::EntityRef::release).
     #[error("{entity} is quarantined: {reason}")]
     Quarantined {
         /// The entity.
         entity: EntityId,
-        /// What does not fit.
+        /// The reason why recovery failed.
         reason: Arc<str>,
     },
-    /// The handler, or `apply`, panicked on this command, or what it gave cannot be written. The
-    /// entity restarts from its events.
-    #[error("{entity} failed on this command: {reason}")]
+    /// The handler or `apply` panicked on this command, or its output cannot be written. The entity
+    /// restarts from its stored events.
+    #[error("{entity} crashed while handling the command: {reason}")]
     Crashed {
         /// The entity.
         entity: EntityId,
-        /// The panic's text, or what cannot be written.
+        /// The panic message, or a description of the output that cannot be written.
         reason: String,
     },
-    /// A bound of the entity's settings was reached by this command.
-    #[error("{entity} refused the command: more than {limit} {what}")]
+    /// The command would exceed a limit in the entity's settings.
+    #[error("{entity} rejected the command: more than {limit} {what}")]
     LimitReached {
         /// The entity.
         entity: EntityId,
-        /// What there would be too many of, as `"stashed commands"`.
+        /// The limited resource, such as `"stashed commands"`.
         what: Cow<'static, str>,
-        /// The bound.
+        /// The limit.
         limit: usize,
     },
-    /// Another entity delivers a command of which it is not known any more whether it was carried out:
-    /// too many senders came since. See [`EntitySettings::senders`](crate::EntitySettings::senders).
-    #[error("{entity} does not know any more whether it carried out this delivery")]
+    /// The entity can no longer determine whether it executed this delivery, because too many other
+    /// senders have delivered to it since. See
+    /// [`EntitySettings::senders`](crate::EntitySettings::senders).
+    #[error("{entity} no longer has a record of whether it executed this delivery")]
     Forgotten {
         /// The entity.
         entity: EntityId,
     },
-    /// The command was asked of a replica ([`Ask::stale`](crate::Ask::stale)), and its handler wants more
-    /// than to look: an event, a timer, a side effect. Nothing was done.
-    #[error("{entity} is only looked at here, and the command would change something")]
+    /// The command was sent as a stale read ([`Ask::stale`](crate::Ask::stale)), but its handler
+    /// returned an event, a timer, a side effect or another change. Nothing was done.
+    #[error("stale read of {entity} rejected: the command is not read-only")]
     NotARead {
         /// The entity.
         entity: EntityId,
     },
-    /// There can be no such entity, or none that the effect is for: its key is not allowed.
+    /// The key of the entity, or of an entity that the effect addresses, is invalid.
     #[error(transparent)]
     InvalidId(#[from] InvalidId),
-    /// A text that was to be a [`RequestId`](crate::RequestId) is none.
+    /// A string is not a valid [`RequestId`](crate::RequestId).
     #[error(transparent)]
     InvalidRequestId(#[from] InvalidRequestId),
-    /// The kind was not registered on this node.
+    /// The entity kind is not registered on this node.
     #[error("the kind {kind:?} is not registered on this node: add `.register(..)` before `start`")]
     NotRegistered {
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
     },
-    /// The request id was used before for another command, and this one has no effect. Or it was used for
-    /// this one, whose reply had another type then, as before an upgrade: that was carried out, and what it
-    /// answered cannot be read. Do not send it again: once the id is forgotten, it is carried out anew.
-    #[error("the request id was used before for another command: {0}")]
+    /// The request id was already used, and the stored reply does not fit this command.
+    ///
+    /// If the id was used for a different command, this command had no effect.
+    ///
+    /// If it was used for the same command with a different reply type, for example before an
+    /// upgrade, the command was executed but its reply cannot be decoded. Do not resend it: once
+    /// the id is forgotten, the command would be executed again.
+    #[error("the request id was already used for another command: {0}")]
     RequestIdReused(CodecError),
-    /// The command does not encode or decode.
+    /// The command cannot be encoded or decoded.
     #[error(transparent)]
     Codec(CodecError),
-    /// The journal refused this command's events.
+    /// The journal rejected this command's events.
     #[error(transparent)]
     Journal(JournalError),
-    /// The journal refused events that this command's depend on.
+    /// The journal rejected earlier events that this command depends on.
     #[error("an earlier command of the entity was not committed: {cause}")]
     Aborted {
-        /// Why the earlier one was not.
+        /// The reason why the earlier command was not committed.
         cause: String,
         /// Whether this command may have taken effect.
         effect: TookEffect,
     },
-    /// Another node runs the shard's entities, or none does for now. Go to the leader; where it is
-    /// not known, ask again soon: a new one is found within a second or so.
-    #[error("this node does not own {shard}{}", .leader.map(|l| format!("; {l} does")).unwrap_or_default())]
+    /// Another node runs the shard's entities, or no node currently does. Send the command to the
+    /// leader. If the leader is unknown, retry soon: a new one is elected within about a second.
+    #[error("this node does not own {shard}{}", .leader.map(|l| format!("; the owner is {l}")).unwrap_or_default())]
     NotOwner {
         /// The entity's shard.
         shard: ShardId,
-        /// Who leads the shard, as far as this node knows.
+        /// The shard's leader, if this node knows it.
         leader: Option<Member>,
     },
-    /// The command's events were handed to the shard's replicas, and then this node ceased to lead
-    /// them: the events may have been committed, or may still be.
-    #[error("whether the command's events were committed to {shard} is not known: {reason}")]
+    /// This node lost leadership after sending the command's events to the shard's replicas. The
+    /// events may have been committed, or may still be.
+    #[error("it is unknown whether the command's events were committed to {shard}: {reason}")]
     OutcomeUnknown {
         /// The entity's shard.
         shard: ShardId,
-        /// What happened.
+        /// The reason why the outcome is unknown.
         reason: String,
     },
-    /// The shard cannot be served now, as where no quorum of its replicas is reachable; or the entity was not
-    /// in memory, and too many others were to be read before it.
+    /// The shard cannot be served at the moment, for example because no quorum of its replicas is
+    /// reachable. Also returned if the entity was not in memory and too many others were waiting to
+    /// recover before it.
     #[error("{shard} is not available: {reason}")]
     Unavailable {
         /// The entity's shard.
         shard: ShardId,
-        /// Why.
+        /// The reason why the shard is unavailable.
         reason: String,
     },
-    /// The entity's node, another one, says something that has no form of its own here, as an error of its
-    /// journal; or its answer cannot be read.
+    /// The remote node that runs the entity returned an error that has no local variant, such as a
+    /// journal error, or its response cannot be decoded.
     #[error("node {node}: {error}")]
     Remote {
-        /// Which node.
+        /// The remote node.
         node: Member,
-        /// What it said.
+        /// The error message.
         error: String,
         /// Whether the command may have taken effect.
         effect: TookEffect,
-        /// See [`AskError::may_pass`].
+        /// Whether the error is transient. See [`AskError::may_pass`].
         may_pass: bool,
     },
-    /// The effect has something that cannot be in a transaction: there an effect is events and an
-    /// answer.
-    #[error("{entity} answered a command of a transaction with an effect that has {what}")]
+    /// The effect contains something that a transaction does not allow. In a transaction, an effect
+    /// can only have events and a reply.
+    #[error("{entity} returned an effect with {what}, which a transaction does not allow")]
     NotInTransaction {
         /// The entity.
         entity: EntityId,
-        /// What, as `"timers"`.
+        /// The disallowed part, such as `"timers"`.
         what: &'static str,
     },
-    /// The command cannot be carried out with the others of its transaction.
-    #[error("{entity} cannot take part: {reason}")]
+    /// The command cannot be executed together with the other commands of its transaction.
+    #[error("{entity} cannot take part in the transaction: {reason}")]
     NotTogether {
         /// The entity.
         entity: EntityId,
-        /// Why.
+        /// The reason why the entity cannot take part.
         reason: String,
     },
-    /// The node is shutting down, or is shut down.
+    /// The node is shutting down or has shut down.
     #[error("the node is shutting down")]
     ShuttingDown,
-    /// The node's journal stopped for good, so the node takes no more commands.
+    /// The node's journal has stopped permanently, so the node accepts no more commands.
     #[error("the node has failed: {cause}")]
     NodeFailed {
-        /// What the journal said.
+        /// The journal's error message.
         cause: Arc<str>,
     },
-    /// The entity was torn down before it answered.
-    #[error("{entity} was torn down before it answered")]
+    /// The entity was torn down before it replied. The command may have taken effect.
+    #[error("{entity} was torn down before it replied")]
     Lost {
         /// The entity.
         entity: EntityId,
@@ -210,7 +220,7 @@ pub enum AskError {
 }
 
 impl AskError {
-    /// What an error of the journal means to a caller.
+    /// Converts a journal error into the error that a caller sees.
     pub(crate) fn journal(error: JournalError) -> Self {
         match error {
             JournalError::NotLeader { shard, leader } => AskError::NotOwner { shard, leader },
@@ -222,8 +232,9 @@ impl AskError {
         }
     }
 
-    /// What a delivery from another node hears, which waits for as long as it takes: a journal that takes
-    /// nothing for now, as on a full disk, is no refusal of the command.
+    /// Converts the error for the remote sender of a delivery, which retries indefinitely. A
+    /// journal that temporarily accepts no writes, for example on a full disk, must not count as a
+    /// rejection of the command.
     pub(crate) fn into_delivery(self, shard: ShardId) -> Self {
         let reason = match &self {
             AskError::Journal(error) if !is_about_batch(error) => error.to_string(),
@@ -236,10 +247,13 @@ impl AskError {
         }
     }
 
-    /// Whether the command may have taken effect: with [`TookEffect::None`] it has not, and may be
-    /// tried again; with [`TookEffect::Unknown`] retry only with the same request id, and not at all where
-    /// the error is [`RequestIdReused`](Self::RequestIdReused). It speaks of this call alone, not of earlier
-    /// ones with the same id.
+    /// Returns whether the command may have taken effect.
+    ///
+    /// - [`TookEffect::None`]: it did not, and it is safe to retry.
+    /// - [`TookEffect::Unknown`]: it may have. Retry only with the same request id, and never after
+    ///   [`RequestIdReused`](Self::RequestIdReused).
+    ///
+    /// The result covers only this call, not earlier calls with the same request id.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {
@@ -254,10 +268,13 @@ impl AskError {
         }
     }
 
-    /// Whether the same command may be answered a little later, at this node or another one: what is busy or
-    /// full has room again, or a shard has its next owner. Then try again, where [`effect`](Self::effect) is
-    /// unknown only with the same request id. If not, trying again is of no use: the command is at fault, or
-    /// somebody has to mend something.
+    /// Returns whether the error is transient, so that the same command may succeed a little later
+    /// on this or another node.
+    ///
+    /// For example, a full queue may drain, or a shard may get a new owner. If this returns `true`,
+    /// retry; if [`effect`](Self::effect) is unknown, retry only with the same request id. If it
+    /// returns `false`, retrying does not help: the command is invalid, or an operator must fix
+    /// something.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -280,12 +297,13 @@ impl AskError {
     }
 }
 
-/// Whether the journal will never take this batch, whatever becomes of disks and quorums.
+/// Returns whether the journal will never accept this batch, regardless of disk space and quorum.
 pub(crate) fn is_about_batch(error: &JournalError) -> bool {
     matches!(error, JournalError::InvalidBatch { .. } | JournalError::TooLarge { .. })
 }
 
-/// Whether this release cannot read a command. Another one may, as with events.
+/// Returns whether this release cannot decode the command. As with events, another release may be
+/// able to.
 pub(crate) fn is_unreadable(error: &AskError) -> bool {
     match error {
         AskError::UnknownCommand { .. } => true,
@@ -294,7 +312,7 @@ pub(crate) fn is_unreadable(error: &AskError) -> bool {
     }
 }
 
-/// Whether a journal that gave this error takes nothing any more.
+/// Returns whether this error means that the journal has stopped permanently.
 pub(crate) fn has_stopped(error: &JournalError) -> bool {
     matches!(
         error,

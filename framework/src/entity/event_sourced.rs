@@ -1,4 +1,4 @@
-//! What an entity is: its state, its events and its commands.
+//! The definition of an entity: its state, events and commands.
 
 use std::any::{Any, TypeId};
 
@@ -11,70 +11,80 @@ use crate::{
     entity::settings::EntitySettings,
 };
 
-/// An event-sourced entity: commands are decided on the state, events change it.
+/// An event-sourced entity: handlers decide on commands using the state, and events change the
+/// state.
 ///
-/// The type that implements it holds what all entities of the kind share, as settings or clients of
-/// other systems; often it is empty. The state of one entity is [`State`](Self::State).
+/// The implementing type holds what all entities of the kind share, such as settings or clients for
+/// other systems. It is often a unit struct. The state of an individual entity is
+/// [`State`](Self::State).
+///
+/// See the [crate documentation](crate) for a complete example.
 ///
 /// # Rules
-/// - `apply` decides nothing and reads nothing but its arguments: it is run again in every recovery,
-///   by every later release. It must not panic.
-/// - `handle` changes nothing and waits for nothing: it returns an [`Effect`](crate::Effect), and the
-///   framework carries that out.
+///
+/// - `apply` must make no decisions and read nothing but its arguments, because it runs again in
+///   every recovery, in every later release. It must not panic.
+/// - `handle` must not change anything or block. It returns an [`Effect`](crate::Effect), which the
+///   framework executes.
 pub trait EventSourced: Sized + Send + Sync + 'static {
-    /// The kind of entity: 1 to 64 bytes without `/`. It is stored, so never change it.
+    /// The name of the entity kind: 1 to 64 bytes, without `/`. It is stored, so never change it.
     const KIND: &'static str;
-    /// The state; `Default` is that of an entity without events. Encoded with postcard in snapshots.
+    /// The entity's state. An entity without events has the `Default` value. Snapshots encode it
+    /// with postcard.
     type State: Default + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// What can happen to it.
+    /// The events that change the state.
     type Event: Event;
-    /// The commands that it takes, as a tuple; each needs [`Handle`](crate::Handle).
+    /// The commands that the entity accepts, as a tuple. Each needs an implementation of
+    /// [`Handle`](crate::Handle).
     type Commands: CommandSet<Self>;
 
-    /// Changes the state by one event.
+    /// Applies one event to the state.
     fn apply(state: &mut Self::State, event: &Self::Event);
 
-    /// How entities of this kind behave. Asked while the node is set up, and not later.
+    /// Returns the settings for entities of this kind. Called only while the node is being set up.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default()
     }
 
-    /// Labels that are stored with the event, for [projections](crate::Committed::tags).
+    /// Returns the tags to store with an event, for use by [projections](crate::Committed::tags).
     fn tags(&self, event: &Self::Event) -> Vec<String> {
         let _ = event;
         Vec::new()
     }
 
-    /// Whether to take a snapshot after this event, in addition to
-    /// [`EntitySettings::snapshot_every`]. Where another is being saved, it is taken after that.
+    /// Returns whether to take a snapshot after this event, in addition to those taken by
+    /// [`EntitySettings::snapshot_every`]. If another snapshot is being saved, this one is taken
+    /// afterwards.
     fn wants_snapshot(&self, state: &Self::State, event: &Self::Event, revision: Seq) -> bool {
         let _ = (state, event, revision);
         false
     }
 
-    /// Reads the state from a snapshot of an older
-    /// [`state_version`](EntitySettings::state_version). `None`: replay the events instead.
+    /// Decodes the state from a snapshot with an older
+    /// [`state_version`](EntitySettings::state_version). Return `None` to replay the events
+    /// instead.
     fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<Self::State> {
         let _ = (version, bytes);
         None
     }
 }
 
-/// The commands that an entity takes: a tuple of up to 24 of them.
+/// The set of commands that an entity accepts: a tuple of up to 24 command types.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a set of commands of `{E}`",
-    label = "a tuple of commands, each with `impl Handle<TheCommand> for {E}`; `(TheCommand,)` for one"
+    message = "`{Self}` is not a valid command set for `{E}`",
+    label = "expected a tuple of commands, each with `impl Handle<TheCommand> for {E}`; write \
+             `(TheCommand,)` for a single command"
 )]
 pub trait CommandSet<E> {
-    /// Whether this type is one of them.
+    /// Returns whether the set contains this command type.
     #[doc(hidden)]
     fn contains(command: TypeId) -> bool;
 
-    /// The commands' names and versions.
+    /// Returns the commands' names and versions.
     #[doc(hidden)]
     fn schemas() -> Vec<Schema>;
 
-    /// How a command of this name that arrives as bytes is taken in: a `Door<E>` of the runtime.
+    /// Returns the decoder for the command with this name, as a boxed `Door<E>`.
     #[doc(hidden)]
     fn door(name: &str) -> Option<Box<dyn Any>>;
 }

@@ -1,4 +1,5 @@
-//! Golden bytes: tests that what is stored can still be read, and is still written the same.
+//! Golden-byte tests, which check that stored data can still be decoded and is still encoded the
+//! same way.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -9,14 +10,16 @@ use crate::{
     entity::event_sourced::EventSourced,
 };
 
-/// Checks events against their stored bytes; for your tests.
+/// Asserts that events match their stored bytes. Intended for your tests.
 ///
-/// A row is: the events that the bytes decode to, the name, the version, and the payload in
-/// hexadecimal. There must be a row for each name in each version that can be decoded, retired
-/// ones too. A row of a current version is checked both ways, an old one by decoding alone. Rows
-/// are never changed once released: only added.
+/// Each row holds the events that the bytes decode to, the name, the version, and the payload in
+/// hexadecimal. Every decodable version of every name needs a row, including retired names. A row
+/// for a current version is checked by encoding and decoding; a row for an old version only by
+/// decoding. Never change a row after it is released; only add rows.
 ///
-/// To add a row, leave the bytes empty: the failure says what they are.
+/// To add a row, leave the bytes empty. The failure message shows the correct bytes.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor::{Event, Payload, Upcast, golden};
@@ -41,7 +44,8 @@ use crate::{
 /// ```
 ///
 /// # Panics
-/// Where a row does not hold or is missing; the text lists all of them, and says what to do.
+///
+/// Panics if a row does not match or is missing. The message lists every failure and how to fix it.
 #[track_caller]
 pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
     let mut failures = String::new();
@@ -103,10 +107,15 @@ pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
     assert!(failures.is_empty(), "golden bytes of a command:{failures}");
 }
 
-/// Checks replies to a command against their bytes; for your tests. Replies are kept, and read by callers of other
-/// releases, by the order of fields and variants: this finds what would silently be read as another reply.
+/// Asserts that the replies to a command match their bytes. Intended for your tests.
 ///
-/// A row is: the reply, the command's [`REPLY_VERSION`](Command::REPLY_VERSION), its bytes in hexadecimal.
+/// Replies are stored, and decoded by callers of other releases, by the order of their fields and
+/// variants. This test catches changes that would silently decode as a different reply.
+///
+/// Each row holds the reply, the command's [`REPLY_VERSION`](Command::REPLY_VERSION), and the bytes
+/// in hexadecimal.
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::{Command, golden_reply};
@@ -115,7 +124,8 @@ pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
 /// ```
 ///
 /// # Panics
-/// As [`golden()`].
+///
+/// Panics like [`golden()`].
 #[track_caller]
 pub fn golden_reply<C: Command>(rows: &[(&C::Reply, u16, &str)]) {
     let mut failures = String::new();
@@ -127,13 +137,17 @@ pub fn golden_reply<C: Command>(rows: &[(&C::Reply, u16, &str)]) {
     assert!(failures.is_empty(), "golden bytes of replies to {:?}:{failures}", C::NAME);
 }
 
-/// Checks states of an entity against their bytes in snapshots; for your tests. Snapshots are read by the
-/// order of the state's fields, so this finds what would silently be read as another state.
+/// Asserts that an entity's states match their bytes in snapshots. Intended for your tests.
 ///
-/// A row is: the state, its [`state_version`](crate::EntitySettings::state_version), and its bytes in
-/// hexadecimal. There must be one for the current version, which is checked both ways. One of an older
-/// version goes through [`upgrade_state`](EventSourced::upgrade_state); none is needed where that gives
-/// `None`.
+/// Snapshots are decoded by the order of the state's fields. This test catches changes that would
+/// silently decode as a different state.
+///
+/// Each row holds the state, its [`state_version`](crate::EntitySettings::state_version), and the
+/// bytes in hexadecimal. The current version needs a row, which is checked by encoding and
+/// decoding. A row for an older version is decoded with
+/// [`upgrade_state`](EventSourced::upgrade_state); no row is needed if that returns `None`.
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::{golden_state, prelude::*};
@@ -156,7 +170,8 @@ pub fn golden_reply<C: Command>(rows: &[(&C::Reply, u16, &str)]) {
 /// ```
 ///
 /// # Panics
-/// As [`golden()`].
+///
+/// Panics like [`golden()`].
 #[track_caller]
 pub fn golden_state<E: EventSourced>(entity: &E, rows: &[(&E::State, u16, &str)]) {
     let newest = entity.settings().state_version;
@@ -172,8 +187,8 @@ pub fn golden_state<E: EventSourced>(entity: &E, rows: &[(&E::State, u16, &str)]
     assert!(failures.is_empty(), "golden bytes of the state of {:?}:{failures}", E::KIND);
 }
 
-const NO_ROW: &str = "has no row. Add one, with \"\" for the bytes of a current version; this test \
-                      then says what they are.";
+const NO_ROW: &str = "has no row. Add one, with \"\" as the bytes of a current version; this \
+                      test then prints the correct bytes.";
 const NOT_YET_RELEASED: &str = "If this was never released, put the new bytes into the row.";
 
 fn check_row<E: Event>(events: &[E], name: &str, version: u16, hex: &str) -> Result<(), String> {
@@ -192,8 +207,8 @@ fn check_row<E: Event>(events: &[E], name: &str, version: u16, hex: &str) -> Res
         return Ok(());
     }
     Err(format!(
-        "the bytes decode to {found}, and the row says {expected}. Correct the upcast; or the row, \
-         if it is new."
+        "the bytes decode to {found}, but the row expects {expected}. Correct the upcast, or the \
+         row if it is new."
     ))
 }
 
@@ -222,13 +237,15 @@ fn check_command<C: Command>(command: &C, version: u16, row: &str) -> Result<(),
         return Ok(());
     }
     let (found, expected) = (to_hex(&found), to_hex(&bytes));
-    Err(format!("the bytes decode to {found}, and the row says {expected}. Correct the upcast."))
+    Err(format!("the bytes decode to {found}, but the row expects {expected}. Correct the upcast."))
 }
 
 fn check_reply<C: Command>(reply: &C::Reply, version: u16, hex: &str) -> Result<(), String> {
     let newest = C::REPLY_VERSION;
     if version != newest {
-        return Err(format!("replies are of version {newest} now: put one of those in its place."));
+        return Err(format!(
+            "the current reply version is {newest}: replace this row with one for that version."
+        ));
     }
     let found = state_hex(reply)?;
     if found == hex {
@@ -238,8 +255,9 @@ fn check_reply<C: Command>(reply: &C::Reply, version: u16, hex: &str) -> Result<
         return Err(format!("its bytes are \"{found}\": put them into the row."));
     }
     Err(format!(
-        "it is sent as \"{found}\" now, and was as \"{hex}\". Undo the change, as another order of \
-         fields or variants; or raise `version`, and set `reply_version` to the same. {NOT_YET_RELEASED}"
+        "it is now sent as \"{found}\", but was \"{hex}\". Undo the change, such as reordered \
+         fields or variants; or raise `version` and set `reply_version` to the same number. \
+         {NOT_YET_RELEASED}"
     ))
 }
 
@@ -257,8 +275,8 @@ fn check_state<E: EventSourced>(
             return Err(format!("its bytes are \"{expected}\": put them into the row."));
         }
         return Err(format!(
-            "it is stored as \"{expected}\" now, and was as \"{hex}\". Undo the change, as another \
-             order of fields; or set `state_version({})`, read version {version} in \
+            "it is now stored as \"{expected}\", but was \"{hex}\". Undo the change, such as \
+             reordered fields; or set `state_version({})`, read version {version} in \
              `upgrade_state`, and add a row for the new version. {NOT_YET_RELEASED}",
             version + 1
         ));
@@ -267,19 +285,21 @@ fn check_state<E: EventSourced>(
     let read: E::State = if version == newest {
         postcard::from_bytes(&bytes).map_err(|error| error.to_string())?
     } else {
-        entity.upgrade_state(version, &bytes).ok_or("`upgrade_state` does not take it")?
+        entity
+            .upgrade_state(version, &bytes)
+            .ok_or("`upgrade_state` returned `None` for these bytes")?
     };
     let found = state_hex(&read)?;
     if found == expected {
         return Ok(());
     }
     Err(format!(
-        "the bytes are read as \"{found}\", and the row says \"{expected}\". Correct \
-         `upgrade_state`; or the row, if it is new."
+        "the bytes are read as \"{found}\", but the row expects \"{expected}\". Correct \
+         `upgrade_state`, or the row if it is new."
     ))
 }
 
-/// A state as snapshots hold it, or a reply as it is sent.
+/// Encodes a state as in a snapshot, or a reply as on the wire, in hexadecimal.
 fn state_hex<S: Serialize>(state: &S) -> Result<String, String> {
     postcard::to_allocvec(state).map(|bytes| to_hex(&bytes)).map_err(|error| error.to_string())
 }
@@ -294,10 +314,10 @@ fn check_bytes(bytes: &[u8], version: u16, hex: &str) -> Result<(), String> {
     }
     let next = version + 1;
     Err(format!(
-        "it is stored as \"{found}\" now, and was as \"{hex}\". Undo the change; or set `version = \
-         {next}`, write `since = {next}` on the fields that are new, and add a row for the new \
-         version. If something else changed, keep the old fields as a `#[derive(Payload)]` struct, \
-         and name it in `upcast({version} = ...)`. {NOT_YET_RELEASED}"
+        "it is now stored as \"{found}\", but was \"{hex}\". Undo the change; or set `version = \
+         {next}`, write `since = {next}` on the new fields, and add a row for the new version. If \
+         something else changed, keep the old fields as a `#[derive(Payload)]` struct and name it \
+         in `upcast({version} = ...)`. {NOT_YET_RELEASED}"
     ))
 }
 
@@ -307,17 +327,20 @@ fn cannot_read(error: CodecError) -> String {
             "A renamed event needs `name = \"...\"`; a removed one needs `retired(...)`."
         }
         CodecError::UnknownVersion { .. } => "An old version needs its type in `upcast(...)`.",
-        _ => "The old version's type is not what was stored: it must have just those fields.",
+        _ => {
+            "The old version's type does not match the stored bytes: it must have exactly the \
+             stored fields."
+        }
     };
-    format!("stored events are not readable any more: {error}. {advice} {NOT_YET_RELEASED}")
+    format!("stored events are no longer readable: {error}. {advice} {NOT_YET_RELEASED}")
 }
 
-/// A version below the newest is known unless `oldest` says that it is gone.
+/// Returns whether a version can be decoded. An old version can, unless `oldest` excludes it.
 fn is_known<T>(decoded_from_nothing: Result<T, CodecError>) -> bool {
     !matches!(decoded_from_nothing, Err(CodecError::UnknownVersion { .. }))
 }
 
-/// Events as text, to compare and to show: they need not be `Debug` or `PartialEq`.
+/// Formats events for comparison and display, since they need not implement `Debug` or `PartialEq`.
 fn encodings<E: Event>(events: &[E]) -> Result<String, String> {
     let mut text = String::from("[");
     for event in events {
@@ -328,7 +351,7 @@ fn encodings<E: Event>(events: &[E]) -> Result<String, String> {
     Ok(text + "]")
 }
 
-/// As digits, two a byte.
+/// Encodes bytes as hexadecimal, two digits per byte.
 #[must_use]
 pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -337,12 +360,13 @@ pub fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes of [`to_hex`].
+/// Decodes the output of [`to_hex`].
 ///
 /// # Errors
-/// Where it is no such text.
+///
+/// Returns an error if `hex` is not valid hexadecimal.
 pub fn from_hex(hex: &str) -> Result<Vec<u8>, String> {
-    let wrong = || format!("\"{hex}\" is no hexadecimal text");
+    let wrong = || format!("\"{hex}\" is not valid hexadecimal");
     if !hex.len().is_multiple_of(2) || !hex.is_ascii() {
         return Err(wrong());
     }

@@ -1,47 +1,47 @@
-//! A look at what an entity has yet to do: for operators and tests.
+//! A view of an entity's pending work, for operators and tests.
 
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::system_state::{Meta, outbox::Pending};
 
-/// What an entity has yet to do without being called, and what it could not: see
+/// An entity's pending deliveries and reminders, and its dead-lettered deliveries. Returned by
 /// [`EntityRef::follow_ups`](crate::EntityRef::follow_ups).
-// Nodes of different releases send it to each other: its fields, and those of its parts, stay.
+// Exchanged between releases, so its fields and those of nested types must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FollowUps {
-    /// Deliveries that are not done, in their order.
+    /// The pending deliveries, in order.
     pub deliveries: Vec<PendingDelivery>,
-    /// How many deliveries were given up, ever.
+    /// The total number of deliveries that were dead-lettered.
     pub dead: u64,
-    /// The newest of those, at most 16, with the reason.
+    /// Up to 16 of the most recent dead-lettered deliveries, each with the reason.
     pub dead_letters: Vec<(PendingDelivery, String)>,
-    /// Reminders that are set, by their names.
+    /// The pending reminders, ordered by name.
     pub reminders: Vec<SetReminder>,
 }
 
-/// A command that is on its way to another entity.
+/// A command that is waiting to be delivered to another entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PendingDelivery {
-    /// What tells it from all others of its sender. Later ones have higher numbers, with gaps.
+    /// The delivery's number, unique per sender. Numbers increase, with gaps.
     pub number: u64,
     /// The receiver.
     pub to: EntityId,
     /// The command's stable name.
     pub command: String,
-    /// When it was decided, by the clock of the node that did.
+    /// The time at which the delivery was created, by the clock of the node that created it.
     pub since: Timestamp,
 }
 
-/// A reminder that is set.
+/// A pending reminder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SetReminder {
-    /// Its name.
+    /// The reminder's name.
     pub name: String,
-    /// When it is due.
+    /// The time at which the reminder is due.
     pub due: Timestamp,
     /// The command's stable name.
     pub command: String,

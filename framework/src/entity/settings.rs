@@ -1,8 +1,12 @@
-//! How entities of a kind behave: snapshots, limits, timeouts.
+//! Per-kind entity settings: snapshots, limits and timeouts.
 
 use std::time::Duration;
 
-/// How the entities of one kind behave. Start from the default and change what you need:
+/// The settings for all entities of one kind.
+///
+/// # Examples
+///
+/// Start from the default and change what you need:
 ///
 /// ```
 /// use duractor::EntitySettings;
@@ -12,91 +16,110 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EntitySettings {
-    /// A snapshot every so many events; `None`: only where
-    /// [`EventSourced::wants_snapshot`](crate::EventSourced::wants_snapshot) says so. None unless
-    /// set.
+    /// The number of events between snapshots. Defaults to `None`, which takes snapshots only when
+    /// [`EventSourced::wants_snapshot`](crate::EventSourced::wants_snapshot) requests one.
     pub snapshot_every: Option<u64>,
-    /// How many snapshots of an entity stay. 2 unless set.
+    /// The number of snapshots kept per entity. Defaults to 2.
     pub keep_snapshots: usize,
-    /// Whether events up to the oldest kept snapshot are deleted, once that snapshot is durable. Off
-    /// unless set. Deleted events cannot be replayed by anybody, also where every snapshot is
-    /// damaged: the entity is then quarantined.
-    pub delete_events: bool,
-    /// Version of the state's schema, written into snapshots. Raise it when the state's type
-    /// changes: older snapshots then go to
-    /// [`EventSourced::upgrade_state`](crate::EventSourced::upgrade_state). 1 unless set.
-    pub state_version: u16,
-    /// An entity without commands for so long leaves memory; it recovers on the next command. 2
-    /// minutes unless set.
-    pub idle_timeout: Duration,
-    /// How many entities of the kind stay in memory on one node: beyond it, the one that was idle longest
-    /// leaves. 100 000 unless set, which is 1.2 GB beside their states; `usize::MAX` for no limit. The limit
-    /// is soft: busy entities are never thrown out, nor those that are [remembered](Self::remember).
+    /// Whether to delete the events up to the oldest kept snapshot, once that snapshot is durable.
+    /// Defaults to `false`.
     ///
-    /// Whatever key is asked for comes into memory, also where nothing was ever stored under it. So this
-    /// bounds what requests for keys that do not exist can take: set it lower where keys come from outside.
+    /// Deleted events can never be replayed. If every snapshot is then corrupted, the entity is
+    /// quarantined.
+    pub delete_events: bool,
+    /// The schema version of the state, which is written into snapshots. Defaults to 1.
+    ///
+    /// Raise it when the state's type changes. Older snapshots are then passed to
+    /// [`EventSourced::upgrade_state`](crate::EventSourced::upgrade_state).
+    pub state_version: u16,
+    /// How long an entity can go without commands before it is passivated. It recovers on the next
+    /// command. Defaults to 2 minutes.
+    pub idle_timeout: Duration,
+    /// The maximum number of entities of this kind in memory on one node. Above it, the
+    /// longest-idle entity is evicted. Defaults to 100,000, which takes 1.2 GB in addition to their
+    /// states. Use `usize::MAX` for no limit.
+    ///
+    /// The limit is soft: busy entities and [remembered](Self::remember) entities are never
+    /// evicted.
+    ///
+    /// A command for any key loads an entity, even if nothing was ever stored under that key. This
+    /// limit therefore bounds the memory that requests for nonexistent keys can use. Lower it if
+    /// keys come from outside your application.
     pub active_limit: usize,
-    /// Which entity leaves memory where there are more than [`active_limit`](Self::active_limit). The one
-    /// that was idle longest unless set.
+    /// The policy that selects which entity to evict above [`active_limit`](Self::active_limit).
+    /// Defaults to the least recently used.
     pub eviction: Eviction,
-    /// Commands that wait for one entity or are under way in it; beyond it,
-    /// [`AskError::Busy`](crate::AskError::Busy). 1024 unless set.
+    /// The maximum number of queued and in-progress commands per entity. Further commands fail with
+    /// [`AskError::Busy`](crate::AskError::Busy). Defaults to 1,024.
     pub mailbox: usize,
-    /// Commands that one entity may stash; always fewer than its `mailbox` takes. 256 unless set.
+    /// The maximum number of stashed commands per entity. The effective limit is always below
+    /// `mailbox`. Defaults to 256.
     pub stash: usize,
-    /// Timers that one entity may have at once. 64 unless set.
+    /// The maximum number of active timers per entity. Defaults to 64.
     pub timers: usize,
-    /// Batches of one entity that wait for their commit; commands beyond wait in the mailbox. 256
-    /// unless set.
+    /// The maximum number of uncommitted batches per entity. Further commands wait in the mailbox.
+    /// Defaults to 256.
     pub max_in_flight: usize,
-    /// Bytes of events of one entity that wait for their commit. 1 MiB unless set; one batch is
-    /// always let through.
+    /// The maximum size in bytes of an entity's uncommitted events. One batch is always allowed,
+    /// regardless of its size. Defaults to 1 MiB.
     pub max_in_flight_bytes: usize,
-    /// For how many of an entity's newest commands with a request id a repeat is recognised. 1000
-    /// unless set; 0: none.
+    /// The number of recent request ids that an entity remembers for deduplication. 0 disables
+    /// deduplication. Defaults to 1,000.
     pub dedup_count: usize,
-    /// For how long a repeat is recognised. 24 hours unless set.
+    /// How long a request id is remembered for deduplication. Defaults to 24 hours.
     pub dedup_age: Duration,
-    /// Deliveries of one entity that are not done; a command that would add more is refused with
-    /// [`AskError::LimitReached`](crate::AskError::LimitReached), or waits where it comes of a delivery or a
-    /// reminder. 1000 unless set.
+    /// The maximum number of pending deliveries per entity. Defaults to 1,000.
+    ///
+    /// A command that would exceed it is rejected with
+    /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
+    /// delivery or a reminder, it waits instead.
     pub outbox: usize,
-    /// Of how many entities one entity remembers which of their deliveries it carried out. Beyond it,
-    /// those that were quiet longest are forgotten, if they were for two hours; until then deliveries of others
-    /// wait. So set it higher than new ones come in two hours. 10 000 unless set.
+    /// The maximum number of senders whose deliveries an entity tracks for deduplication. Defaults
+    /// to 10,000.
+    ///
+    /// At the limit, the senders that have been inactive longest are forgotten, provided that they
+    /// have been inactive for two hours. Until then, deliveries from new senders wait. Set it
+    /// higher than the number of new senders that you expect in two hours.
     pub senders: usize,
-    /// Reminders that one entity may have at once; beyond it as with [`outbox`](Self::outbox). 64 unless set.
+    /// The maximum number of pending reminders per entity, enforced like [`outbox`](Self::outbox).
+    /// Defaults to 64.
     pub reminders: usize,
-    /// How often a delivery, or a reminder's command, may be refused before it is given up. Refusals
-    /// are what trying again is unlikely to help: an unknown command, a handler that fails. 20 unless
-    /// set, which is some minutes. A reminder, or what came of a delivery, whose command this release cannot
-    /// read waits for one that can; and so does a delivery, while members give different `node.version`s.
+    /// The number of times that a delivery or a reminder's command can be rejected before it is
+    /// abandoned. Defaults to 20, which takes a few minutes.
+    ///
+    /// Only failures that a retry is unlikely to fix count as rejections, such as an unknown
+    /// command or a failing handler. A reminder or a delivery outcome whose command this release
+    /// cannot decode waits for a release that can. So does a delivery, while members report
+    /// different values of `node.version`.
     pub delivery_attempts: u32,
-    /// Whether entities that are in memory come back by themselves after a restart, or on another node
-    /// after a move. They stay in memory then until an effect says
-    /// [`passivate`](crate::Effect::passivate): neither the idle timeout nor the active limit makes them
-    /// leave. A delivery or a reminder that is left then brings it back, and it is remembered again.
-    /// Starting one costs a write, unless it was started before. Off unless set.
+    /// Whether entities that are in memory are restarted automatically after a node restart, or on
+    /// the new node after a move. Defaults to `false`.
+    ///
+    /// A remembered entity stays in memory until an effect calls
+    /// [`passivate`](crate::Effect::passivate); the idle timeout and the active limit do not apply.
+    /// A delivery or a reminder that is still pending then loads it again, and it is remembered
+    /// again. Starting an entity costs one write, unless it is already remembered.
     pub remember: bool,
-    /// How long [`ask`](crate::EntityRef::ask) waits. 5 seconds unless set.
+    /// How long [`ask`](crate::EntityRef::ask) waits for a reply. Defaults to 5 seconds.
     pub ask_timeout: Duration,
-    /// The first delay before an entity that failed starts again; it doubles with every failure in a
-    /// row. 100 ms unless set.
+    /// The initial delay before a failed entity restarts. It doubles with each consecutive failure
+    /// (exponential backoff). Defaults to 100 ms.
     pub restart_min: Duration,
-    /// The longest such delay. 10 seconds unless set.
+    /// The maximum delay before a failed entity restarts. Defaults to 10 seconds.
     pub restart_max: Duration,
 }
 
-/// Which entity leaves memory where there are too many: see [`EntitySettings::eviction`].
+/// The policy that selects which entity to evict when too many are in memory. See
+/// [`EntitySettings::eviction`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Eviction {
-    /// The one that was idle longest.
+    /// Evicts the entity that has been idle longest.
     #[default]
     LeastRecentlyUsed,
-    /// Of the 8 that were idle longest the one that was used least, with uses of 8 s ago counting half
-    /// (ageing). For loads in which many entities are used once beside few that are used again and
-    /// again.
+    /// Evicts the least-used of the 8 longest-idle entities, where use counts decay with a
+    /// half-life of about 8 seconds. Suits workloads in which many entities are used once and a few
+    /// are used repeatedly.
     LeastFrequentlyUsed,
 }
 
@@ -130,7 +153,7 @@ impl Default for EntitySettings {
 }
 
 impl EntitySettings {
-    /// As the methods set them, also where fields were changed by hand.
+    /// Applies the setters' lower bounds to fields that were assigned directly.
     pub(crate) fn checked(self) -> Self {
         let Self { keep_snapshots, mailbox, max_in_flight, senders, delivery_attempts, .. } = self;
         let snapshot_every = self.snapshot_every.map(|events| events.max(1));
@@ -143,8 +166,9 @@ impl EntitySettings {
     }
 }
 
-/// One method for each field: see there.
-#[allow(missing_docs, reason = "each sets the field of its name, which is documented")]
+/// Builder methods. Each sets the field of the same name, except `restart_backoff`, which sets
+/// `restart_min` and `restart_max`. See the fields' documentation.
+#[allow(missing_docs, reason = "each method sets the documented field of the same name")]
 impl EntitySettings {
     #[must_use]
     pub fn snapshot_every(self, events: u64) -> Self {

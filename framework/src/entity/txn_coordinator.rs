@@ -1,12 +1,13 @@
-//! The coordinator of a transaction over several shards: an entity that keeps what was decided.
+//! The two-phase commit coordinator: an entity that stores the decision of a cross-shard
+//! transaction.
 //!
-//! It is a register. Whoever drives the transaction asks it to commit once all entities are prepared;
-//! an entity that is prepared and hears nothing asks it what was decided, and then an attempt of which
-//! nothing is known is decided as aborted, so that it can never be committed any more. Nobody is told
-//! of a decision before it is in the journal.
+//! The coordinator is a register. The transaction's driver asks it to commit once all participants
+//! are prepared. A prepared participant that receives no decision asks it for one; an undecided
+//! attempt is then recorded as aborted, so that it can never commit. No decision is revealed before
+//! it is in the journal.
 //!
-//! Its key is made of the request id of the transaction and of its entities, so that a retry finds what an
-//! earlier try did: of all attempts under one key one at most is committed.
+//! The coordinator's key is derived from the transaction's request id and entities, so a retry
+//! finds the result of an earlier attempt. At most one attempt per key commits.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,21 +27,23 @@ use crate::{
     },
 };
 
-/// The kind of the coordinators.
+/// The entity kind of coordinators.
 pub(crate) const COORDINATOR: &str = "duractor.transaction";
 
-/// Attempts under one key that came to nothing and are remembered. With more, none is committed.
+/// The maximum number of aborted attempts remembered per key. Once it is reached, no attempt
+/// commits.
 const MAX_ABORTED: usize = 1024;
-/// Every transaction has a coordinator of its own, which is rarely asked again. Were this shorter, nodes
-/// would look for idle entities of all kinds more often.
+/// The idle timeout. Each transaction has its own coordinator, which is rarely used again. A
+/// shorter timeout would make nodes sweep for idle entities of all kinds more often.
 const IDLE: Duration = Duration::from_secs(4);
 
 pub(crate) struct Coordinator;
 
-/// The coordinator of all attempts at the transaction that is known by this.
+/// Returns the coordinator for all attempts of the transaction with this id.
 ///
 /// # Errors
-/// Where the id cannot be a key.
+///
+/// Returns an error if `id` is not a valid entity key.
 pub(crate) fn coordinator(id: &str) -> Result<EntityId, AskError> {
     EntityId::new(COORDINATOR, id).map_err(|error| {
         let (name, reason) = (COORDINATOR.to_owned(), error.to_string());
@@ -48,15 +51,16 @@ pub(crate) fn coordinator(id: &str) -> Result<EntityId, AskError> {
     })
 }
 
-/// A participant, and under which number it was prepared. Stored: its fields stay in this order.
+/// A participant and the number under which it was prepared. Stored, so the field order must not
+/// change.
 pub(crate) type Prepared = (EntityId, u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Decided {
-    /// This attempt is committed: with these participants, and this is what their commands answered.
+    /// The attempt is committed, with these participants and the replies to their commands.
     #[event(name = "committed")]
     Committed { attempt: u64, parts: Vec<Prepared>, replies: Vec<Bytes> },
-    /// This one never will be.
+    /// The attempt will never commit.
     #[event(name = "aborted")]
     Aborted { attempt: u64 },
 }
@@ -67,7 +71,7 @@ pub(crate) struct Decisions {
     aborted: BTreeSet<u64>,
 }
 
-/// All participants are prepared: decide.
+/// Requests the commit decision once all participants are prepared.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Verdict, name = "commit")]
 pub(crate) struct Commit {
@@ -76,19 +80,19 @@ pub(crate) struct Commit {
     pub(crate) replies: Vec<Bytes>,
 }
 
-/// What was decided. New ones are added at the end.
+/// The coordinator's decision. Add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// This attempt is committed.
     Committed,
-    /// Another attempt was: this is what it answered. This one is aborted.
+    /// Another attempt committed with these replies. This attempt is aborted.
     Another(Vec<Bytes>),
-    /// It is aborted.
+    /// This attempt is aborted.
     Aborted,
 }
 
-/// A participant that is prepared asks whether it is committed. Where nothing is decided, it is not,
-/// and never will be.
+/// Asks, on behalf of a prepared participant, whether the attempt committed. An undecided attempt
+/// is aborted permanently.
 #[derive(Debug, Clone, Command)]
 #[command(reply = bool, name = "resolve")]
 pub(crate) struct Resolve {
@@ -97,7 +101,7 @@ pub(crate) struct Resolve {
     pub(crate) number: u64,
 }
 
-/// What the attempt answered that was committed, if one was.
+/// Requests the replies of the committed attempt, if there is one.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Option<Vec<Bytes>>, name = "look")]
 pub(crate) struct Look {}
@@ -152,7 +156,8 @@ impl Handle<Resolve> for Coordinator {
         let Resolve { attempt, entity, number } = resolve;
         match &state.committed {
             Some((committed, parts, _)) if *committed == attempt => {
-                // Another number is of a preparation that came too late: its command was carried out.
+                // A different number belongs to a late prepare, whose command has already been
+                // executed.
                 return Effect::reply(parts.contains(&(entity, number)));
             }
             Some(_) => return Effect::reply(false),
@@ -177,7 +182,7 @@ mod tests {
     use crate::entity::golden;
 
     #[test]
-    fn decisions_keep_their_bytes() {
+    fn stored_format_is_stable() {
         let entity = EntityId::new("account", "1").unwrap();
         golden::<Decided>(&[
             (

@@ -1,13 +1,12 @@
-//! A transaction's steps at one of its entities, on their way through the entity's mailbox.
+//! Envelopes that carry transaction steps through a participant's mailbox.
 //!
-//! | | |
+//! | Step | Purpose |
 //! |---|---|
-//! | [`Step::Consider`] | all entities are on one shard: decide on the command, write nothing, and be held until all are written together |
-//! | [`Step::Prepare`] | the entities are on several shards: decide, write down what it comes to, and be held until the decision |
-//! | [`Step::Decide`] | the decision |
+//! | [`Step::Consider`] | Single-shard transaction: handle the command without writing, and stay locked until all participants are written together. |
+//! | [`Step::Prepare`] | Cross-shard transaction: handle the command, persist the prepared result, and stay locked until the decision. |
+//! | [`Step::Decide`] | Apply the decision. |
 //!
-//! Steps go before the commands that wait in the mailbox, and an entity that is held takes steps and
-//! nothing else.
+//! Steps take priority over queued commands, and a locked entity accepts only steps.
 
 use bytes::Bytes;
 
@@ -25,7 +24,7 @@ use crate::{
     },
 };
 
-/// A step with whoever waits for what becomes of it.
+/// A transaction step with its reply handle.
 pub(crate) struct Stepping<E: EventSourced> {
     step: Option<Step<E>>,
     name: &'static str,
@@ -93,7 +92,7 @@ impl<E: EventSourced> Envelope<E> for Stepping<E> {
             Some(reply) => reply.send(answer),
             None => {
                 if let Err(error) = answer {
-                    tracing::debug!(step = self.name, %error, "a transaction's step was refused");
+                    tracing::debug!(step = self.name, %error, "transaction step was rejected");
                 }
             }
         }
@@ -101,7 +100,7 @@ impl<E: EventSourced> Envelope<E> for Stepping<E> {
     }
 }
 
-/// Fixes what a step is answered.
+/// Sets the reply to a step.
 pub(crate) fn answer<E: EventSourced, C: Command>(envelope: &mut BoxEnvelope<E>, reply: &C::Reply) {
     match encode_reply::<C>(reply) {
         Ok(bytes) => envelope.repeat(Some(bytes)),

@@ -1,26 +1,31 @@
-//! Frames between nodes of the protocols that are in postcard: a byte for the version of the protocol, a
-//! byte for what it is, and the fields. What goes wrong is for the log.
+//! Framing for postcard-based protocols between nodes.
+//!
+//! A frame is a protocol version byte, a message type byte and the fields. Errors are plain
+//! strings, intended for the log.
 
 use bytes::Bytes;
 use duractor_journal::Effect;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Room for most commands and their answers: a frame is written byte by byte, and would move again and again.
+/// The initial frame capacity, enough for most commands and replies. A frame is written byte by
+/// byte and would otherwise be reallocated repeatedly.
 const USUAL: usize = 256;
-/// The longest text of an error on the way, in bytes: it is for people.
+/// The maximum length in bytes of a transmitted error message, which is only for display.
 const MAX_TEXT: usize = 1024;
 
-/// Why what was asked of another node has no answer. What each protocol says in its own words comes last, as
-/// bytes with a length: a release that does not know those reads the rest.
+/// An error response from another node.
+///
+/// The protocol-specific detail comes last as length-prefixed bytes, so a release that does not
+/// understand it can still read the rest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refusal {
-    /// Whether what was asked may have taken effect.
+    /// Whether the request may have taken effect.
     unknown: bool,
-    /// Whether it may be answered a little later.
+    /// Whether the error is transient.
     pub(crate) may_pass: bool,
-    /// What the error says.
+    /// The error message.
     pub(crate) text: String,
-    /// The protocol's own words, in postcard. Empty where it has none for this.
+    /// The protocol-specific detail, encoded with postcard. Empty if there is none.
     why: Bytes,
 }
 
@@ -31,7 +36,8 @@ impl Refusal {
         text: impl ToString,
         why: Option<impl Serialize>,
     ) -> Self {
-        // Plain enums, which encode. Without it, the rest would still be true.
+        // The details are plain enums, which always encode. Without them, the other fields are
+        // still correct.
         let why = why.and_then(|why| postcard::to_stdvec(&why).ok()).unwrap_or_default();
         let unknown = effect == Effect::Unknown;
         Self { unknown, may_pass, text: short(text), why: why.into() }
@@ -41,13 +47,13 @@ impl Refusal {
         if self.unknown { Effect::Unknown } else { Effect::None }
     }
 
-    /// The protocol's own words, where there are some that are known here.
+    /// Returns the protocol-specific detail, if it is present and this release can decode it.
     pub(crate) fn why<W: DeserializeOwned>(&self) -> Option<W> {
         unpack(&self.why).ok()
     }
 }
 
-/// A text for people, cut where it is too long to travel.
+/// Truncates a message to the maximum transmitted length.
 pub(crate) fn short(text: impl ToString) -> String {
     let mut text = text.to_string();
     let end = (0..=MAX_TEXT.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
@@ -55,7 +61,7 @@ pub(crate) fn short(text: impl ToString) -> String {
     text
 }
 
-/// A frame.
+/// Encodes a frame.
 pub(crate) fn pack(version: u8, what: u8, fields: &impl Serialize) -> Result<Bytes, String> {
     let mut frame = Vec::with_capacity(USUAL);
     frame.extend_from_slice(&[version, what]);
@@ -63,21 +69,23 @@ pub(crate) fn pack(version: u8, what: u8, fields: &impl Serialize) -> Result<Byt
     frame.map(Bytes::from).map_err(|error| error.to_string())
 }
 
-/// What a frame of this version is, and its fields.
+/// Checks a frame's version, and returns its message type and encoded fields.
 pub(crate) fn open(version: u8, frame: &[u8]) -> Result<(u8, &[u8]), String> {
     let (&[theirs, what], fields) =
-        frame.split_first_chunk().ok_or_else(|| "it is too short".to_owned())?;
+        frame.split_first_chunk().ok_or_else(|| "the frame is too short".to_owned())?;
     if theirs != version {
-        return Err(format!("its version is {theirs}, and {version} is spoken here"));
+        return Err(format!(
+            "the frame has protocol version {theirs}, but this node supports version {version}"
+        ));
     }
     Ok((what, fields))
 }
 
-/// The fields, where they are of this type and nothing else.
+/// Decodes the fields as `T`, rejecting trailing bytes.
 pub(crate) fn unpack<T: DeserializeOwned>(fields: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(fields) {
         Ok((fields, [])) => Ok(fields),
-        Ok(_) => Err("it is too long".to_owned()),
+        Ok(_) => Err("the frame has trailing bytes".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -87,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_cut_at_a_character() {
+    fn truncates_at_char_boundary() {
         let long = "é".repeat(MAX_TEXT);
         assert_eq!(short(&long).len(), MAX_TEXT);
         assert!(short("x".to_owned() + &long).len() < MAX_TEXT);

@@ -1,4 +1,4 @@
-//! A transport for the tests of single modules, which say only what matters to them.
+//! A mock transport for unit tests, which override only the methods that they need.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -10,10 +10,10 @@ use duractor_journal::{
 
 /// This node.
 pub(crate) const ME: Member = Member::new(1, 1);
-/// The only other one.
+/// The only other node.
 pub(crate) const PEER: Member = Member::new(2, 1);
 
-/// What a test's transport does. What it leaves out: every frame is taken, and nothing arrives.
+/// The behavior of a mock transport. By default, every frame is accepted and nothing is received.
 pub(crate) trait StandIn: Send + Sync + 'static {
     fn send(&self, _: Class, _: Bytes) -> Result<(), SendError> {
         Ok(())
@@ -30,7 +30,7 @@ pub(crate) trait StandIn: Send + Sync + 'static {
     }
 }
 
-/// Makes a stand-in the port that modules ask for.
+/// An adapter that implements `Transport` for a mock.
 pub(crate) struct Wire<T> {
     stand_in: T,
 }

@@ -1,4 +1,4 @@
-//! Questions to other nodes that wait for their answers: the table behind every protocol of that kind.
+//! The table of pending requests to other nodes, used by every request-response protocol.
 
 use std::{
     collections::BTreeMap,
@@ -11,27 +11,27 @@ use std::{
 use duractor_journal::Member;
 use tokio::sync::oneshot;
 
-/// The questions of one node that wait.
+/// A node's requests that await a response.
 pub(crate) struct Pending<T> {
     next: AtomicU64,
     waiting: Mutex<Waiting<T>>,
 }
 
-/// Who waits for the answer of whom.
+/// The peer and the response channel of each request, by request id.
 type Waiting<T> = BTreeMap<u64, (Member, oneshot::Sender<T>)>;
 
-/// A question that waits. Forgotten when this is dropped.
+/// A pending request. Dropping it removes it from the table.
 pub(crate) struct Question<'a, T> {
-    /// The answer has the number of its question.
+    /// The id that the response must carry.
     pub(crate) id: u64,
-    /// Fails where the link to who was asked is lost.
+    /// The response. Fails if the link to the peer is lost.
     pub(crate) answer: oneshot::Receiver<T>,
     pending: &'a Pending<T>,
 }
 
 impl<T> Pending<T> {
-    /// Numbers begin at `first`, which is drawn at random: an answer to an earlier life of this node must
-    /// not be taken for one to this.
+    /// Creates a table whose ids start at `first`. It should be random, so that a response to an
+    /// earlier run of this node is not mistaken for a current one.
     pub(crate) fn new(first: u64) -> Self {
         Self { next: AtomicU64::new(first), waiting: Mutex::default() }
     }
@@ -40,7 +40,8 @@ impl<T> Pending<T> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A question to a node, which is yet to be sent. `Err` with how many wait where that are `limit`.
+    /// Registers a request to a node; the caller sends it. Returns `Err` with the number of pending
+    /// requests if `limit` is reached.
     pub(crate) fn ask(&self, to: Member, limit: usize) -> Result<Question<'_, T>, usize> {
         let (tell, answer) = oneshot::channel();
         let id = self.next.fetch_add(1, Relaxed);
@@ -53,25 +54,25 @@ impl<T> Pending<T> {
         Ok(Question { id, answer, pending: self })
     }
 
-    /// An answer came. Taken only from who was asked.
+    /// Completes a request. The response is ignored unless it comes from the node that was asked.
     pub(crate) fn answered(&self, from: Member, id: u64, answer: T) {
         let mut waiting = self.lock();
         if waiting.get(&id).is_some_and(|(asked, _)| *asked == from)
             && let Some((_, tell)) = waiting.remove(&id)
         {
             drop(waiting);
-            // Whoever stopped waiting does not need it.
+            // The requester may have stopped waiting.
             let _ = tell.send(answer);
         }
     }
 
-    /// The link to a node is lost: it will not answer.
+    /// Fails all requests to a peer whose link was lost.
     pub(crate) fn lost(&self, peer: Member) {
         let mut waiting = self.lock();
         let (gone, left): (Waiting<T>, _) =
             std::mem::take(&mut *waiting).into_iter().partition(|(_, (to, _))| *to == peer);
         *waiting = left;
-        // Nobody is told in the lock: dropping the senders tells.
+        // Dropping the senders notifies the requesters, so do it outside the lock.
         drop(waiting);
         drop(gone);
     }
@@ -91,11 +92,11 @@ mod tests {
     const TWO: Member = Member::new(2, 1);
 
     #[test]
-    fn an_answer_is_taken_from_who_was_asked_and_once() {
+    fn response_is_accepted_only_from_the_asked_peer() {
         let pending = Pending::new(7);
-        let mut asked = pending.ask(ONE, 1).map_err(|_| ()).expect("there is room");
+        let mut asked = pending.ask(ONE, 1).map_err(|_| ()).expect("below the limit");
         assert_eq!(asked.id, 7);
-        assert_eq!(pending.ask(ONE, 1).err(), Some(1), "there is none");
+        assert_eq!(pending.ask(ONE, 1).err(), Some(1), "the limit is reached");
         pending.answered(TWO, 7, "forged");
         assert!(asked.answer.try_recv().is_err());
         pending.answered(ONE, 7, "answer");
@@ -103,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_lost_does_not_answer_and_who_stops_waiting_is_forgotten() {
+    fn lost_peer_fails_requests_and_dropped_requests_are_removed() {
         let pending = Pending::<()>::new(0);
-        let mut one = pending.ask(ONE, 9).map_err(|_| ()).expect("there is room");
-        let two = pending.ask(TWO, 9).map_err(|_| ()).expect("there is room");
+        let mut one = pending.ask(ONE, 9).map_err(|_| ()).expect("below the limit");
+        let two = pending.ask(TWO, 9).map_err(|_| ()).expect("below the limit");
         pending.lost(ONE);
         assert_eq!(one.answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert_eq!(pending.lock().len(), 1);

@@ -1,5 +1,5 @@
-//! Opening what a node stands on, and starting its actors: the shards', the node's, and what follows the
-//! shards' owners.
+//! Node assembly: opens the stores, and starts the shard actors, the root actor and the ownership
+//! watcher.
 
 use std::{
     any::TypeId,
@@ -47,13 +47,12 @@ use crate::{
     support::task::{AbortOnDrop, in_background},
 };
 
-/// How often a node looks for idle entities: this often, or more often where an idle timeout is
-/// short.
+/// The interval between sweeps for idle entities. It is reduced if an idle timeout is short.
 const SWEEP: Duration = Duration::from_secs(1);
 
 pub(super) type Registration = Box<dyn FnOnce(&Arc<Shared>) -> Registered + Send + Sync>;
 
-/// A kind twice: to look it up with its type, and to tell it what all kinds are told.
+/// A registered kind, both for typed lookup and as a trait object for operations on all kinds.
 pub(super) struct Registered {
     pub(super) typed: Arc<dyn std::any::Any + Send + Sync>,
     pub(super) any: Arc<dyn AnyKind>,
@@ -68,7 +67,7 @@ pub(super) struct Entry {
     pub(super) register: Registration,
 }
 
-/// Opens what was not given.
+/// Opens the stores that the application did not provide.
 pub(super) async fn stores(
     journal: Option<Arc<dyn Journal>>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
@@ -95,7 +94,8 @@ pub(super) async fn stores(
             }
         }
     };
-    // Side by side: each reads much of what it has on disk, above all after a crash.
+    // Open both concurrently, because each reads much of its data from disk, especially after a
+    // crash.
     match join(open_journal, open_snapshots).await {
         (Ok(journal), Ok(snapshots)) => Ok((journal, snapshots)),
         (Ok(journal), Err(error)) => {
@@ -110,7 +110,7 @@ pub(super) async fn stores(
     }
 }
 
-/// Starts the actors over open stores, and claims the shards that are this node's.
+/// Starts the actors on the open stores, and claims the shards that this node leads.
 pub(super) async fn assemble(
     shared: Arc<Shared>,
     entries: Vec<Entry>,
@@ -132,7 +132,7 @@ pub(super) async fn assemble(
     }
     let (kinds, all) = (Arc::new(kinds), Arc::new(all));
     let agendas = Agendas::new(&shared, &agenda, &all)?;
-    // They are set here alone.
+    // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));
     let host: Arc<dyn Host> =
         Arc::new(Desk { shared: Arc::downgrade(&shared), kinds: Arc::downgrade(&all) });
@@ -141,7 +141,8 @@ pub(super) async fn assemble(
         let _ = shared.diary.set(agendas.clone());
     }
     let root = start_root(shared.clone(), all.clone(), sweep).await?;
-    // Before anything runs that would have to stop when its shard goes to another node.
+    // Register the hooks before starting anything that must stop when its shard moves to another
+    // node.
     if let Some(cluster) = &cluster {
         occupy(cluster, &shared, &all);
     }
@@ -182,16 +183,18 @@ pub(super) async fn assemble(
     })
 }
 
-/// From now on the cluster asks this node's entities before it changes a group that is led here.
+/// Registers the hooks through which the cluster consults this node's entities before it changes a
+/// group that this node leads.
 fn occupy(cluster: &Cluster, shared: &Arc<Shared>, kinds: &AllKinds) {
     cluster.measure(Arc::downgrade(&shared.load));
     let tenant: Arc<dyn Tenant> = Arc::new(Entities::new(shared, kinds));
     cluster.occupy(Arc::downgrade(&tenant));
-    // It is set here alone.
+    // This is set only here.
     let _ = shared.tenant.set(tenant);
 }
 
-/// Where commands arrive that travel as bytes: of other nodes' callers, and the framework's own.
+/// The dispatcher of encoded commands, both from callers on other nodes and from the framework
+/// itself.
 struct Desk {
     shared: Weak<Shared>,
     kinds: Weak<Vec<Arc<dyn AnyKind>>>,
@@ -204,7 +207,7 @@ impl Host for Desk {
             let kind = kinds.iter().find(|kind| kind.name() == id.kind())?;
             Some(kind.clone().make_ready(id))
         });
-        // Those come first that are used most.
+        // The most heavily used entities come first.
         Box::pin(in_background(ready))
     }
 
@@ -212,7 +215,8 @@ impl Host for Desk {
         let (Some(shared), Some(kinds)) = (self.shared.upgrade(), self.kinds.upgrade()) else {
             return arrived.reply.send(Err(AskError::ShuttingDown));
         };
-        // Before anything is read: the shard's owner may be of a release that knows what this one does not.
+        // Check ownership before decoding, because the shard's owner may run a release that knows
+        // commands that this one does not.
         let shard = arrived.entity.shard(shared.journal.shards());
         if let Err(error) = shared.check_taken(shard) {
             return arrived.reply.send(Err(error));
@@ -236,7 +240,7 @@ impl Host for Desk {
     }
 }
 
-/// Starts the shards' actors, and claims the shards that are this node's.
+/// Starts the shard actors, and claims the shards that this node leads.
 async fn follow(
     shared: &Arc<Shared>,
     root: &Root,
@@ -247,12 +251,12 @@ async fn follow(
         let hold = Hold::new(ShardId(shard));
         shards.push(Shard { actor: start_shard(root).await?, hold, runs: Arc::default() });
     }
-    // They are set here alone.
+    // These are set only here.
     let _ = shared.shards.set(shards);
     Ok(Follower::start(shared.clone(), kinds.clone()).await?)
 }
 
-/// Checks the names of a kind, its events and its commands.
+/// Validates the names of a kind, its events and its commands.
 pub(super) fn check<E: EventSourced>() -> Result<(), NodeError> {
     let kind = E::KIND;
     check_kind(kind)?;

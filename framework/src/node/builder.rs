@@ -1,4 +1,4 @@
-//! Setting up a node.
+//! The node builder.
 
 mod join;
 mod tasks;
@@ -37,7 +37,7 @@ use crate::{
 };
 
 impl Node {
-    /// Sets up a node whose files are in `dir`.
+    /// Creates a builder for a node that stores its files in `dir`.
     pub fn builder(dir: impl Into<PathBuf>) -> NodeBuilder {
         NodeBuilder {
             dir: dir.into(),
@@ -63,8 +63,9 @@ impl Node {
     }
 }
 
-/// Sets up a node: made by [`Node::builder`], turned into a node by [`start`](NodeBuilder::start).
-#[must_use = "a node runs from `start` on"]
+/// A builder for a node. Create it with [`Node::builder`], and finish it with
+/// [`start`](NodeBuilder::start).
+#[must_use = "a node does not run until `start` is called"]
 pub struct NodeBuilder {
     dir: PathBuf,
     env: Env,
@@ -73,17 +74,17 @@ pub struct NodeBuilder {
     replicas: Option<(Arc<dyn Transport>, Voters)>,
     router: Option<Arc<Router>>,
     cluster: Option<Cluster>,
-    /// A cluster that is started with the node, and ends with it.
+    /// The cluster to start and shut down together with the node.
     wanted: Option<Wanted>,
     shards: u16,
     recoveries: usize,
     max_open: u64,
     shutdown_timeout: Duration,
-    /// Whether entities do nothing without being called: for a node that only looks.
+    /// Whether background work is disabled, for a node that only inspects entities.
     quiet: bool,
     kinds: Vec<Entry>,
     singletons: Vec<Result<Plan, NodeError>>,
-    /// The names of projections, each with its kind.
+    /// The name and entity kind of each projection.
     projected: Vec<(&'static str, &'static str)>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
@@ -93,7 +94,7 @@ pub struct NodeBuilder {
 type AddHandler = Box<dyn FnOnce(&mut Handlers) -> Result<(), NodeError> + Send + Sync>;
 
 impl NodeBuilder {
-    /// Adds a kind of entity.
+    /// Registers a kind of entity.
     pub fn register<E: EventSourced>(self, entity: E) -> Self {
         self.register_arc(Arc::new(entity))
     }
@@ -114,34 +115,37 @@ impl NodeBuilder {
         self
     }
 
-    /// How calls get to the leader, in place of the cluster's links.
+    /// Sets the transport that forwards calls to the leader. Defaults to the cluster's links.
     pub fn leader_forward(self, forward: Arc<dyn Forward>) -> Self {
         Self { forward: Some(forward), ..self }
     }
 
-    /// The lease and the label of the node's own session, for locks and the like.
+    /// Sets the options of the node's own session, which its locks, semaphores and barriers use.
     pub fn session(self, session: SessionOptions) -> Self {
         Self { session, ..self }
     }
 
-    /// The seams to the outside world: time, entropy, files. The real ones unless set.
+    /// Sets the injectable dependencies: the clock, entropy and file system. Defaults to the real
+    /// ones.
     pub fn env(self, env: Env) -> Self {
         Self { env, ..self }
     }
 
-    /// The journal. The one in the node's folder unless set.
+    /// Sets the journal. Defaults to one in the node's data directory.
     pub fn journal(self, journal: Arc<dyn Journal>) -> Self {
         Self { journal: Some(journal), ..self }
     }
 
-    /// The snapshot store. The one in the node's folder unless set.
+    /// Sets the snapshot store. Defaults to one in the node's data directory.
     pub fn snapshots(self, snapshots: Arc<dyn SnapshotStore>) -> Self {
         Self { snapshots: Some(snapshots), ..self }
     }
 
-    /// That the journal is replicated: how to reach the other nodes, and who votes in a shard's group
-    /// now. Snapshots follow to them, and events are deleted only where a quorum does without. Without
-    /// it the node takes itself for the only one.
+    /// Declares that the journal is replicated. `transport` reaches the other nodes, and `voters`
+    /// returns the current voters of a shard's group.
+    ///
+    /// Snapshots are then replicated to the voters, and events are deleted only once a quorum no
+    /// longer needs them. Without this call, the node assumes that it is the only one.
     pub fn replicas(
         self,
         transport: Arc<dyn Transport>,
@@ -151,9 +155,11 @@ impl NodeBuilder {
         Self { replicas: Some((transport, Arc::new(voters))), ..self }
     }
 
-    /// Makes the node one of a cluster's: its journal is the cluster's, and snapshots follow to the
-    /// other nodes. The cluster is shut down after the node. The node's folder is to be the cluster's
-    /// `node.data_dir`.
+    /// Makes the node part of a cluster. It uses the cluster's journal and replicates snapshots to
+    /// the other nodes.
+    ///
+    /// The node's directory must be the cluster's `node.data_dir`. Shut down the cluster after the
+    /// node.
     pub fn cluster(self, cluster: &Cluster) -> Self {
         let groups = cluster.groups();
         let voters = move |shard| {
@@ -168,46 +174,58 @@ impl NodeBuilder {
         }
     }
 
-    /// How many shards the key space is cut into: 1 to 256, fixed when the folder is first used. 12
-    /// unless set.
+    /// Sets the number of shards, from 1 to 256. It is fixed when the data directory is first used.
+    /// Defaults to 12.
     pub fn shards(self, shards: u16) -> Self {
         Self { shards: shards.clamp(1, MAX_SHARDS), ..self }
     }
 
-    /// How many entities recover at once. 50 unless set. Others wait for their turn, for as long as one of their
-    /// callers has half of the kind's [`ask_timeout`](crate::EntitySettings::ask_timeout) left; then their
-    /// commands are refused with [`AskError::Unavailable`](crate::AskError::Unavailable). The framework's own
+    /// Sets the maximum number of entities that recover concurrently. Defaults to 50.
+    ///
+    /// Other entities wait for as long as one of their callers has half of the kind's
+    /// [`ask_timeout`](crate::EntitySettings::ask_timeout) left. After that, their commands are
+    /// rejected with [`AskError::Unavailable`](crate::AskError::Unavailable). The framework's own
     /// entities do not wait.
     pub fn recoveries(self, recoveries: usize) -> Self {
         Self { recoveries, ..self }
     }
 
-    /// How many commands may be accepted and unanswered on the node; beyond it,
-    /// [`AskError::NodeBusy`](crate::AskError::NodeBusy). 262 144 unless set. The framework's own entities,
-    /// as those of locks, take commands beyond it: each as many as its mailbox holds.
+    /// Sets the maximum number of accepted commands on the node that are awaiting a reply. Further
+    /// commands are rejected with [`AskError::NodeBusy`](crate::AskError::NodeBusy). Defaults to
+    /// 262,144.
+    ///
+    /// The framework's own entities, such as those behind locks, are exempt and are limited only by
+    /// their mailboxes.
     pub fn max_open(self, commands: u64) -> Self {
         Self { max_open: commands, ..self }
     }
 
-    /// How long [`Node::shutdown`] waits: for singletons, which have half of it, and then for what was
-    /// accepted. 30 seconds unless set.
+    /// Sets how long [`Node::shutdown`] waits: first for singletons, which get half of this time,
+    /// and then for accepted commands. Defaults to 30 seconds.
     pub fn shutdown_timeout(self, shutdown_timeout: Duration) -> Self {
         Self { shutdown_timeout, ..self }
     }
 
-    /// Opens the folder, claims the shards that this node leads (on one node: all) and takes
-    /// commands for them. In a cluster this may take a minute and a half. Then it fails by itself, or goes on
-    /// without the shards that have no leader; a node that joins waits for as long as it gets a copy of shard 0.
-    /// Wait for the end: a start that is dropped may keep its folder and its port until the process ends.
+    /// Starts the node: opens the data directory, claims the shards that this node leads, and
+    /// starts accepting commands for them. A single node leads all shards.
+    ///
+    /// In a cluster, this may take up to 90 seconds. After that, it either fails or continues
+    /// without the shards that have no leader. A joining node keeps waiting for as long as it is
+    /// receiving a copy of shard 0.
+    ///
+    /// Await the future to completion. If it is dropped, the data directory and the port may stay
+    /// in use until the process exits.
     ///
     /// # Errors
-    /// [`NodeError`] says what is wrong with the kinds, the folder or the cluster.
+    ///
+    /// Returns a [`NodeError`] if the registered kinds or tasks are invalid, the data directory
+    /// cannot be opened, or the cluster cannot be started.
     pub async fn start(self) -> Result<Node, NodeError> {
         self.boxed_start().await
     }
 
-    /// A plain function that boxes its work: a node is compiled with this crate. What an `async fn` does
-    /// is compiled again by every crate that awaits it.
+    /// Boxes the startup future in a plain function, so that it is compiled once in this crate. The
+    /// body of an `async fn` is compiled again in every crate that awaits it.
     #[inline(never)]
     fn boxed_start(self) -> BoxFuture<'static, Result<Node, NodeError>> {
         self.run().boxed()
@@ -220,7 +238,7 @@ impl NodeBuilder {
         }
         let warden = Arc::new(Warden::default());
         self = self.with_own_kinds(&warden);
-        // Before anything is written.
+        // Validate before anything is written.
         let registered = self.check()?;
         let Some(wanted) = self.wanted.take() else {
             return self.listen().begin(&warden, registered).await;
@@ -237,8 +255,9 @@ impl NodeBuilder {
         started.map(|node| Node { brought: true, ..node })
     }
 
-    /// Hears commands of other nodes from now on, to say that this one does not run their entities yet: what
-    /// comes while nobody listens is lost, and its caller waits for its whole time.
+    /// Starts listening for commands from other nodes, to reply that this node does not run their
+    /// entities yet. A command that arrives without a listener is lost, and its caller waits for
+    /// its whole timeout.
     fn listen(mut self) -> Self {
         if let (None, Some((transport, _)), Some(journal)) =
             (&self.router, &self.replicas, &self.journal)
@@ -248,7 +267,7 @@ impl NodeBuilder {
         self
     }
 
-    /// The kinds that every node has.
+    /// Registers the system kinds that every node has.
     fn with_own_kinds(self, warden: &Arc<Warden>) -> Self {
         self.register(Leases::new(warden.clone()))
             .register(Permits::<Locks>::new(warden.clone()))
@@ -259,7 +278,7 @@ impl NodeBuilder {
             .register(Cursors)
     }
 
-    /// Whether what was registered fits together. Returns the singletons, and the leader's handlers.
+    /// Validates the registrations, and returns the singletons and the leader handlers.
     fn check(&mut self) -> Result<(Vec<Plan>, Handlers), NodeError> {
         let mut names: Vec<_> = self.kinds.iter().map(|entry| entry.kind).collect();
         names.sort_unstable();
@@ -320,7 +339,7 @@ impl NodeBuilder {
             assemble(shared, self.kinds, own, (self.cluster, listening), self.quiet).await;
         let started = started.and_then(|node| node.run_singletons(singletons));
         if started.is_err() {
-            // Whoever tries again must find the folder free.
+            // Release the data directory, so that the start can be retried.
             journal.shutdown().await;
             snapshots.shutdown().await;
         }

@@ -1,4 +1,4 @@
-//! A client of a cluster: asks its entities, and is no part of it.
+//! A cluster client, which sends commands to entities without being a member.
 
 use std::{
     collections::BTreeMap,
@@ -29,22 +29,30 @@ use crate::{
     support::task::deadline,
 };
 
-/// How long an ask waits unless it says otherwise: as
-/// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout) unless set.
+/// The default ask timeout. Equals the default of
+/// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout).
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client of a cluster: a process that asks its entities, takes part in no group and stores nothing.
+/// A cluster client: a process that sends commands to entities, joins no Raft group and stores
+/// nothing.
 ///
-/// It is not a member: nothing is placed on it, no quorum counts it, and it may come and go unnoticed.
-/// It links to one of the nodes that it is told of, learns from that one who the members are, and
-/// keeps a link to each of them, whoever joins or leaves. So it goes on through the loss of any of
-/// them. Its certificate names `duractor://CLUSTER/client/NAME`; a node's is refused, as a client's is
-/// among nodes. A node has at most `net.max_clients` of them linked; one more is refused, and tries
-/// again.
+/// A client is not a member. No shards are placed on it, it counts toward no quorum, and it can
+/// connect and disconnect without affecting the cluster. It connects to one of the seed nodes,
+/// learns the membership from that node, and keeps a link to every member as nodes join and leave.
+/// It therefore survives the loss of any member.
 ///
-/// What it asks of must be a user's entity: those of the framework, as of locks, take their nodes' word
-/// for granted, and refuse a client as [`AskError::UnknownCommand`]. Nor does it get a
-/// [list](Self::keys) of them.
+/// A client's certificate must name `duractor://CLUSTER/client/NAME`. A node certificate is
+/// rejected for a client, and a client certificate for a node. Each node accepts at most
+/// `net.max_clients` clients; any further client is rejected and retries.
+///
+/// A client can only address user-defined entities. The framework's own entities, such as locks,
+/// trust their callers to be nodes and reject a client with [`AskError::UnknownCommand`]. A client
+/// cannot [list](Self::keys) them either.
+///
+/// To disconnect, call [`shutdown`](Self::shutdown), or drop the client and all its entity
+/// references inside a Tokio runtime.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # use duractor::prelude::*;
@@ -81,8 +89,6 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Ok(())
 /// # }
 /// ```
-///
-/// [`shutdown`](Self::shutdown) ends it. So does dropping it with all its references, within a runtime.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -97,22 +103,28 @@ struct Inner {
 }
 
 impl Client {
-    /// Links to the cluster that the configuration names. Returns when a member has let it in. Of use
-    /// are `cluster.name`, `tls`, `net.insecure`, `discovery`, and of `timing` how long it tries
-    /// (`join_timeout_ms`) and how long it takes a silent member for there (`peer_timeout_ms`).
+    /// Connects to the configured cluster, and returns once a member has accepted the client.
+    ///
+    /// Uses the settings `cluster.name`, `tls`, `net.insecure` and `discovery`. From `timing` it
+    /// uses `join_timeout_ms` (how long to keep trying) and `peer_timeout_ms` (how long a silent
+    /// member still counts as reachable).
     ///
     /// # Errors
-    /// [`ClusterError::TimedOut`] where no member was found and let it in;
-    /// [`ClusterError::Links`] where certificates do not fit; [`ClusterError::Config`]. Nothing runs
-    /// then.
+    ///
+    /// - [`ClusterError::TimedOut`] if no member was found that accepted the client.
+    /// - [`ClusterError::Links`] if the certificates are unsuitable.
+    /// - [`ClusterError::Config`] if the configuration is invalid.
+    ///
+    /// No background task is left running after an error.
     pub async fn connect(config: Config, env: Env) -> Result<Self, ClusterError> {
         Self::connect_with(ClientParts::configured(config, env)?).await
     }
 
-    /// As [`connect`](Self::connect), of these parts.
+    /// Connects like [`connect`](Self::connect), using the given components.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect).
+    ///
+    /// See [`connect`](Self::connect).
     pub async fn connect_with(parts: ClientParts) -> Result<Self, ClusterError> {
         let env = parts.env.clone();
         let (visit, shards) = Visit::begin(parts).await?;
@@ -120,23 +132,26 @@ impl Client {
         let (closed, entropy) = (AtomicBool::new(false), env.entropy);
         let inner = Inner { visit, router, shards, closed, entropy };
         let client = Self { inner: Arc::new(inner) };
-        tracing::info!(me = %client.inner.router.me(), shards, "the client is linked");
+        tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
     }
 
-    /// An entity of the cluster. It need not exist: one without events is in the default state.
+    /// Returns a reference to an entity. The entity need not exist: one without events has the
+    /// default state.
     ///
     /// # Errors
-    /// [`AskError::InvalidId`].
+    ///
+    /// Returns [`AskError::InvalidId`] if the kind and `key` do not form a valid entity id.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<ClientRef<E>, AskError> {
         let id = EntityId::new(E::KIND, key)?;
         Ok(ClientRef { inner: self.inner.clone(), id, kind: PhantomData })
     }
 
-    /// The keys of the next entities of a kind, as [`Node::keys`](crate::Node::keys).
+    /// Returns the next page of keys of an entity kind, like [`Node::keys`](crate::Node::keys).
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// See [`Node::keys`](crate::Node::keys).
     pub async fn keys<E: EventSourced>(
         &self,
         after: Option<&str>,
@@ -159,19 +174,19 @@ impl Client {
         Ok(search.keys)
     }
 
-    /// The members, with their addresses, as one of them said last.
+    /// Returns the members and their addresses, as last reported by a member.
     #[must_use]
     pub fn members(&self) -> BTreeMap<Member, String> {
         self.inner.visit.members()
     }
 
-    /// The members that are linked now.
+    /// Returns the members that are currently connected.
     #[must_use]
     pub fn linked(&self) -> Vec<Member> {
         self.inner.visit.transport().peers()
     }
 
-    /// Ends the links. Asks that wait hear that their outcome is not known, and new ones
+    /// Closes all links. Pending asks fail with an unknown outcome, and new asks fail with
     /// [`AskError::ShuttingDown`].
     pub async fn shutdown(&self) {
         self.inner.closed.store(true, Relaxed);
@@ -179,7 +194,7 @@ impl Client {
     }
 }
 
-/// A reference to one entity of a cluster, for a client. Cheap to clone.
+/// A client's reference to one entity of a cluster. Cheap to clone.
 pub struct ClientRef<E: EventSourced> {
     inner: Arc<Inner>,
     id: EntityId,
@@ -193,15 +208,15 @@ impl<E: EventSourced> Clone for ClientRef<E> {
 }
 
 impl<E: EventSourced> ClientRef<E> {
-    /// Which entity this is.
+    /// Returns the entity's id.
     #[must_use]
     pub fn id(&self) -> &EntityId {
         &self.id
     }
 
-    /// Sends a command and waits for the reply, as [`EntityRef::ask`](crate::EntityRef::ask) on a
-    /// node. It waits for 5 seconds unless [`timeout`](ClientAsk::timeout) says otherwise.
-    #[must_use = "the command is sent when this is awaited"]
+    /// Sends a command and waits for the reply, like [`EntityRef::ask`](crate::EntityRef::ask) on a
+    /// node. The [`timeout`](ClientAsk::timeout) defaults to 5 seconds.
+    #[must_use = "the command is not sent until this is awaited"]
     pub fn ask<C: Command>(&self, command: C) -> ClientAsk<E, C>
     where
         E: Handle<C>,
@@ -210,12 +225,15 @@ impl<E: EventSourced> ClientRef<E> {
         ClientAsk { entity: self.clone(), command, timeout: ASK_TIMEOUT, options }
     }
 
-    /// Sends a command and does not wait. What became of it is logged where it was refused, or is not
-    /// known after 5 seconds.
+    /// Sends a command without waiting for a reply.
+    ///
+    /// If the command is rejected, or its outcome is still unknown after 5 seconds, this is only
+    /// logged.
     ///
     /// # Errors
-    /// [`AskError::UnknownCommand`] where the entity does not take it; [`AskError::NodeBusy`] where 262 144
-    /// such commands are under way.
+    ///
+    /// - [`AskError::UnknownCommand`] if the entity does not accept this command.
+    /// - [`AskError::NodeBusy`] if 262,144 such commands are already in flight.
     pub fn tell<C: Command>(&self, command: C) -> Result<(), AskError>
     where
         E: Handle<C>,
@@ -229,8 +247,8 @@ impl<E: EventSourced> ClientRef<E> {
     }
 }
 
-/// A client's command that is about to be sent: await it.
-#[must_use = "the command is sent when this is awaited"]
+/// A client command that has not been sent yet. Await it to send the command and receive the reply.
+#[must_use = "the command is not sent until this is awaited"]
 pub struct ClientAsk<E: EventSourced, C: Command> {
     entity: ClientRef<E>,
     command: C,
@@ -239,35 +257,39 @@ pub struct ClientAsk<E: EventSourced, C: Command> {
 }
 
 impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
-    /// Makes the command safe to retry, as [`Ask::request_id`](crate::Ask::request_id): the client
-    /// itself does so within the time, also where a node was lost before it answered. It does not know the
-    /// kind's settings: where [`dedup_count`](crate::EntitySettings::dedup_count) is 0, give no id, as a
-    /// repeat would be carried out again.
+    /// Makes the command safe to retry, like [`Ask::request_id`](crate::Ask::request_id).
+    ///
+    /// The client then retries by itself until the timeout, even if a node was lost before it
+    /// replied. The client does not know the entity kind's settings: if
+    /// [`dedup_count`](crate::EntitySettings::dedup_count) is 0, do not set an id, because a retry
+    /// would be executed again.
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.options.request_id = Some(id);
         self
     }
 
-    /// [`request_id`](Self::request_id) with an id of its own, as [`Ask::once`](crate::Ask::once): the
-    /// command takes effect once, however often it is tried within its time.
+    /// Sets a generated [`request_id`](Self::request_id), like [`Ask::once`](crate::Ask::once). The
+    /// command takes effect once, however often it is retried within its timeout.
     pub fn once(mut self) -> Self {
         self.options.request_id = draw_request_id(&*self.entity.inner.entropy);
         self
     }
 
-    /// How long to wait. 5 seconds unless set.
+    /// Sets how long to wait for the reply. Defaults to 5 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// As [`Ask::lease_read`](crate::Ask::lease_read).
+    /// Allows a read to rely on the leader's lease. See
+    /// [`Ask::lease_read`](crate::Ask::lease_read).
     pub fn lease_read(mut self) -> Self {
         self.options.lease_read = true;
         self
     }
 
-    /// As [`Ask::expected_revision`](crate::Ask::expected_revision).
+    /// Executes the command only if the entity is at this revision. See
+    /// [`Ask::expected_revision`](crate::Ask::expected_revision).
     pub fn expected_revision(mut self, revision: Seq) -> Self {
         self.options.expected_revision = Some(revision);
         self

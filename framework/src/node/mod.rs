@@ -1,10 +1,10 @@
 //! A node: the journal, the snapshot store and the entities of one process.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | here | [`Node`], as it runs |
-//! | `assemble` | opening what it stands on, and starting its actors |
-//! | `builder` | [`NodeBuilder`]: what can be said before that; `builder/tasks`: of singletons and the like; `builder/join`: of the cluster |
+//! | this module | the running [`Node`] |
+//! | `assemble` | opening the stores and starting the actors |
+//! | `builder` | [`NodeBuilder`] and its options, including singletons and similar tasks, and joining a cluster |
 
 mod assemble;
 mod builder;
@@ -44,11 +44,25 @@ use crate::{
     support::task::deadline,
 };
 
-/// A running node. Cheap to clone; all clones are the same node.
+/// A running node. Cheap to clone; all clones refer to the same node.
 ///
-/// Call [`shutdown`](Node::shutdown) before the process ends: it finishes what was accepted. A
+/// Call [`shutdown`](Node::shutdown) before the process exits, so that accepted commands finish. A
 /// process that dies without it loses nothing that was acknowledged. Dropping a node does not stop
 /// it.
+///
+/// # Examples
+///
+/// ```
+/// # use duractor::Node;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// let node = Node::builder(dir.path()).start().await?;
+/// assert!(node.cluster().is_none());
+/// node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Node {
     shared: Arc<Shared>,
@@ -56,7 +70,7 @@ pub struct Node {
     all: AllKinds,
     root: Root,
     cluster: Option<Cluster>,
-    /// The cluster was started with the node.
+    /// Whether the node started the cluster, and therefore shuts it down.
     brought: bool,
     shutdown_timeout: Duration,
     sessions: Arc<Sessions>,
@@ -65,18 +79,37 @@ pub struct Node {
 }
 
 impl Node {
-    /// The entity of a kind with this key. It need not exist: one without events is in the default
-    /// state.
+    /// Returns a reference to the entity of kind `E` with this key. The entity need not exist; one
+    /// without events has the default state.
     ///
     /// # Errors
-    /// [`AskError::NotRegistered`], [`AskError::InvalidId`].
+    ///
+    /// - [`AskError::NotRegistered`] if the kind is not registered on this node.
+    /// - [`AskError::InvalidId`] if the key is invalid.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         EntityRef::find(&self.kinds, key)
     }
 
-    /// The keys of the next entities of a kind after this key, which need not exist, or of the first ones:
-    /// at most `max`, and fewer only where there are no more. Their order means nothing and stays, so whoever
-    /// asks page by page, each time after the last key of the page before, gets them all, each once.
+    /// Returns one page of the keys of a kind's entities, starting after the key `after`, or from
+    /// the beginning. `after` need not exist. The page has `max` keys unless it is the last.
+    ///
+    /// The order is arbitrary but stable, so passing the last key of each page to the next call
+    /// yields every key exactly once.
+    ///
+    /// An entity exists permanently once anything has been stored for it, whether an event, a
+    /// delivery or a reminder, even if its events were later deleted. An entity that has only
+    /// replied to commands does not exist. One created during the listing may be missed.
+    ///
+    /// Any node can serve the listing. It scans the entities of all kinds, so listing a small kind
+    /// among millions of entities takes as long as listing all of them.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::InvalidId`] if `after` is not a valid key. Otherwise fails like a
+    /// command, for example if a shard does not reply within 5 seconds. It is always safe to
+    /// request the same page again.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::prelude::*;
@@ -92,17 +125,6 @@ impl Node {
     /// }
     /// # }
     /// ```
-    ///
-    /// An entity exists from the first thing on that was stored of it, be it an event, a delivery or a
-    /// reminder, and for ever: also where its events were deleted. One that only answered does not. One that
-    /// comes into being while the pages are read may be missing.
-    ///
-    /// Any node may be asked. The entities of all kinds are gone through for it, so that a kind with few
-    /// among millions takes as long as all of them.
-    ///
-    /// # Errors
-    /// [`AskError::InvalidId`] where `after` cannot be a key; otherwise those of a command, as where a shard
-    /// does not answer within 5 seconds. The same page may always be asked for again.
     pub async fn keys<E: EventSourced>(
         &self,
         after: Option<&str>,
@@ -116,108 +138,126 @@ impl Node {
         Ok(search.keys)
     }
 
-    /// The node's own session, which [`lock`](Self::lock) and the like use. Its lease and its label are
-    /// those of [`NodeBuilder::session`].
+    /// Returns the node's own session, which [`lock`](Self::lock) and the related methods use.
+    /// [`NodeBuilder::session`] sets its lease duration and label.
     #[must_use]
     pub fn session(&self) -> &Session {
         self.sessions.own(&self.shared, &self.kinds, &self.session)
     }
 
-    /// Opens another session: with a lease of its own, and which ends by itself.
+    /// Opens an additional session, which has its own lease and ends independently.
     #[must_use]
     pub fn open_session(&self, options: SessionOptions) -> Session {
         self.sessions.open(&self.shared, &self.kinds, options)
     }
 
-    /// The lock of this name, for the node's own session. [Deadlocks](CoordinationError::Deadlock) are not
-    /// found in which this one takes part, as many tasks use it: whoever takes several locks at once had
-    /// better [open a session](Self::open_session) for that.
+    /// Returns the named lock for the node's own session.
+    ///
+    /// By default, [deadlocks](CoordinationError::Deadlock) that involve this session are not
+    /// detected, because many tasks share it. A task that holds several locks at once should [open
+    /// its own session](Self::open_session).
     ///
     /// # Errors
-    /// As [`Session::lock`].
+    ///
+    /// The same as for [`Session::lock`].
     pub fn lock(&self, name: &str) -> Result<Lock, CoordinationError> {
         self.session().lock(name)
     }
 
-    /// The semaphore of this name with so many permits, for the node's own session.
+    /// Returns the named semaphore with `permits` permits, for the node's own session.
     ///
     /// # Errors
-    /// As [`Session::semaphore`].
+    ///
+    /// The same as for [`Session::semaphore`].
     pub fn semaphore(&self, name: &str, permits: u32) -> Result<Semaphore, CoordinationError> {
         self.session().semaphore(name, permits)
     }
 
-    /// The barrier of this name for so many parties, for the node's own session.
+    /// Returns the named barrier for `parties` parties, for the node's own session.
     ///
     /// # Errors
-    /// As [`Session::barrier`].
+    ///
+    /// The same as for [`Session::barrier`].
     pub fn barrier(&self, name: &str, parties: u32) -> Result<Barrier, CoordinationError> {
         self.session().barrier(name, parties)
     }
 
-    /// The cluster that the node is in: for its status, and for what operators do.
+    /// Returns the node's cluster, if any, for status queries and operator actions.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
     }
 
-    /// The cluster's leader: who it is, and what only it does.
+    /// Returns the handle to the cluster leader, which identifies the leader and runs leader-only
+    /// work.
     #[must_use]
     pub fn leader(&self) -> &Leader {
         &self.leader
     }
 
-    /// Commands on several entities, of which all are carried out or none: see [`Transaction`].
+    /// Starts building a transaction, which executes commands on several entities atomically. See
+    /// [`Transaction`].
     pub fn transaction(&self) -> Transaction {
         Transaction::new(self.shared.clone())
     }
 
-    /// Has a [schedule](NodeBuilder::scheduled) count from now on, by the clock of the node that runs it. For
-    /// use where an occurrence was run while a clock was far ahead: no other is run before that time, as none
-    /// is run twice. Set the clocks right first: what was run ahead of its time comes again. False where the
-    /// schedule is not held up.
+    /// Resets a [schedule](NodeBuilder::scheduled) to count from now, by the clock of the node that
+    /// runs it. Returns false if the schedule was not blocked.
+    ///
+    /// Use this if an occurrence ran while a clock was far ahead. Because no occurrence runs twice,
+    /// the schedule is otherwise blocked until that time. Correct the clocks first. Occurrences
+    /// that ran ahead of their time will run again.
     ///
     /// # Errors
-    /// Those of a command to an entity.
+    ///
+    /// Fails like a command to an entity.
     pub async fn schedule_anew(&self, name: &str) -> Result<bool, AskError> {
         self.entity::<Schedules>(name)?.ask(CountAnew {}).await
     }
 
-    /// What became of the commands so far. The same is told about once a second, and at the end of a
-    /// shutdown, to the recorder of the [`metrics`](https://docs.rs/metrics) crate that is in force on the
-    /// node's threads: counters `duractor_commands_accepted_total`, `_replied_total`, `_rejected_total` and
-    /// `_dead_lettered_total`, gauges `duractor_commands_open`, `duractor_disk_full` (1 where the log gets no
-    /// more room), by `kind` `duractor_entities_active`, by `shard` `duractor_shard_commands_per_second`, and
-    /// `duractor_hottest_entity_commands_per_second`; all with the label `node` in a cluster.
+    /// Returns the counts of command outcomes so far.
+    ///
+    /// The node also publishes metrics about once a second, and at the end of a shutdown, to the
+    /// [`metrics`](https://docs.rs/metrics) recorder that is active on its threads. In a cluster,
+    /// all of them have the label `node`.
+    ///
+    /// - Counters: `duractor_commands_accepted_total`, `_replied_total`, `_rejected_total` and
+    ///   `_dead_lettered_total`.
+    /// - Gauges: `duractor_commands_open`, `duractor_disk_full` (1 if the log is out of disk
+    ///   space), `duractor_entities_active` by `kind`, `duractor_shard_commands_per_second` by
+    ///   `shard`, and `duractor_hottest_entity_commands_per_second`.
     #[must_use]
     pub fn ledger(&self) -> LedgerCounts {
         self.shared.ledger.counts()
     }
 
-    /// How many entities of a kind are in memory.
+    /// Returns the number of entities of a kind that are in memory.
     ///
     /// # Errors
-    /// [`AskError::NotRegistered`].
+    ///
+    /// Returns [`AskError::NotRegistered`] if the kind is not registered on this node.
     pub fn active<E: EventSourced>(&self) -> Result<usize, AskError> {
         Ok(find_kind::<E>(&self.kinds)?.active())
     }
 
-    /// First has [singletons](NodeBuilder::singleton) and schedules finish, while everything else goes on:
-    /// they have half of the builder's `shutdown_timeout`. In a cluster, hands this node's leaderships to
-    /// others, each once its shard's singletons have finished, so that its shards are served on at once; all
-    /// of them within `cluster.hand_over_ms` after that.
+    /// Shuts the node down gracefully. Returns once the shutdown is complete, even if another call
+    /// performed it.
     ///
-    /// Then its sessions end: who waits for a lock gives up, and who holds one hears it from
-    /// [`Guard::lost`](crate::Guard::lost) and has a second to give it back. What is held for longer is free
-    /// when its lease has run out.
+    /// 1. [Singletons](NodeBuilder::singleton) and schedules get half of the builder's
+    ///    `shutdown_timeout` to finish, while everything else keeps running. In a cluster, each of
+    ///    this node's leaderships is transferred once its shard's singletons have finished, so that
+    ///    the shard stays available. All transfers must complete within a further
+    ///    `cluster.hand_over_ms`.
+    /// 2. The node's sessions end. Tasks that wait for a lock get an error. Holders are notified
+    ///    through [`Guard::lost`](crate::Guard::lost) and have one second to release; anything held
+    ///    longer is freed when its lease expires.
+    /// 3. The node stops accepting commands, replies to all accepted ones, saves the snapshots that
+    ///    are due, stops the entities, and closes the journal and the snapshot store. Commands that
+    ///    do not finish within the rest of `shutdown_timeout` are rejected.
     ///
-    /// Then takes no more commands, answers every accepted one, saves the snapshots that are due, stops the
-    /// entities and closes journal and snapshot store. Commands that are not done within what is left of
-    /// the `shutdown_timeout` are refused. Returns when all that is done, also where another call did it.
-    ///
-    /// Wait for it in a task of its own, or at the end of `main`: where its future is dropped, the node stays half shut
-    /// down until it is called again. Singletons, schedules and the leader's handlers must not wait for it, as it waits
-    /// for them.
+    /// If the future is dropped, the node stays partly shut down until this method is called again,
+    /// so await it in its own task or at the end of `main`. Singletons, schedules and leader
+    /// handlers must not await it, because it waits for them.
     pub async fn shutdown(&self) {
         let began = Instant::now();
         let finish = self.shutdown_timeout / 2;
@@ -226,10 +266,10 @@ impl Node {
         if let (Some(cluster), true) = (&self.cluster, is_open) {
             cluster.step_down_as_configured().await;
         }
-        // Those that nobody could take over, or that are to stay.
+        // Wait for the singletons whose shards were not transferred to another node.
         for ending in &endings {
             if !ending.finished().await {
-                tracing::warn!("singletons did not finish in time");
+                tracing::warn!("singletons did not finish within the shutdown timeout");
             }
         }
         let left = self.shutdown_timeout.saturating_sub(began.elapsed().min(finish));
@@ -239,14 +279,16 @@ impl Node {
         if self.shared.close() {
             tracing::info!("the node is shutting down");
         }
-        // None begins any more.
+        // No singleton can start once the node is closed.
         drop(endings);
         self.close_all(false);
         if !self.shared.quiet(left).await {
-            tracing::warn!("the node was not quiet in time: what is left is refused");
+            tracing::warn!(
+                "commands did not finish within the shutdown timeout; rejecting the rest"
+            );
             self.close_all(true);
         }
-        // Ends the entities that are left; they answer their callers on the way.
+        // This stops the remaining entities, which reply to their callers as they stop.
         let _ = self.root.stop_and_wait(None, None).await;
         self.forget_all();
         self.shared.let_go();
@@ -259,7 +301,8 @@ impl Node {
         tracing::info!(ledger = ?self.ledger(), "the node is shut down");
     }
 
-    /// Tells all singletons to finish within a time. None begins until what is returned is dropped.
+    /// Asks all singletons to finish within a time limit. None starts until the returned guards are
+    /// dropped.
     fn end_singletons(&self, within: Duration) -> Vec<Ending> {
         let shards = (0..self.shared.journal.shards()).map(ShardId);
         let shards = shards.filter_map(|shard| self.shared.shard(shard));
@@ -275,10 +318,13 @@ impl Node {
         Ok(self)
     }
 
-    /// Ends the node at once and finishes nothing, as if the process died: for tests. Callers that
-    /// wait hear [`AskError::Lost`](crate::AskError::Lost) or
-    /// [`AskError::ShuttingDown`](crate::AskError::ShuttingDown). Side effects end at their next `await`;
-    /// tasks that the application spawned itself go on. The journal and the snapshot store stay open.
+    /// Stops the node immediately without finishing anything, as if the process had died. Intended
+    /// for tests.
+    ///
+    /// Waiting callers get [`AskError::Lost`](crate::AskError::Lost) or
+    /// [`AskError::ShuttingDown`](crate::AskError::ShuttingDown). Side effects are cancelled at
+    /// their next `await`, while tasks that the application spawned keep running. The journal and
+    /// the snapshot store stay open.
     pub async fn kill(&self) {
         self.shared.kill();
         let _ = self.root.kill_and_wait(None).await;

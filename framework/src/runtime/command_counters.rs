@@ -1,10 +1,10 @@
-//! The message ledger: every accepted command ends in exactly one way.
+//! Command counters. Every accepted command is counted in exactly one outcome.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::entity::erased_effect::Sent;
 
-/// Counts what became of commands. Cheap, so it is always on.
+/// Counters of command outcomes. They are cheap, so they are always enabled.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     accepted: AtomicU64,
@@ -13,24 +13,26 @@ pub(crate) struct Ledger {
     dead_lettered: AtomicU64,
 }
 
-/// What became of a node's commands so far. `accepted` is the sum of the other three once the node
-/// is shut down; before, the difference is under way.
+/// Counts of a node's commands by outcome.
+///
+/// Once the node has shut down, `accepted` equals the sum of the other three counts. Before that,
+/// the difference is the number of commands in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LedgerCounts {
-    /// Commands that were taken into an entity's mailbox.
+    /// The number of commands accepted into an entity's mailbox.
     pub accepted: u64,
-    /// Of these, how many were carried out and answered.
+    /// The number of accepted commands that were executed and replied to.
     pub replied: u64,
-    /// Of these, how many got a typed error.
+    /// The number of accepted commands that failed with a typed error.
     pub rejected: u64,
-    /// Of these, how many were answered (or refused) when the caller was gone. One on another node
-    /// counts as gone once its time is over.
+    /// The number of accepted commands whose caller had stopped waiting when the reply or error was
+    /// ready. A caller on another node counts as having stopped once its timeout expires.
     pub dead_lettered: u64,
 }
 
 impl LedgerCounts {
-    /// Commands that are accepted and not answered. Not negative, except in a count that was made
-    /// while commands were answered.
+    /// Returns the number of accepted commands that have not completed. Saturates at zero if
+    /// commands completed while the counts were being read.
     #[must_use]
     pub fn open(&self) -> u64 {
         self.accepted.saturating_sub(self.replied + self.rejected + self.dead_lettered)
@@ -52,7 +54,7 @@ impl Ledger {
     }
 
     pub(crate) fn counts(&self) -> LedgerCounts {
-        // `accepted` last: then it is never less than the others' sum.
+        // Load `accepted` last, so that it is never less than the sum of the others.
         let [replied, rejected, dead_lettered] =
             [&self.replied, &self.rejected, &self.dead_lettered].map(|n| n.load(Relaxed));
         LedgerCounts { accepted: self.accepted.load(Relaxed), replied, rejected, dead_lettered }

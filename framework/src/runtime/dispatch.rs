@@ -1,4 +1,4 @@
-//! Carries a command, as bytes, from one entity to another, wherever that is.
+//! Dispatch of encoded commands from one entity to another, on any node.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
     sharding::router::{Arrived, Outgoing, Way},
 };
 
-/// A command on its way.
+/// An encoded command in transit.
 struct Letter<'a> {
     shared: &'a Arc<Shared>,
     to: &'a EntityId,
@@ -32,13 +32,15 @@ struct Letter<'a> {
     way: Way,
 }
 
-/// Gives a command to an entity, and waits for what it answers: as
-/// [`encode_reply`](crate::encode_reply) makes it, or nothing where it is not known any more. While
-/// leadership moves it is tried again until the deadline: always what cannot have taken effect, and what
-/// may have where a repeat is harmless.
+/// Sends a command to an entity and waits for the reply.
+///
+/// The reply is in the format of [`encode_reply`](crate::encode_reply), or empty if it is no longer
+/// known. While leadership moves, the command is retried until the deadline: always if the attempt
+/// cannot have taken effect, and otherwise only if it is `repeatable`.
 ///
 /// # Errors
-/// As an ask.
+///
+/// Fails like an ask.
 pub(crate) async fn carry(
     shared: &Arc<Shared>,
     to: &EntityId,
@@ -50,10 +52,11 @@ pub(crate) async fn carry(
     Ok(reply)
 }
 
-/// The same for a command of the framework's own.
+/// Sends one of the framework's own commands, like [`carry`], and decodes the reply.
 ///
 /// # Errors
-/// As an ask.
+///
+/// Fails like an ask.
 pub(crate) async fn ask<C: Command>(
     shared: &Arc<Shared>,
     to: &EntityId,
@@ -65,11 +68,12 @@ pub(crate) async fn ask<C: Command>(
     decode_reply::<C>(&reply).map_err(AskError::Codec)
 }
 
-/// The same, and whether an earlier try may have taken effect, or may yet: then an answer that says no says it for
-/// the last try alone.
+/// Sends a command like [`ask`], and also returns whether an earlier attempt may have taken effect
+/// or still may. If so, a negative reply applies only to the last attempt.
 ///
 /// # Errors
-/// As an ask.
+///
+/// Fails like an ask.
 pub(crate) async fn ask_for_all<C: Command>(
     shared: &Arc<Shared>,
     to: &EntityId,
@@ -96,7 +100,7 @@ impl<'a> Letter<'a> {
         Self { shared, to, shard, call, options, deadline, way }
     }
 
-    /// The answer, and whether an earlier try may have taken effect.
+    /// Returns the reply, and whether an earlier attempt may have taken effect.
     async fn run(mut self) -> Result<(Bytes, bool), AskError> {
         loop {
             match self.attempt().await {
@@ -128,7 +132,7 @@ impl<'a> Letter<'a> {
         self.way.here();
         let (tell, told) = oneshot::channel();
         let reply = Away::new(self.to.clone(), move |answer| {
-            // Whoever stopped waiting asks again.
+            // A caller that stopped waiting will retry.
             let _ = tell.send(answer);
         });
         let Call { command, version, payload } = self.call.clone();

@@ -1,4 +1,4 @@
-//! References to entities: how commands get to them.
+//! Entity references, through which commands are sent.
 
 use std::{any::TypeId, future::IntoFuture, sync::Arc, time::Duration};
 
@@ -33,10 +33,12 @@ use crate::{
     support::task::{begin, deadline},
 };
 
-/// The wait between two attempts to make sure that this node has the newest events.
+/// The delay between attempts to confirm that this node has the newest events.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A reference to one entity, whether it is in memory or not. Cheap to clone.
+/// A reference to one entity, whether or not it is in memory. Cheap to clone.
+///
+/// Obtain one from [`Node::entity`](crate::Node::entity).
 pub struct EntityRef<E: EventSourced> {
     pub(crate) kind: Arc<Kind<E>>,
     pub(crate) id: EntityId,
@@ -49,20 +51,22 @@ impl<E: EventSourced> Clone for EntityRef<E> {
 }
 
 impl<E: EventSourced> EntityRef<E> {
-    /// The entity of a kind with this key.
+    /// Returns a reference to the entity of kind `E` with this key.
     pub(crate) fn find(kinds: &Kinds, key: &str) -> Result<Self, AskError> {
         let kind = find_kind::<E>(kinds)?;
         Ok(Self { kind, id: EntityId::new(E::KIND, key)? })
     }
 
-    /// Which entity this is.
+    /// Returns the entity's id.
     #[must_use]
     pub fn id(&self) -> &EntityId {
         &self.id
     }
 
-    /// Which node runs the entity now, as far as this one knows: `None` while no leader of its shard is
-    /// known here. Commands find their way without it; it may be out of date when it is returned.
+    /// Returns the node that runs the entity, or `None` if this node knows no leader for its shard.
+    ///
+    /// The result may already be out of date. It is not needed to send commands, which are routed
+    /// automatically.
     #[must_use]
     pub fn owner(&self) -> Option<NodeId> {
         let shared = &self.kind.shared;
@@ -76,14 +80,32 @@ impl<E: EventSourced> EntityRef<E> {
 
     /// Sends a command and waits for the reply: `entity.ask(Add { by: 2 }).await?`.
     ///
-    /// The reply comes once everything that it depends on is committed. The command is sent when the
-    /// result is awaited (or turned into a future); [`Ask`] has what can be said beside it.
+    /// The command is sent when the returned [`Ask`] is awaited or converted into a future. Use its
+    /// methods to set options first. The reply arrives once everything that it depends on is
+    /// committed.
     ///
-    /// In a cluster any node may be asked: the command goes to the node that runs the entity, and
-    /// while leadership moves it is tried again within the time that the caller gave. What may have
-    /// taken effect is tried again only with a [`request_id`](Ask::request_id); without one the
-    /// caller hears an error whose [`effect`](AskError::effect) is unknown.
-    #[must_use = "the command is sent when this is awaited"]
+    /// In a cluster, you can call this on any node. The command is routed to the node that runs the
+    /// entity, and is retried within the timeout while leadership moves. An attempt that may have
+    /// taken effect is retried only if the command has a [`request_id`](Ask::request_id). Otherwise
+    /// the caller receives an error whose [`effect`](AskError::effect) is unknown.
+    ///
+    /// # Errors
+    ///
+    /// Awaiting the result can fail with any [`AskError`]. Use [`AskError::effect`] to check
+    /// whether the command may have taken effect, and [`AskError::may_pass`] to decide whether to
+    /// retry. Common errors are:
+    ///
+    /// - [`AskError::Busy`] or [`AskError::NodeBusy`] if too many commands are pending
+    ///   (backpressure).
+    /// - [`AskError::Timeout`] if no reply arrived in time.
+    /// - [`AskError::Unavailable`] if the shard cannot be served, for example without a quorum.
+    /// - [`AskError::Crashed`] if the handler panicked.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops waiting and retrying, but does not withdraw a command that was
+    /// already sent. It may still take effect.
+    #[must_use = "the command is not sent until this is awaited"]
     pub fn ask<C: Command>(&self, command: C) -> Ask<E, C>
     where
         E: Handle<C>,
@@ -92,15 +114,32 @@ impl<E: EventSourced> EntityRef<E> {
         Ask { entity: self.clone(), command, timeout, options: Options::default() }
     }
 
-    /// Sends a command and does not wait. Where this node runs the entity, it was taken into the mailbox when
-    /// this returns; otherwise it is on its way to the node that does, within the
-    /// [`ask_timeout`](crate::EntitySettings::ask_timeout). What became of it is logged where it was refused:
-    /// as when the shard is handed over while it still waits here, or too many entities are to be read before
-    /// its own. What must not be lost is asked or [delivered](crate::Effect::deliver). So is what has
-    /// megabytes: commands that are told go in their order, and heartbeats of shards wait behind long ones.
+    /// Sends a command without waiting for a reply. Delivery is at most once.
+    ///
+    /// `Ok` means that the command is in the local mailbox, or is being forwarded to the shard's
+    /// owner within the [`ask_timeout`](crate::EntitySettings::ask_timeout). It can still be
+    /// rejected later, for example if the shard is handed off while the command is queued, or if
+    /// too many entities are waiting to recover before this one. Such a rejection is only logged.
+    ///
+    /// Use [`ask`](Self::ask) or [`Effect::deliver`](crate::Effect::deliver) if the command must
+    /// not be lost. Use them for multi-megabyte commands too: commands sent with `tell` are
+    /// transmitted in order, so large ones delay shard heartbeats.
     ///
     /// # Errors
-    /// [`AskError::Busy`] and the like, where it was not taken; nothing has happened then.
+    ///
+    /// Returns an error if the command was not accepted, such as [`AskError::Busy`] when the
+    /// mailbox is full. The command has then had no effect.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use duractor::prelude::*;
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/code/counter.rs"));
+    /// # fn example(node: &Node) -> Result<(), AskError> {
+    /// node.entity::<Counter>("visits")?.tell(Add(1))?;
+    /// # Ok(()) }
+    /// # fn main() {}
+    /// ```
     pub fn tell<C: Command>(&self, command: C) -> Result<(), AskError>
     where
         E: Handle<C>,
@@ -110,7 +149,7 @@ impl<E: EventSourced> EntityRef<E> {
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else { return Ok(self.kind.offer(&self.id, told(command))?) };
         let unattended = router.unattended()?;
-        // Timers need a runtime, and who tells may have none, as a thread of the application's.
+        // Timers need a runtime, and the caller may be an application thread without one.
         let without = tokio::runtime::Handle::try_current().is_err();
         let _runtime = without.then(|| self.kind.shared.runtime.enter());
         let mut ask = self.ask(command);
@@ -119,25 +158,31 @@ impl<E: EventSourced> EntityRef<E> {
         Ok(())
     }
 
-    /// The entity's committed events with sequence numbers from `from` (the first has 1), at most
-    /// `max` of them: for an audit trail, say. All that are returned are in memory at once, so ask
-    /// for a long history page by page, each from the number after the last one's; a page with fewer
-    /// than `max` is the last. It has more only where an upcaster made several events of its last one.
-    /// Events that were deleted are left out. Reads the journal and does not bring the entity into
-    /// memory.
+    /// Returns up to `max` of the entity's committed events, starting at sequence number `from`.
+    /// The first event has number 1.
     ///
-    /// In a cluster a node that has a replica of the shard reads its own, once that has everything that was
-    /// committed before the call; any other asks the node that runs the entity.
+    /// Use it for an audit trail, for example. It reads the journal and does not load the entity
+    /// into memory. Deleted events are omitted.
+    ///
+    /// All returned events are held in memory at once, so read a long history in pages, starting
+    /// each page after the last sequence number of the previous one. A page with fewer than `max`
+    /// events is the last. A page exceeds `max` only if an upcaster split its last event into
+    /// several.
+    ///
+    /// In a cluster, a node with a replica of the shard reads locally, once that replica has
+    /// everything committed before the call. Any other node queries the node that runs the entity.
     ///
     /// # Errors
-    /// [`AskError::Journal`] where they cannot be read, [`AskError::Codec`] where one does not
-    /// decode; [`AskError::Unavailable`] and the like where this node could not make sure within the
-    /// [`ask_timeout`](crate::EntitySettings::ask_timeout) that it has the newest ones.
+    ///
+    /// - [`AskError::Journal`] if the events cannot be read.
+    /// - [`AskError::Codec`] if an event cannot be decoded.
+    /// - [`AskError::Unavailable`] or a similar error if this node could not confirm within the
+    ///   [`ask_timeout`](crate::EntitySettings::ask_timeout) that it has the newest events.
     pub async fn history(&self, from: Seq, max: u64) -> Result<Vec<Recorded<E::Event>>, AskError> {
         read(self.records(from).await?, max).await
     }
 
-    /// What [`history`](Self::history) is made from, with the framework's own events.
+    /// Returns the records behind [`history`](Self::history), including the framework's own events.
     pub(crate) async fn records(&self, from: Seq) -> Result<Records, AskError> {
         let shared = &self.kind.shared;
         let shard = self.id.shard(shared.journal.shards());
@@ -157,7 +202,8 @@ impl<E: EventSourced> EntityRef<E> {
                 }
             };
             let made_sure = timeout_at(give_up, make_sure).await.unwrap_or_else(|_| {
-                let reason = "the journal did not confirm in time what is newest".to_owned();
+                let reason =
+                    "timed out waiting for the journal to confirm the newest events".to_owned();
                 Err(AskError::Unavailable { shard, reason })
             });
             match made_sure {
@@ -172,33 +218,39 @@ impl<E: EventSourced> EntityRef<E> {
         }
     }
 
-    /// What the entity has yet to do without being called: deliveries, reminders; and which deliveries
-    /// were given up. Brings the entity into memory. Any node may be asked.
+    /// Returns the entity's pending deliveries and reminders, and its dead-lettered deliveries.
+    ///
+    /// Loads the entity into memory. Can be called on any node.
     ///
     /// # Errors
-    /// As a command.
+    ///
+    /// Fails like [`ask`](Self::ask).
     pub async fn follow_ups(&self) -> Result<FollowUps, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::follow_ups(&self.kind.shared, &self.id, until).await
     }
 
-    /// Ends the entity's quarantine: the next command recovers it anew. For use once the cause is mended, as
-    /// when the events were repaired from elsewhere. False where it is not quarantined. Any node may be
-    /// asked.
+    /// Clears the entity's quarantine, so that the next command recovers it again. Returns `false`
+    /// if it was not quarantined.
+    ///
+    /// Call this once the cause is fixed, for example after the events were repaired from another
+    /// copy. Can be called on any node.
     ///
     /// # Errors
-    /// As a command.
+    ///
+    /// Fails like [`ask`](Self::ask).
     pub async fn release(&self) -> Result<bool, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::release(&self.kind.shared, &self.id, until).await
     }
 
-    /// [`history`](Self::history) as far as this node has it, whoever owns the entity: the newest
-    /// events may be missing.
+    /// Returns the entity's [`history`](Self::history) from this node's journal, regardless of
+    /// which node owns the entity. The newest events may be missing.
     ///
     /// # Errors
-    /// [`AskError::Journal`] where they cannot be read, [`AskError::Codec`] where one does not
-    /// decode.
+    ///
+    /// - [`AskError::Journal`] if the events cannot be read.
+    /// - [`AskError::Codec`] if an event cannot be decoded.
     pub async fn local_history(
         &self,
         from: Seq,
@@ -208,14 +260,15 @@ impl<E: EventSourced> EntityRef<E> {
     }
 }
 
-/// A request id that no other command has.
+/// Generates a random, unique request id.
 pub(crate) fn draw_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
-    // It is neither empty nor too long.
+    // Cannot fail: the id is neither empty nor too long.
     RequestId::new(&format!("{:016x}{:016x}", entropy.next_u64(), entropy.next_u64())).ok()
 }
 
-/// A command that is about to be sent: await it.
-#[must_use = "the command is sent when this is awaited"]
+/// A command that has not been sent yet, returned by [`EntityRef::ask`]. Set any options, then
+/// await it to send the command and receive the reply.
+#[must_use = "the command is not sent until this is awaited"]
 pub struct Ask<E: EventSourced, C: Command> {
     entity: EntityRef<E>,
     command: C,
@@ -224,52 +277,61 @@ pub struct Ask<E: EventSourced, C: Command> {
 }
 
 impl<E: Handle<C>, C: Command> Ask<E, C> {
-    /// Makes the command safe to retry: a repeat with the same request id gets the first reply and
-    /// changes nothing, across restarts too. Only commands that wrote events are remembered so. One that
-    /// wrote none and had side effects or timers is known until its entity leaves memory, as when the shard
-    /// moves; one that only answered is simply handled again.
+    /// Sets an idempotency key that makes the command safe to retry. A retry with the same request
+    /// id receives the original reply and changes nothing, even across restarts.
     ///
-    /// Where the kind's [`dedup_count`](crate::EntitySettings::dedup_count) is 0, nothing is remembered, and
-    /// what may have taken effect is not tried again.
+    /// Only commands that wrote events are remembered durably. A command that wrote none but had
+    /// side effects or timers is remembered until its entity is removed from memory, for example
+    /// when the shard moves. A command that only replied is handled again.
+    ///
+    /// If the kind's [`dedup_count`](crate::EntitySettings::dedup_count) is 0, nothing is
+    /// remembered, and an attempt that may have taken effect is not retried.
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.options.request_id = Some(id);
         self
     }
 
-    /// [`request_id`](Self::request_id) with an id of its own. In a cluster, a try that was lost with a node
-    /// or a link is repeated for as long as the caller's [`timeout`](Self::timeout) lasts, and the command
-    /// takes effect once. After that, only a caller that chose the id can ask again.
+    /// Sets a generated [`request_id`](Self::request_id), which enables automatic retries.
+    ///
+    /// In a cluster, an attempt lost with a node or a link is retried until the
+    /// [`timeout`](Self::timeout) expires, and the command takes effect once. To retry safely after
+    /// the timeout, choose the id yourself instead.
     pub fn once(mut self) -> Self {
         self.options.request_id = draw_request_id(&*self.entity.kind.shared.env.entropy);
         self
     }
 
-    /// How long to wait, in place of
-    /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout). A command that is still
-    /// in the mailbox then is dropped.
+    /// Sets how long to wait for the reply. Defaults to
+    /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout).
+    ///
+    /// A command that is still in the mailbox when the timeout expires is dropped.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Reads at the shard's owner on the owner's lease alone: without it a read also waits until the
-    /// journal has confirmed that the node still leads. The answer is the newest as long as clocks run at one
-    /// rate and the process did not stand still; otherwise it may be as old as that took. On one node, and for
-    /// commands that write, it changes nothing.
+    /// Allows the shard's owner to serve a read on its lease alone, without waiting for the journal
+    /// to confirm that it still leads.
+    ///
+    /// The reply is up to date provided that clocks run at the same rate and the process was not
+    /// paused. Otherwise it can be stale by the length of the drift or pause. This option has no
+    /// effect on a single node or on commands that write.
     pub fn lease_read(mut self) -> Self {
         self.options.lease_read = true;
         self
     }
 
-    /// Asks this node's own replica of the shard, whoever owns it: the answer may be old, and says how old
-    /// by the entity's revision. Nothing is sent to another node, so this also works where no quorum can be
-    /// reached. The command's handler may only look; see [`AskStale`].
+    /// Reads from this node's own replica of the shard, regardless of which node owns it.
+    ///
+    /// The reply may be stale, and comes with the revision that it reflects. Nothing is sent to
+    /// another node, so this works even without a quorum. The command's handler must be read-only;
+    /// see [`AskStale`].
     pub fn stale(self) -> AskStale<E, C> {
         AskStale { ask: self }
     }
 
-    /// Refuses the command where the entity is not at this revision:
-    /// [`AskError::RevisionMismatch`].
+    /// Executes the command only if the entity is at this revision. Otherwise the command fails
+    /// with [`AskError::RevisionMismatch`].
     pub fn expected_revision(mut self, revision: Seq) -> Self {
         self.options.expected_revision = Some(revision);
         self
@@ -280,7 +342,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
     type Output = Result<C::Reply, AskError>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    /// Sends the command; the future waits for the reply.
+    /// Sends the command and returns a future that waits for the reply.
     fn into_future(self) -> Self::IntoFuture {
         let Ask { entity: EntityRef { kind, id }, command, timeout, mut options } = self;
         let deadline = deadline(timeout);
@@ -293,26 +355,30 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
     }
 }
 
-/// What a replica answered.
+/// A reply from the local replica, which may be out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stale<R> {
     /// The handler's reply.
     pub reply: R,
-    /// The revision that it saw. The entity may be further.
+    /// The revision that the handler saw. The entity may have advanced since.
     pub revision: Seq,
 }
 
-/// A question to this node's replica: await it, as in `entity.ask(Get).stale().await?`.
+/// A read from this node's replica. Await it, as in `entity.ask(Get).stale().await?`.
 ///
-/// The answer is of a state that the entity had, and never of one that is not committed. It includes what
-/// this node has applied when the question comes. Two questions at one node see states in their order; at two
-/// nodes they may not.
+/// The reply reflects a committed state that the entity actually had, including everything that
+/// this node had applied when the read arrived. Successive reads on one node are monotonic; reads
+/// on different nodes may not be.
 ///
 /// # Errors
-/// [`AskError::NotARead`] where the handler wants an event, a timer or anything else than to answer;
-/// [`AskError::Unavailable`] where this node has no replica of the shard, or lacks a snapshot. None of
-/// them has any effect.
-#[must_use = "the command is sent when this is awaited"]
+///
+/// - [`AskError::NotARead`] if the handler does anything other than reply, such as persisting an
+///   event or setting a timer.
+/// - [`AskError::Unavailable`] if this node has no replica of the shard, or lacks a required
+///   snapshot.
+///
+/// A failed read has no effect.
+#[must_use = "the command is not sent until this is awaited"]
 pub struct AskStale<E: EventSourced, C: Command> {
     ask: Ask<E, C>,
 }
@@ -329,7 +395,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
             kind.shared.check_open()?;
             let shard = id.shard(kind.shared.journal.shards());
             if !kind.shared.journal.has_replica(shard) {
-                let reason = "this node has no replica of it".to_owned();
+                let reason = "this node has no replica of the shard".to_owned();
                 return Err(AskError::Unavailable { shard, reason });
             }
             let (reply, answered) = oneshot::channel();
@@ -346,7 +412,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
     }
 }
 
-/// Sends a command whose reply nobody waits for. What became of it is logged where it was refused.
+/// Sends a command in the background and logs any failure.
 pub(crate) fn send_off<C: Command>(
     entity: EntityId,
     sent: BoxFuture<'static, Result<C::Reply, AskError>>,
@@ -355,7 +421,7 @@ pub(crate) fn send_off<C: Command>(
     let sent = async move {
         let _unattended = unattended;
         if let Err(error) = sent.await {
-            tracing::warn!(%entity, command = C::NAME, %error, "a command was not carried out");
+            tracing::warn!(%entity, command = C::NAME, %error, "command sent with `tell` failed");
         }
     };
     begin(sent.boxed());
@@ -363,7 +429,7 @@ pub(crate) fn send_off<C: Command>(
 
 type Answer<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
 
-/// Puts a command into its entity's mailbox on this node.
+/// Puts a command in its entity's mailbox on this node.
 fn offer<E: Handle<C>, C: Command>(
     kind: &Arc<Kind<E>>,
     id: &EntityId,
@@ -388,7 +454,7 @@ async fn answer<R>(
     }
 }
 
-/// A command on a node of a cluster: it goes to the shard's leader, wherever that is.
+/// A command that is being routed to its shard's leader in a cluster.
 struct Routed<E: EventSourced> {
     kind: Arc<Kind<E>>,
     id: EntityId,
@@ -400,7 +466,8 @@ struct Routed<E: EventSourced> {
 }
 
 impl<E: EventSourced> Routed<E> {
-    /// Sends it at once where this node runs the entity, so that commands keep their order.
+    /// Starts routing. If this node runs the entity, the command is enqueued immediately to
+    /// preserve command order.
     fn begin<C: Command>(
         kind: Arc<Kind<E>>,
         router: Arc<Router>,
@@ -413,13 +480,15 @@ impl<E: EventSourced> Routed<E> {
     {
         let shard = id.shard(kind.shared.journal.shards());
         let payload = command.encode();
-        // What does not encode is refused everywhere, so that the caller hears of nothing that was carried out.
+        // Reject an unencodable command even locally, so that an encoding error always means that
+        // it was not executed.
         let here = payload.is_ok() && kind.owns(shard);
         let first = here.then(|| offer(&kind, &id, command, options.clone()));
         Box::pin(async move {
             check_known::<E, C>()?;
             let payload = payload.map_err(AskError::Codec)?;
-            // Without a window a repeat is carried out again. The framework's own entities need none.
+            // Without a deduplication window, a retry is executed again. The framework's own
+            // entities need no window.
             let knows_repeats = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
             let repeatable = options.request_id.is_some() && knows_repeats;
             let way = Way::new(Some(router), shard, repeatable, deadline);
@@ -454,7 +523,7 @@ impl<E: EventSourced> Routed<E> {
         answer(sent?, &self.id, self.deadline).await
     }
 
-    /// Another try, wherever the entity is now.
+    /// Makes another attempt on the node that currently runs the entity.
     async fn again<C: Command>(&mut self) -> Result<C::Reply, AskError>
     where
         E: Handle<C>,
@@ -476,17 +545,19 @@ impl<E: EventSourced> Routed<E> {
 }
 
 impl SideContext {
-    /// An entity of this node, as [`Node::entity`](crate::Node::entity).
+    /// Returns a reference to an entity, like [`Node::entity`](crate::Node::entity).
     ///
     /// # Errors
-    /// As there; [`AskError::ShuttingDown`] where the node is gone.
+    ///
+    /// Fails like [`Node::entity`](crate::Node::entity), or with [`AskError::ShuttingDown`] if the
+    /// node has been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
         EntityRef::find(&kinds, key)
     }
 }
 
-/// The kind that was registered for a type.
+/// Returns the registry of the entity kind `E`.
 pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<Kind<E>>, AskError> {
     let kind = kinds.get(&TypeId::of::<E>()).and_then(|kind| kind.clone().downcast().ok());
     kind.ok_or(AskError::NotRegistered { kind: E::KIND })

@@ -7,91 +7,96 @@ use duractor_snapshot::SnapshotError;
 
 use crate::{cluster::ClusterError, codec::SchemaError};
 
-/// Why a node does not start. [`NodeError::effect`] says whether something was written.
+/// The reason why a node failed to start. [`NodeError::effect`] reports whether anything may have
+/// been written.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// A kind, or the name of a singleton, a schedule or a projection, is not allowed.
+    /// The name of an entity kind, singleton, schedule or projection is invalid.
     #[error(transparent)]
     InvalidId(#[from] InvalidId),
-    /// Two entities were registered under one kind.
+    /// Two entity types were registered with the same kind.
     #[error("the kind {kind:?} was registered twice")]
     DuplicateKind {
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
     },
-    /// The kind's name is the framework's.
-    #[error("the kind {kind:?} is taken: those that begin with `duractor.` are the framework's")]
+    /// The kind's name is reserved for the framework.
+    #[error(
+        "the kind {kind:?} is reserved: names starting with `duractor.` belong to the framework"
+    )]
     ReservedKind {
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
     },
-    /// Two singletons, schedules or projections have one name.
+    /// Two singletons, schedules or projections have the same name.
     #[error("the singleton {name:?} was added twice")]
     DuplicateSingleton {
-        /// The name.
+        /// The event or command name.
         name: String,
     },
-    /// A schedule's expression is none, or names a time that never comes.
-    #[error("the schedule {name:?}: {expression:?} is no cron expression: {reason}")]
+    /// A schedule's cron expression is invalid or never matches.
+    #[error("schedule {name:?} has an invalid cron expression {expression:?}: {reason}")]
     InvalidSchedule {
-        /// The schedule's name.
+        /// Returns the schedule's name.
         name: String,
-        /// What it was given.
+        /// The cron expression.
         expression: String,
-        /// What is wrong with it.
+        /// The reason why the expression is invalid.
         reason: String,
     },
-    /// A projection is of a kind of entity that the node does not have.
-    #[error("the projection {name:?} is of the kind {kind:?}, which is not registered")]
+    /// A projection reads an entity kind that is not registered on the node.
+    #[error("the projection {name:?} reads the kind {kind:?}, which is not registered")]
     ProjectionWithoutKind {
         /// The projection's name.
         name: &'static str,
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
     },
-    /// A projection would miss events, and not know it: its kind deletes them, as one with durable state does.
-    #[error("the projection {name:?} would miss events, as the kind {kind:?} deletes them")]
+    /// A projection would silently miss events, because its entity kind deletes them, as
+    /// durable-state entities do.
+    #[error("the projection {name:?} would miss events, because the kind {kind:?} deletes them")]
     ProjectionOfDeleted {
         /// The projection's name.
         name: &'static str,
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
     },
-    /// Two handlers of the leader take one command.
-    #[error("two handlers of the leader take {name:?}")]
+    /// Two leader handlers were registered for the same command.
+    #[error("two leader handlers were registered for {name:?}")]
     DuplicateHandler {
         /// The command's name.
         name: &'static str,
     },
-    /// Names or versions of a kind's events or commands do not fit together.
-    #[error("the {what} of {kind:?}: {error}")]
+    /// The names or versions of a kind's events or commands are invalid or conflict.
+    #[error("invalid {what} of the kind {kind:?}: {error}")]
     Schemas {
-        /// The kind.
+        /// The entity kind.
         kind: &'static str,
         /// `"events"` or `"commands"`.
         what: &'static str,
-        /// What is wrong.
+        /// The underlying error.
         error: SchemaError,
     },
-    /// The journal did not open.
+    /// The journal could not be opened.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The snapshot store did not open.
+    /// The snapshot store could not be opened.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
-    /// The node is not in its cluster, or not ready in time.
+    /// The node could not join its cluster, or did not become ready in time.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// An actor of the node did not start.
-    #[error("an actor of the node did not start: {reason}")]
+    /// One of the node's actors failed to start.
+    #[error("an actor of the node failed to start: {reason}")]
     Actor {
-        /// Why.
+        /// The reason why the shard is unavailable.
         reason: String,
     },
 }
 
-/// Its text: this is what `unwrap`, and a `main` that returns it, print.
+/// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable
+/// message.
 impl fmt::Debug for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -99,8 +104,8 @@ impl fmt::Debug for NodeError {
 }
 
 impl NodeError {
-    /// Whether something was written: a cluster may have taken the node in, or may have been formed, before it
-    /// went wrong.
+    /// Returns whether anything may have been written. The node may have joined or formed a cluster
+    /// before the failure.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {

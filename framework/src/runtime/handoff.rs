@@ -1,4 +1,4 @@
-//! What the cluster asks of a node's entities before it changes a group that this node leads.
+//! The runtime's hooks, which the cluster calls before it changes a group that this node leads.
 
 use std::{
     any::Any,
@@ -23,14 +23,14 @@ use crate::{
     sharding::{router::MAX_READY, singleton_tracker::Ending},
 };
 
-/// After a hand-over the journal says who leads within this time.
+/// The time within which the journal reports the new leader after a handoff.
 const SAID: Duration = Duration::from_millis(20);
 
-/// A node's entities, as the cluster sees them.
+/// The cluster's view of a node's entities.
 pub(crate) struct Entities {
     shared: Weak<Shared>,
     kinds: Weak<Vec<Arc<dyn AnyKind>>>,
-    /// How many hand-overs there were.
+    /// The number of handoffs so far.
     hand_overs: AtomicU64,
 }
 
@@ -40,12 +40,12 @@ impl Entities {
         Self { shared, kinds, hand_overs: AtomicU64::new(0) }
     }
 
-    /// The node, unless it is shutting down.
+    /// Returns the node's context, unless the node is shutting down.
     fn shared(&self) -> Option<Arc<Shared>> {
         self.shared.upgrade().filter(|shared| shared.refusal().is_none())
     }
 
-    /// Has the next owner read the entities that are used most, so that they start soon there.
+    /// Asks the next owner to preload the most-used entities, so that they start quickly there.
     async fn make_ready(&self, shared: &Shared, shard: ShardId, to: Member) {
         let (Some(router), Some(kinds)) = (&shared.router, self.kinds.upgrade()) else { return };
         let millis = shared.millis(Instant::now());
@@ -90,20 +90,22 @@ impl Tenant for Entities {
         finish: Duration,
     ) -> BoxFuture<'static, Box<dyn Any + Send>> {
         Box::pin(async move {
-            // Also while the node shuts down: singletons may be using the time that they have.
+            // This also runs during shutdown, when singletons may still be using their grace
+            // period.
             let Some(shared) = self.shared.upgrade() else { return Box::new(()) as _ };
             let Some(Shard { runs, .. }) = shared.shard(shard) else { return Box::new(()) as _ };
             let ending = runs.end(finish);
             let ready = self.make_ready(&shared, shard, to);
             let ((), finished) = join(ready, ending.finished()).await;
             if !finished {
-                tracing::warn!(%shard, "singletons did not finish in time, and are dropped");
+                tracing::warn!(%shard, "singletons did not finish before the handoff deadline \
+                                        and will be aborted");
             }
             let number = self.hand_overs.fetch_add(1, Relaxed);
             let (done, stopped) = oneshot::channel();
             shared.tell_follower(Told::HandOver { number, shard, to, done });
             let goes_on = HandOver { shared: self.shared.clone(), number, shard, _ending: ending };
-            // A node that is down runs nothing.
+            // An error means that the node is down and runs nothing.
             let _ = stopped.await;
             Box::new(goes_on) as _
         })
@@ -121,7 +123,7 @@ impl Tenant for Entities {
     }
 }
 
-/// A hand-over that goes on until this is dropped.
+/// A guard that ends the handoff when dropped.
 struct HandOver {
     shared: Weak<Shared>,
     number: u64,

@@ -1,4 +1,4 @@
-//! An entity's history: the events that made its state, as the journal has them.
+//! An entity's history: the events that produced its state, as stored in the journal.
 
 use duractor_journal::{EntityId, EventRecord, Journal, ReplayRange, RequestId, Seq, Timestamp};
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
@@ -8,42 +8,45 @@ use crate::{
     entity::{error::AskError, system_state::is_reserved},
 };
 
-/// An event as it was written: see [`EntityRef::history`](crate::EntityRef::history).
+/// A stored event with its metadata. Returned by [`EntityRef::history`](crate::EntityRef::history).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recorded<V> {
-    /// Its sequence number. Where an upcaster makes several events of an old one, they share it.
+    /// The event's sequence number. Events that an upcaster produced from one stored event share
+    /// it.
     pub seq: Seq,
-    /// When it happened, by the clock of the node that wrote it.
+    /// The time of the event, by the clock of the node that wrote it.
     pub timestamp: Timestamp,
-    /// The request id of the command that wrote it: on the last event of that command.
+    /// The request id of the command that wrote the event. Set only on that command's last event.
     pub request_id: Option<RequestId>,
-    /// The event, brought up to the newest version of its schema.
+    /// The event, upcast to the newest version of its schema.
     pub event: V,
 }
 
-/// An entity's committed records, in pieces.
+/// A stream of an entity's committed records, in batches.
 pub(crate) type Records = BoxStream<'static, Result<Vec<EventRecord>, AskError>>;
 
-/// The records that this node has.
+/// Streams the entity's records from this node's journal.
 pub(crate) fn records(journal: &dyn Journal, entity: &EntityId, from: Seq) -> Records {
-    // The journal would count the framework's events, too, of which there may be any number in a row.
+    // Pass no limit: the journal would also count the framework's events, and any number of those
+    // can occur in a row.
     journal.replay(entity, ReplayRange::from(from)).map_err(AskError::Journal).boxed()
 }
 
-/// Reads events until there are `max`, or no more.
+/// Reads events until it has `max` of them or the stream ends.
 pub(crate) async fn read<V: Event>(
     mut chunks: Records,
     max: u64,
 ) -> Result<Vec<Recorded<V>>, AskError> {
     let mut events: Vec<Recorded<V>> = Vec::new();
-    // The log entry that the last of them is from.
+    // The log entry of the last event read.
     let mut entry = None;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
             let (at, is_kept) = (Some(record.position.index()), is_reserved(&record.event.name));
             if is_kept && at == entry {
-                // What the framework keeps is its own. But it comes last, and the request is with the last.
-                // Where the event has one, this is of a later command that is in the same entry.
+                // Framework events are hidden, but they come last in a batch, and the last event
+                // carries the request id. If the user event already has one, this record belongs to
+                // a later command in the same entry.
                 if let (Some(last), Some(request)) = (events.last_mut(), record.request) {
                     last.request_id.get_or_insert(request.id);
                 }
@@ -51,7 +54,8 @@ pub(crate) async fn read<V: Event>(
                 return Ok(events);
             } else if !is_kept {
                 let known = events.len();
-                // All that an old event became: the next page begins after its number.
+                // Include every event that the record upcasts to, because the next page starts
+                // after its sequence number.
                 events.extend(decode(record)?);
                 entry = if events.len() > known { at } else { entry };
             }

@@ -1,10 +1,10 @@
-//! Which entities have been idle, and for how long, without a timer for each and without touching
-//! anything per command.
+//! Idle tracking for entities, without a timer per entity or any update to shared structures per
+//! command.
 //!
-//! Every active entity has one entry, under the time at which it was last known to be used. That
-//! time is looked at again only when the entry is the oldest: an entity that was used since goes back
-//! under its newer time. So the oldest entry whose time is still true is the one that was idle
-//! longest.
+//! Each active entity has one entry, keyed by the time at which it was last known to be used. That
+//! time is rechecked only when the entry becomes the oldest; an entity that has been used since is
+//! reinserted with its newer time. The oldest entry whose time is still accurate is therefore the
+//! longest-idle entity.
 
 use std::{
     collections::BTreeMap,
@@ -14,33 +14,34 @@ use std::{
     },
 };
 
-/// What an entity keeps for this. All times are in milliseconds.
+/// The usage data of one entity. All times are in milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// When it was last used.
+    /// The time of the last use.
     used: AtomicU64,
-    /// Its entry, if its number is not zero. Changed under the lock around [`Idle`].
+    /// The key of the entity's entry, valid if `number` is not zero. Modified under the lock around
+    /// [`Idle`].
     recorded: AtomicU64,
     number: AtomicU64,
-    /// How much it was used of late: uses, halved with every [`AGE_MS`], and above them the time of
-    /// the last halving in these units.
+    /// The recent use count, halved every [`AGE_MS`], in the low 32 bits. The high bits hold the
+    /// time of the last halving in units of `AGE_MS`.
     heat: AtomicU64,
 }
 
-/// The half-life of uses, in milliseconds.
+/// The half-life of the use count, in milliseconds.
 const AGE_MS: u64 = 8192;
-/// So many of those that were idle longest are compared by their use.
+/// The number of longest-idle entities whose use counts are compared.
 const SAMPLE: usize = 8;
 
 impl Usage {
-    /// It is used. Called by one task at a time.
+    /// Records a use. Must be called by one task at a time.
     pub(crate) fn touch(&self, now: u64) {
         self.used.store(now, Relaxed);
         let heat = (self.heat(now) + 1).min(u64::from(u32::MAX));
         self.heat.store((now / AGE_MS) << 32 | heat, Relaxed);
     }
 
-    /// How much it was used of late.
+    /// Returns the decayed use count.
     pub(crate) fn heat(&self, now: u64) -> u64 {
         let heat = self.heat.load(Relaxed);
         let halvings = (now / AGE_MS).saturating_sub(heat >> 32).min(32);
@@ -52,14 +53,14 @@ impl Usage {
     }
 }
 
-/// Something whose use is watched.
+/// An item whose usage is tracked.
 pub(crate) trait Used {
     fn usage(&self) -> &Usage;
 }
 
-/// The entities of one kind by idleness.
+/// The entities of one kind, ordered by idle time.
 pub(crate) struct Idle<T> {
-    /// By time and a number that keeps entries apart.
+    /// Keyed by time and a unique tiebreaker.
     entries: BTreeMap<(u64, u64), Arc<T>>,
     next: u64,
 }
@@ -78,16 +79,16 @@ impl<T: Used> Idle<T> {
         self.entries.insert((time, self.next), entity);
     }
 
-    /// Forgets an entity.
+    /// Removes an entity.
     pub(crate) fn remove(&mut self, entity: &T) {
         self.entries.remove(&entity.usage().key());
     }
 
-    /// The one that was used least of those that were idle longest, so that a rush of entities that are
-    /// used once does not drive out those that are used again and again.
+    /// Returns the least-used of the longest-idle entities, so that a burst of entities used only
+    /// once does not evict frequently used ones.
     pub(crate) fn coldest(&mut self, now: u64) -> Option<Arc<T>> {
         let sample = SAMPLE.min(self.entries.len());
-        // Each goes under `now`, and so comes once.
+        // Each is reinserted at `now`, so it is sampled only once.
         let found: Vec<_> = (0..sample).filter_map(|_| self.longest(u64::MAX, now)).collect();
         let coldest = found.iter().min_by_key(|entity| entity.usage().heat(now)).cloned();
         for entity in found {
@@ -98,8 +99,8 @@ impl<T: Used> Idle<T> {
         coldest
     }
 
-    /// The one that was idle longest, if that is since `limit` or earlier. It goes back under `now`,
-    /// as it may refuse to leave.
+    /// Returns the longest-idle entity, if it has been idle since `limit` or earlier. It is
+    /// reinserted at `now`, because it may decline to passivate.
     pub(crate) fn longest(&mut self, limit: u64, now: u64) -> Option<Arc<T>> {
         loop {
             let (&(recorded, _), entity) = self.entries.first_key_value()?;
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_idle_comes_first_and_used_ones_go_back() {
+    fn longest_idle_comes_first_and_used_entities_are_reinserted() {
         let (mut idle, entities) = three();
         entities[0].touch(10);
         let mut longest = |limit| {
@@ -146,17 +147,17 @@ mod tests {
         };
         assert_eq!([longest(9), longest(9), longest(9)], [Some(1), Some(2), None]);
         assert_eq!([longest(10), longest(19)], [Some(0), None], "it was used at 10");
-        assert_eq!(longest(20), Some(1), "those found before are due again");
+        assert_eq!(longest(20), Some(1), "entities returned earlier are due again");
         assert_eq!(idle.entries.len(), 3, "each has one entry");
     }
 
     #[test]
-    fn those_that_are_used_again_and_again_stay() {
+    fn frequently_used_entities_are_not_evicted() {
         let (mut idle, entities) = three();
         (0..5).for_each(|_| entities[0].touch(3));
         entities[1].touch(4);
-        let coldest = idle.coldest(9).expect("three are there");
-        assert!(Arc::ptr_eq(&coldest, &entities[2]), "used once, and longest ago of these");
+        let coldest = idle.coldest(9).expect("three entities are tracked");
+        assert!(Arc::ptr_eq(&coldest, &entities[2]), "the oldest of the least-used entities");
         assert_eq!(entities[0].heat(9), 6);
         assert_eq!(entities[0].heat(9 + 2 * AGE_MS), 1, "halved twice");
         assert_eq!(entities[0].heat(u64::MAX), 0, "forgotten");
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_leave_are_forgotten() {
+    fn removed_entities_are_not_tracked() {
         let (mut idle, entities) = three();
         entities.iter().for_each(|entity| idle.remove(entity));
         assert!(idle.entries.is_empty() && idle.longest(u64::MAX, 0).is_none());

@@ -1,6 +1,6 @@
-//! What a node counts, for whatever recorder of the `metrics` crate the application has installed.
+//! Node metrics, published to the application's `metrics` recorder.
 //!
-//! Told once in a while and at the end, not as it happens: commands pay nothing for it.
+//! Metrics are published periodically and at shutdown, so they add no cost to individual commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -12,11 +12,12 @@ use crate::{
     runtime::node_context::{AnyKind, Shared},
 };
 
-/// Tells the recorder where things stand.
+/// Publishes the current values to the recorder.
 pub(crate) fn publish<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
-    // It is the application's: a panic on the node's actor would end every entity without a word.
+    // The recorder is application code. A panic on the node's actor would silently stop every
+    // entity.
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| tell(shared, kinds))) {
-        tracing::error!(reason = panic_text(panic.as_ref()), "the recorder of metrics panicked");
+        tracing::error!(reason = panic_text(panic.as_ref()), "the metrics recorder panicked");
     }
 }
 
@@ -30,11 +31,11 @@ fn tell<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
     counter!("duractor_commands_dead_lettered_total", labels.clone())
         .absolute(counts.dead_lettered);
     gauge!("duractor_commands_open", labels.clone()).set(counts.open() as f64);
-    // It is short for all shards alike.
+    // A disk shortage affects all shards equally, so checking one is enough.
     let shortage = shared.journal.shortage(ShardId(0));
     let full = shortage.is_some_and(|shortage| shortage.is_of_room());
     gauge!("duractor_disk_full", labels.clone()).set(f64::from(full));
-    // Entities are not named: there is no end of them.
+    // Entities are not used as labels, because their cardinality is unbounded.
     let mut hottest = 0;
     for load in shared.load.shards() {
         let mut labels = labels.clone();

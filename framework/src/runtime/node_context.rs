@@ -1,4 +1,4 @@
-//! What all entities of a node share: its journal, its snapshot store, its limits and its status.
+//! The context shared by all entities of a node: its journal, snapshot store, limits and status.
 
 use std::{
     sync::{
@@ -40,16 +40,16 @@ use crate::{
     support::task::until,
 };
 
-/// How long commands wait for the claim of a shard that this node leads.
+/// How long commands wait for this node to claim a shard that it leads.
 pub(crate) const CLAIM: Duration = Duration::from_secs(2);
 
-/// The error for those that waited so long.
+/// Returns the error for a command that timed out waiting for the claim.
 pub(crate) fn not_claimed(shard: ShardId) -> AskError {
-    let reason = format!("this node leads it and could not claim it within {CLAIM:?}");
+    let reason = format!("this node leads the shard but could not claim it within {CLAIM:?}");
     AskError::Unavailable { shard, reason }
 }
 
-/// What a shard's actor is told.
+/// A message to a shard's actor.
 pub(crate) enum ShardMessage {
     /// Spawn the actor of this entity.
     Start(Arc<dyn Startable>),
@@ -58,77 +58,78 @@ pub(crate) enum ShardMessage {
 // Local only: never sent to another node.
 impl ractor::Message for ShardMessage {}
 
-/// An entity as its shard's actor sees it: something to spawn and to hear of again when its actor
-/// ended.
+/// A type-erased entity, which its shard's actor spawns and notifies when the entity's actor stops.
 pub(crate) trait Startable: Send + Sync {
-    /// Spawns the actor, linked to its shard's. Does not wait for recovery.
+    /// Spawns the entity's actor, linked to the shard's actor. Does not wait for recovery.
     fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>>;
 
-    /// The actor of this generation ended. `failure` is why, if it was not meant to.
+    /// Reports that the actor of this generation stopped. `failure` is the cause, if the stop was
+    /// unexpected.
     fn ended(self: Arc<Self>, generation: u32, failure: String);
 }
 
-/// A kind of entity as the node's actor sees it.
+/// A type-erased registry of one entity kind.
 pub(crate) trait AnyKind: Send + Sync {
-    /// The kind's name.
+    /// Returns the kind's name.
     fn name(&self) -> &'static str;
 
-    /// How many entities are in memory.
+    /// Returns the number of entities in memory.
     fn active(&self) -> usize;
 
-    /// Takes a command that another node's caller sent.
+    /// Accepts an encoded command, such as one from a caller on another node.
     fn arrived(self: Arc<Self>, arrived: Arrived);
 
-    /// So many of the shard's entities that were used most of late, with how much, the hottest first.
+    /// Returns the shard's `n` most-used entities with their recent use counts, hottest first.
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)>;
 
-    /// Reads an entity's state, so that it starts soon when the shard comes to this node.
+    /// Preloads an entity's state, so that it starts quickly when the shard moves to this node.
     fn make_ready(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()>;
 
-    /// Brings an entity into memory, where it looks for what it has to do.
+    /// Loads an entity so that it checks for pending work.
     fn wake(self: Arc<Self>, id: &EntityId, tell: Tell);
 
-    /// What an entity has yet to do, where this node runs it.
+    /// Returns the pending work of an entity that this node runs.
     fn follow_ups(self: Arc<Self>, id: EntityId)
     -> BoxFuture<'static, Result<FollowUps, AskError>>;
 
-    /// Ends an entity's quarantine. False where there is none.
+    /// Clears an entity's quarantine. Returns `false` if it was not quarantined.
     fn release(&self, id: &EntityId) -> bool;
 
-    /// Takes a step of a transaction for an entity.
+    /// Passes a transaction step to an entity.
     fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: Away);
 
-    /// Makes entities leave memory that were idle for too long, or are too many. `now` is in
-    /// milliseconds of [`Shared::millis`].
+    /// Passivates entities that have been idle too long or exceed the limit. `now` is from
+    /// [`Shared::millis`].
     fn sweep(&self, now: u64);
 
-    /// Makes every entity finish, or refuse what it has not begun, and leave memory.
+    /// Makes every entity finish or reject its queued commands, and then passivate.
     fn close_all(&self, refuse: bool);
 
-    /// Forgets the entities whose actors were ended before they could leave. A kind and its slots hold each other,
-    /// and with them the whole node.
+    /// Drops the entities whose actors were stopped before they could passivate. A registry and its
+    /// mailboxes form a reference cycle that would keep the whole node alive.
     fn forget_all(&self);
 
-    /// Makes the entities of a shard that have something to do look at whether it may go on. What they
-    /// have not begun is refused with `refuse`, where that is given, or is left to their next incarnations.
+    /// Makes a shard's busy entities check whether they may continue. Their queued commands are
+    /// rejected with `refuse` if it is given, and are otherwise left for the next incarnations.
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>);
 
-    /// The same with every entity of a shard, also those that rest.
+    /// Like `stop_working`, but for every entity of the shard, including idle ones.
     fn evict(&self, shard: ShardId, refuse: Option<&AskError>);
 
-    /// The same a few at a time, and nothing is refused. To leave memory takes an entity that remembers many
-    /// requests some tenths of a millisecond: a shard's all at once hold up whatever else the node serves.
+    /// Evicts a shard's entities a few at a time, without rejecting commands. Evicting an entity
+    /// that remembers many requests takes some tenths of a millisecond, so evicting all at once
+    /// would stall the node's other work.
     fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()>;
 }
 
-/// Hears whether an entity is on the agenda.
+/// A callback that receives the result of adding an entity to the wakeup index.
 pub(crate) type Entered = Box<dyn FnOnce(Result<(), AskError>) + Send>;
 
-/// Which entities of the shards that this node owns have something to do without being called. What
-/// `work` is only its entity knows.
+/// The scheduler of wakeups for entities with background work, in the shards that this node owns. A
+/// `work` value is opaque to everything but its entity.
 pub(crate) trait Diary: Send + Sync {
-    /// Sees to it, in the journal, that whoever owns the shard wakes the entity at `due` or earlier, or
-    /// starts it at once.
+    /// Records in the journal that the shard's owner must wake the entity no later than `due` or,
+    /// with `remember`, start it immediately.
     fn enter(
         &self,
         entity: &EntityId,
@@ -138,60 +139,61 @@ pub(crate) trait Diary: Send + Sync {
         done: Entered,
     );
 
-    /// The entity is entered for that time, or an earlier one.
+    /// Notes that the entity is in the index with this time or an earlier one.
     fn note(&self, entity: &EntityId, shard: ShardId, due: Timestamp);
 
-    /// The next thing that an entity, which is entered, has to do is then.
+    /// Sets the time of the next work of an entity that is in the index.
     fn plan(&self, entity: &EntityId, shard: ShardId, due: Timestamp);
 
-    /// The entity is to be woken after that, whatever else.
+    /// Schedules a wakeup no later than `after` from now, regardless of the due time.
     fn again(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
-    /// The entity need not be woken before that, unless it is due.
+    /// Postpones the next check until `after` from now, unless the entity becomes due.
     fn later(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
-    /// The entity need not be woken before `due`, or not at all.
+    /// Records that the entity needs no wakeup before `due`, or none at all.
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool);
 
-    /// It failed on a piece of work once more. Returns how often that was on this node.
+    /// Records another crash of the entity on a work item. Returns the number of such crashes on
+    /// this node.
     fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
 
-    /// How often it failed on it.
+    /// Returns how often the entity crashed on a work item.
     fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
 }
 
-/// An actor that was spawned.
+/// A spawned entity actor.
 pub(crate) struct Spawned {
     pub(crate) actor: ractor::ActorId,
     pub(crate) generation: u32,
 }
 
-/// A shard's actor and this node's part in the shard.
+/// A shard's actor and this node's ownership state for the shard.
 pub(crate) struct Shard {
     pub(crate) actor: ActorRef<ShardMessage>,
     pub(crate) hold: Hold,
     pub(crate) runs: Arc<Runs>,
 }
 
-/// What the node's follower of the shards' owners is told.
+/// A message to the node's ownership watcher.
 pub(crate) enum Told {
-    /// An owner found out that its epoch is not in force: the shard is to be claimed anew under this
-    /// leadership.
+    /// The owner found that its epoch is stale. The shard must be claimed again under this term.
     Fenced { shard: ShardId, term: Term, epoch: Term },
-    /// The shard is about to go to another node: what it runs here is to stop. `done` hears when it has.
+    /// The shard is about to move to another node, so its local work must stop. `done` is notified
+    /// when it has.
     HandOver { number: u64, shard: ShardId, to: Member, done: oneshot::Sender<()> },
-    /// That is over, whatever came of it.
+    /// The handoff has ended, successfully or not.
     HandedOver { number: u64, shard: ShardId },
 }
 
-/// Something that runs because this node owns a shard.
+/// A guard for an activity that runs because this node owns a shard.
 pub(crate) struct Guest {
     shared: Arc<Shared>,
     shard: ShardId,
 }
 
 impl Guest {
-    /// Counts until it is dropped.
+    /// Registers an activity until the guard is dropped.
     pub(crate) fn enter(shared: &Arc<Shared>, shard: ShardId) -> Self {
         if let Some(Shard { hold, .. }) = shared.shard(shard) {
             hold.enter();
@@ -208,58 +210,58 @@ impl Drop for Guest {
     }
 }
 
-/// How a node is: it only ever goes to a later one.
+/// The node's lifecycle status. Flags are set once and never cleared.
 #[derive(Debug, Default)]
 struct Status {
-    /// Shutting down.
+    /// The node is shutting down.
     closing: OnceLock<()>,
-    /// Ended as if its process had died.
+    /// The node was stopped as if its process had died.
     killed: OnceLock<()>,
-    /// The journal stopped for good, and why.
+    /// The journal stopped permanently, with this cause.
     failed: OnceLock<Arc<str>>,
 }
 
-/// One node's parts.
+/// The components and status shared across one node.
 pub(crate) struct Shared {
     pub(crate) env: Env,
-    /// Where the node runs. What goes on when its caller's runtime has ended belongs here.
+    /// The node's runtime, for work that must outlive the caller's runtime.
     pub(crate) runtime: Handle,
     pub(crate) journal: Arc<dyn Journal>,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
-    /// The snapshot stores of other nodes, where there are any.
+    /// The replicator for snapshots, if there are other nodes.
     pub(crate) replicas: Option<Arc<Replicas>>,
-    /// The way to entities of other nodes, where there are any.
+    /// The router to entities on other nodes, if there are any.
     pub(crate) router: Option<Arc<Router>>,
     pub(crate) limits: Limits,
-    /// Recoveries that may run at once.
+    /// Limits the number of concurrent recoveries.
     pub(crate) permits: Arc<Semaphore>,
-    /// Commands that may be open on the node at once.
+    /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
     pub(crate) ledger: Ledger,
-    /// How much is asked of the shards.
+    /// The load on each shard.
     pub(crate) load: Arc<Load>,
-    /// Instants are counted from here, to keep them small.
+    /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
     pub(crate) shards: OnceLock<Vec<Shard>>,
-    /// The node's follower of the shards' owners.
+    /// The channel to the ownership watcher.
     pub(crate) follower: OnceLock<mpsc::UnboundedSender<Told>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
-    /// Where commands arrive that come as bytes.
+    /// The receiver of encoded commands.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
-    /// Who is to be woken.
+    /// The wakeup scheduler.
     pub(crate) diary: OnceLock<Arc<dyn Diary>>,
-    /// What the cluster asks, as long as the node runs.
+    /// The hooks that the cluster calls, kept alive for as long as the node runs.
     pub(crate) tenant: OnceLock<Arc<dyn Tenant>>,
-    /// Whether the cluster's members are of different releases: what one cannot read, another may.
+    /// Whether members run different releases, so that one may decode what another cannot.
     pub(crate) mixed: AtomicBool,
     status: Status,
-    /// Entities in memory and tasks that work for them.
+    /// The number of entities in memory plus the tasks that work for them.
     busy: AtomicUsize,
-    /// Woken when `busy` falls to 0.
+    /// Notified when `busy` drops to 0.
     quiet: Notify,
-    /// Woken when the node takes no more commands.
+    /// Notified when the node stops accepting commands.
     closed: Notify,
-    /// Woken once: when the node fails, or is down.
+    /// Notified once, when the node fails or is down.
     pub(crate) failing: Notify,
 }
 
@@ -302,17 +304,17 @@ impl Shared {
         })
     }
 
-    /// A shard. `None` before the node has started.
+    /// Returns a shard, or `None` before the node has started.
     pub(crate) fn shard(&self, ShardId(shard): ShardId) -> Option<&Shard> {
         self.shards.get()?.get(usize::from(shard))
     }
 
-    /// Milliseconds since the node started.
+    /// Returns the milliseconds since the node started.
     pub(crate) fn millis(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.start).as_millis() as u64
     }
 
-    /// Whether the node takes commands.
+    /// Checks that the node accepts commands.
     pub(crate) fn check_open(&self) -> Result<(), AskError> {
         match self.refusal() {
             None => Ok(()),
@@ -320,13 +322,13 @@ impl Shared {
         }
     }
 
-    /// Whether the node takes commands for the shard's entities.
+    /// Checks that the node accepts commands for the shard's entities.
     pub(crate) fn check_taken(&self, shard: ShardId) -> Result<(), AskError> {
         self.check_open()?;
         self.shard(shard).ok_or(AskError::ShuttingDown)?.hold.check()
     }
 
-    /// Why the node takes no commands; `None` where it does.
+    /// Returns the reason why the node rejects commands, or `None` if it accepts them.
     pub(crate) fn refusal(&self) -> Option<AskError> {
         if let Some(cause) = self.status.failed.get() {
             return Some(AskError::NodeFailed { cause: cause.clone() });
@@ -334,58 +336,58 @@ impl Shared {
         self.status.closing.get().map(|()| AskError::ShuttingDown)
     }
 
-    /// Takes no more commands. False where that was so already.
+    /// Stops accepting commands. Returns `false` if the node was already closed.
     pub(crate) fn close(&self) -> bool {
         let first = self.status.closing.set(()).is_ok();
         self.closed.notify_waiters();
         first
     }
 
-    /// The node ends as if its process died: what its entities have begun does not go on.
+    /// Stops the node as if its process had died, abandoning work in progress.
     pub(crate) fn kill(&self) {
-        // It may have been before.
+        // The node may already have been killed.
         let _ = self.status.killed.set(());
         self.close();
     }
 
-    /// Waits until it does.
+    /// Waits until the node is killed.
     pub(crate) async fn killed(&self) {
         until(&self.closed, || self.status.killed.get().copied()).await;
     }
 
-    /// Waits until the node takes no more commands.
+    /// Waits until the node stops accepting commands.
     pub(crate) async fn closing(&self) {
         until(&self.closed, || self.refusal().map(drop)).await;
     }
 
-    /// The journal stopped for good: take no more commands, and tell the node's actor.
+    /// Handles a permanent journal failure: stops accepting commands and notifies the root actor.
     pub(crate) fn fail(&self, cause: &str) {
         if self.status.closing.get().is_some() {
-            // A journal that is closed because the node shuts down has not failed; but nothing is owned
+            // A journal that closes during shutdown has not failed, but no shard can be owned
             // without it.
             return self.let_go();
         }
         if self.status.failed.set(cause.into()).is_ok() {
-            tracing::error!(cause, "the journal stopped for good, and so does the node");
+            tracing::error!(cause, "the journal stopped permanently; stopping the node");
             self.closed.notify_waiters();
             self.failing.notify_one();
         }
     }
 
-    /// This node owns nothing more: whatever still runs for the owner of a shard hears of it.
+    /// Releases all shards, which notifies everything that still runs as a shard's owner.
     pub(crate) fn let_go(&self) {
         for shard in (0..self.journal.shards()).filter_map(|shard| self.shard(ShardId(shard))) {
             let _ = shard.hold.other(None);
         }
     }
 
-    /// Whether the journal stopped for good: others own this node's shards in a moment, whatever it still
-    /// believes.
+    /// Returns whether the journal stopped permanently. If so, other nodes will soon own this
+    /// node's shards, regardless of its local state.
     pub(crate) fn has_failed(&self) -> bool {
         self.status.failed.get().is_some()
     }
 
-    /// Waits until what this node runs under an epoch of a shard must end, as another node may run it.
+    /// Waits until work under this epoch must stop, because another node may run it.
     pub(crate) async fn lost(&self, hold: &Hold, epoch: Term) {
         tokio::select! {
             biased;
@@ -394,7 +396,7 @@ impl Shared {
         }
     }
 
-    /// Waits until reads on this node see everything that was committed to a shard that it owns.
+    /// Waits until reads on this node see everything committed to a shard that it owns.
     pub(crate) async fn confirm(&self, shard: ShardId) -> Result<(), AskError> {
         let Some(Shard { hold, .. }) = self.shard(shard) else {
             return Err(AskError::ShuttingDown);
@@ -410,8 +412,7 @@ impl Shared {
         confirmed.inspect_err(|error| self.refused(error)).map_err(AskError::journal)
     }
 
-    /// Looks at what the journal refused: is it that it has stopped for good, or that another owner
-    /// was installed?
+    /// Reacts to a journal error that means a permanent stop or a newer owner.
     pub(crate) fn refused(&self, error: &JournalError) {
         if has_stopped(error) {
             return self.fail(&error.to_string());
@@ -419,11 +420,12 @@ impl Shared {
         let &JournalError::StaleEpoch { shard, stale, .. } = error else { return };
         let Some(Shard { hold, .. }) = self.shard(shard) else { return };
         match hold.fenced(stale) {
-            // Nobody but another node on the same journal can have done that.
+            // Only another node that uses the same journal can have caused this.
             Err(()) => self.fail(&error.to_string()),
             Ok(None) => {}
             Ok(Some(term)) => {
-                tracing::warn!(%shard, %stale, "another owner was installed");
+                tracing::warn!(%shard, %stale, "shard epoch is stale; another owner has claimed \
+                                                the shard");
                 self.tell_follower(Told::Fenced { shard, term, epoch: stale });
             }
         }
@@ -431,25 +433,25 @@ impl Shared {
 
     pub(crate) fn tell_follower(&self, told: Told) {
         if let Some(follower) = self.follower.get() {
-            // It fails only where the node is down.
+            // This fails only if the node is down.
             let _ = follower.send(told);
         }
     }
 
-    /// One entity or task more to wait for at shutdown.
+    /// Registers an entity or a task that shutdown must wait for.
     pub(crate) fn enter(&self) {
         self.busy.fetch_add(1, SeqCst);
     }
 
-    /// One less.
+    /// Unregisters an entity or a task.
     pub(crate) fn leave(&self) {
         if self.busy.fetch_sub(1, SeqCst) == 1 {
             self.quiet.notify_waiters();
         }
     }
 
-    /// Waits until no entity is in memory and no task works for one. False where that took longer
-    /// than `limit`.
+    /// Waits until no entity is in memory and no task works for one. Returns `false` if that takes
+    /// longer than `limit`.
     pub(crate) async fn quiet(&self, limit: Duration) -> bool {
         let quiet = until(&self.quiet, || (self.busy.load(SeqCst) == 0).then_some(()));
         tokio::time::timeout(limit, quiet).await.is_ok()

@@ -1,5 +1,5 @@
-//! Follows who owns the shards: claims those that this node leads, and stops the entities of those
-//! that it does not lead any more.
+//! The ownership watcher, which claims the shards that this node leads and stops the entities of
+//! shards that it no longer leads.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,49 +19,51 @@ use crate::{
     support::task::AbortOnDrop,
 };
 
-/// How long the start of a node waits for what it knows of a shard, and for a claim. After that the
-/// node is up and goes on trying.
+/// How long node startup waits for a shard's initial ownership, and for a claim. After that,
+/// startup completes and claiming continues in the background.
 const START: Duration = Duration::from_secs(2);
-/// The first wait between two attempts to claim a shard; it doubles up to the second.
+/// The initial delay between attempts to claim a shard. It doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// For so long entities of a shard that was lost wait to hear what became of their writes. Callers
-/// are then told that it is not known.
+/// How long the entities of a lost shard wait for the outcome of their writes. Callers then receive
+/// an unknown outcome.
 const OUTCOME: Duration = Duration::from_secs(1);
 
-/// For so long a hand-over waits for what is under way.
+/// How long a shard handoff waits for work in progress.
 const HAND_OVER: Duration = Duration::from_secs(1);
 
-/// Every kind of entity on a node.
+/// The registries of all entity kinds on a node.
 pub(crate) type AllKinds = Arc<Vec<Arc<dyn AnyKind>>>;
 
-/// Moves the shards' [`Hold`]s.
+/// The task that drives the state transitions of each shard's [`Hold`].
 pub(crate) struct Follower {
     shared: Arc<Shared>,
     kinds: AllKinds,
     ownerships: Ownerships,
     told: mpsc::UnboundedReceiver<Told>,
-    /// What the journal said last of each shard.
+    /// The ownership that the journal last reported for each shard.
     last: Vec<Ownership>,
-    /// Shards that are being handed over, and the number of the last hand-over of each.
+    /// The shards being handed off, each with the number of its latest handoff.
     handing: BTreeMap<ShardId, u64>,
-    /// The claim that goes on for each shard.
+    /// The running claim task of each shard.
     claims: Vec<Option<AbortOnDrop>>,
-    /// Whose entities leave memory now: those of all lost shards at once would take every thread.
+    /// Serializes evictions. Evicting the entities of all lost shards at once would occupy every
+    /// thread.
     turn: Arc<Mutex<()>>,
 }
 
 impl Follower {
-    /// Takes in who owns the shards now, and claims those that are this node's.
+    /// Reads the current ownership of all shards and claims those that this node leads.
     ///
     /// # Errors
-    /// A claim failed for a reason that is not one of time.
+    ///
+    /// Returns an error if a claim fails for a non-transient reason.
     pub(crate) async fn start(
         shared: Arc<Shared>,
         kinds: AllKinds,
     ) -> Result<Follower, JournalError> {
         let (teller, told) = mpsc::unbounded_channel();
-        // It is set here alone.
+        // Cannot fail: this is the only place that sets it.
         let _ = shared.follower.set(teller);
         let shards = shared.journal.shards();
         let ownerships = shared.journal.ownerships();
@@ -79,8 +81,8 @@ impl Follower {
         Ok(follower)
     }
 
-    /// The first claim of a shard that is this node's from the start: whoever started the node finds
-    /// it ready.
+    /// Claims a shard that this node leads at startup, so that the shard is ready when startup
+    /// returns.
     async fn claim_now(&mut self, shard: ShardId, term: Term) -> Result<(), JournalError> {
         match timeout(START, self.shared.journal.claim(shard)).await {
             Ok(Ok(epoch)) => {
@@ -97,7 +99,7 @@ impl Follower {
         }
     }
 
-    /// Follows until the task is dropped.
+    /// Processes ownership changes until the task is dropped.
     pub(crate) async fn run(mut self) {
         let mut stopped = self.shared.journal.stopped();
         loop {
@@ -106,7 +108,7 @@ impl Follower {
                 why = &mut stopped => return self.shared.fail(&why.to_string()),
                 Some(told) = self.told.recv() => self.hear(told),
                 next = self.ownerships.next() => {
-                    // At the end of the journal.
+                    // The stream ends when the journal stops.
                     let Some((shard, ownership)) = next else { return };
                     if let Some(term) = self.take(shard, ownership) {
                         self.claim(shard, term, Duration::ZERO);
@@ -116,12 +118,13 @@ impl Follower {
         }
     }
 
-    /// Takes in what the node says.
+    /// Handles a message from another part of the node.
     pub(crate) fn hear(&mut self, told: Told) {
         match told {
             Told::Fenced { shard, term, epoch } => {
                 self.ended(shard, epoch);
-                // A later leadership may have been taken in before this was heard: its claim goes on.
+                // A later term may have been processed before this message. Leave its claim
+                // running.
                 if self.hold(shard).is_some_and(|hold| hold.is_claiming(term)) {
                     self.claim(shard, term, RETRY_MIN);
                 }
@@ -130,7 +133,7 @@ impl Follower {
                 self.handing.insert(shard, number);
                 self.hand_over(shard, to, done);
             }
-            // The next one may have begun before this was heard.
+            // Ignore the message if a newer handoff has already started.
             Told::HandedOver { number, shard } if self.handing.get(&shard) != Some(&number) => {}
             Told::HandedOver { shard, .. } => {
                 self.handing.remove(&shard);
@@ -142,8 +145,8 @@ impl Follower {
         }
     }
 
-    /// Stops what the shard runs here. What is under way hears what became of it, as this node leads on
-    /// until all has ended; commands that come meanwhile wait, until the next owner is known.
+    /// Stops the shard's local work for a handoff. Writes in flight receive their outcome, because
+    /// this node remains leader until they finish. New commands wait until the next owner is known.
     fn hand_over(&mut self, shard: ShardId, to: Member, done: oneshot::Sender<()>) {
         if let Some(slot) = self.claims.get_mut(usize::from(shard.0)) {
             *slot = None;
@@ -157,9 +160,9 @@ impl Follower {
             if let Some(shard) = shared.shard(shard)
                 && timeout(HAND_OVER, shard.hold.empty()).await.is_err()
             {
-                tracing::warn!(shard = %shard.hold.shard(), "handed over with work under way");
+                tracing::warn!(shard = %shard.hold.shard(), "shard handoff is proceeding with work still in progress");
             }
-            // Whoever stopped waiting does not need it.
+            // The requester may have stopped waiting.
             let _ = done.send(());
         });
     }
@@ -168,12 +171,12 @@ impl Follower {
         self.shared.shard(shard).map(|shard| &shard.hold)
     }
 
-    /// Takes in what the journal says. Returns the leadership under which the shard is to be claimed, if
-    /// so.
+    /// Applies an ownership report from the journal. Returns the term under which to claim the
+    /// shard, if a claim is needed.
     pub(crate) fn take(&mut self, shard: ShardId, ownership: Ownership) -> Option<Term> {
         *self.last.get_mut(usize::from(shard.0))? = ownership;
-        // What is being handed over is not taken back before that is over, and what waits for the next
-        // owner waits until that one is known.
+        // Do not reclaim a shard until its handoff ends, and keep its commands queued until the
+        // next owner is known.
         let known = matches!(ownership, Ownership::Other { leader: Some(_) });
         if !known && self.handing.contains_key(&shard) {
             None
@@ -200,10 +203,10 @@ impl Follower {
                 self.claims[usize::from(shard.0)] = None;
                 match ended {
                     Some(epoch) => {
-                        tracing::info!(%shard, leader = leader.map(tracing::field::display), "the shard is not ours any more");
+                        tracing::info!(%shard, leader = leader.map(tracing::field::display), "this node no longer owns the shard");
                         self.ended(shard, epoch);
                     }
-                    // Commands may have waited for the claim, or for the next owner, and go there now.
+                    // Redirect commands that were waiting for the claim or for the next owner.
                     None => self.stop_working(shard, Some(&error)),
                 }
                 None
@@ -211,29 +214,30 @@ impl Follower {
         }
     }
 
-    /// Stops the entities of an epoch. Not here: there may be a million, and meanwhile other shards are lost,
-    /// whose singletons must stop before their next owners start them.
+    /// Stops the entities of an ended epoch in a background task. There may be a million of them,
+    /// and other shards may be lost meanwhile, whose singletons must stop before the next owners
+    /// start them.
     fn ended(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds, turn) = (self.shared.clone(), self.kinds.clone(), self.turn.clone());
         tokio::spawn(async move {
             let _turn = turn.lock().await;
-            // Where the shard came back meanwhile, what waits is for the next incarnations.
+            // If the shard was regained meanwhile, keep queued commands for the next incarnations.
             let refuse = shared.shard(shard).and_then(|shard| shard.hold.check().err());
             kinds.iter().for_each(|kind| kind.evict(shard, refuse.as_ref()));
         });
         self.expect_outcomes(shard, epoch);
     }
 
-    /// Those that rest do nothing more, and leave memory a while after the end of their epoch: nobody waits
-    /// meanwhile for thousands of them.
+    /// Stops the shard's busy entities. Idle ones do no more work and are evicted some time after
+    /// the epoch ends, so that nothing waits for thousands of evictions.
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
         for kind in self.kinds.iter() {
             kind.stop_working(shard, refuse);
         }
     }
 
-    /// Entities of an epoch that has ended wait for so long to hear what became of their writes. Then those that
-    /// rest leave memory, too.
+    /// Gives the entities of an ended epoch [`OUTCOME`] to learn the outcome of their writes, then
+    /// evicts the idle ones too.
     fn expect_outcomes(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds) = (self.shared.clone(), self.kinds.clone());
         tokio::spawn(async move {
@@ -248,11 +252,11 @@ impl Follower {
         });
     }
 
-    /// Claims the shard, and tries again as long as the leadership lasts.
+    /// Spawns a task that claims the shard, retrying for as long as the leadership lasts.
     fn claim(&mut self, shard: ShardId, term: Term, after: Duration) {
         let shared = self.shared.clone();
         let task = tokio::spawn(async move {
-            // Even no time would take a tick of the timer, in which nobody is served.
+            // Even a zero sleep takes a timer tick, during which the shard is not served.
             if !after.is_zero() {
                 sleep(after).await;
             }
@@ -273,19 +277,22 @@ async fn claim(shared: &Shared, shard: ShardId, term: Term) {
                 #[cfg(feature = "planted")]
                 planted_made_good(hold, term, epoch);
                 if hold.claimed(term, epoch) {
-                    tracing::info!(%shard, %term, %epoch, "the shard is ours");
+                    tracing::info!(%shard, %term, %epoch, "this node now owns the shard");
                 }
                 return;
             }
             Err(error) if has_stopped(&error) => return shared.fail(&error.to_string()),
-            Err(error) => tracing::debug!(%shard, %term, %error, "not claimed yet"),
+            Err(error) => {
+                tracing::debug!(%shard, %term, %error, "failed to claim the shard; will retry")
+            }
         }
         sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
     }
 }
 
-/// The planted bug that entities are run before the claim, under the epoch that it will most likely have.
+/// Planted bug: runs entities before the claim, under the epoch that the claim will most likely
+/// return.
 #[cfg(feature = "planted")]
 fn planted_early(hold: &Hold, term: Term) {
     if is(Planted::HostedEarly) && term.0 > 0 {
@@ -293,7 +300,7 @@ fn planted_early(hold: &Hold, term: Term) {
     }
 }
 
-/// It had another one.
+/// Corrects the planted bug's epoch if the claim returned a different one.
 #[cfg(feature = "planted")]
 fn planted_made_good(hold: &Hold, term: Term, epoch: Term) {
     if is(Planted::HostedEarly) && term != epoch {
@@ -301,7 +308,7 @@ fn planted_made_good(hold: &Hold, term: Term, epoch: Term) {
     }
 }
 
-/// Whether it may be otherwise in a moment, without anybody's help.
+/// Returns whether the error can clear soon without intervention.
 fn is_passing(error: &JournalError) -> bool {
     matches!(
         error,

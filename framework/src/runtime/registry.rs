@@ -1,4 +1,5 @@
-//! All entities of one kind on a node: finding them, and keeping few enough of them in memory.
+//! The registry of one entity kind on a node: mailbox lookup, and limiting how many entities are in
+//! memory.
 
 use std::sync::{
     Arc,
@@ -37,7 +38,7 @@ use crate::{
 };
 
 impl<E: EventSourced> Kind<E> {
-    /// Puts a command into its entity's mailbox.
+    /// Puts a command in its entity's mailbox.
     pub(crate) fn offer(
         self: &Arc<Self>,
         id: &EntityId,
@@ -49,41 +50,41 @@ impl<E: EventSourced> Kind<E> {
             }
             match self.slot(id).push(envelope)? {
                 None => return Ok(()),
-                // The slot was just given up: its place in the directory is free, or soon will be.
+                // The mailbox was just retired. Its directory entry is free, or soon will be.
                 Some(again) => envelope = again,
             }
         }
     }
 
-    /// Whether this node runs the shard's entities, or is about to.
+    /// Returns whether this node runs the shard's entities or is about to.
     pub(crate) fn owns(&self, shard: ShardId) -> bool {
         self.shared.shard(shard).is_some_and(|shard| shard.hold.check().is_ok())
     }
 
-    /// Who leads the shard, as far as this node's replica of it knows.
+    /// Returns the shard's leader according to this node's replica.
     pub(crate) fn believed(&self, shard: ShardId) -> Option<Member> {
         self.shared.shard(shard).and_then(|shard| shard.hold.believed())
     }
 
     fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Slot<E>> {
-        // Cloned out of the directory at once: nobody locks a slot while holding a directory lock.
+        // Clone it out immediately: a mailbox must never be locked while a directory lock is held.
         if let Some(slot) = self.slots.get(id) {
             return slot.clone();
         }
         self.slots.entry(id.clone()).or_insert_with(|| Slot::new(id, self)).clone()
     }
 
-    /// The slot, if the entity has one.
+    /// Returns the entity's mailbox, if it has one.
     pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Slot<E>>> {
         self.slots.get(id).map(|slot| slot.clone())
     }
 
-    /// How many entities are in memory.
+    /// Returns the number of entities in memory.
     pub(crate) fn active(&self) -> usize {
         self.active.load(Relaxed)
     }
 
-    /// An incarnation is ready: it can be made to leave from now on.
+    /// Records that an incarnation is ready, which makes it eligible for eviction.
     pub(crate) fn activated(&self, slot: &Arc<Slot<E>>, now: u64) {
         slot.usage.touch(now);
         self.idle().insert(now, slot.clone());
@@ -92,23 +93,24 @@ impl<E: EventSourced> Kind<E> {
         }
     }
 
-    /// Those of the slots that are wanted, in the order of their ids.
+    /// Returns the mailboxes that match the predicate, ordered by entity id.
     fn all(&self, wanted: impl Fn(&Slot<E>) -> bool) -> Vec<Arc<Slot<E>>> {
         let wanted = self.slots.iter().filter(|slot| wanted(slot));
         let mut ids: Vec<EntityId> = wanted.map(|slot| slot.id.clone()).collect();
-        // Ids and not slots: a sort of those would be compiled for each kind.
+        // Sort ids rather than mailboxes, to avoid monomorphizing the sort for each kind.
         ids.sort_unstable();
         ids.iter().filter_map(|id| self.find(id)).collect()
     }
 
-    /// How many entities more than the limit are in memory. Those that are remembered do not leave for it.
+    /// Returns how many entities in memory exceed the limit. Remembered entities are exempt from
+    /// it.
     fn excess(&self) -> usize {
         let settings = self.settings();
         let limit = if settings.remember { usize::MAX } else { settings.active_limit };
         self.active.load(Relaxed).saturating_sub(limit)
     }
 
-    /// Asks one entity to leave, as there are too many.
+    /// Asks one entity to passivate, because the limit is exceeded.
     fn evict_one(&self, now: u64) {
         let leaver = match self.settings().eviction {
             Eviction::LeastRecentlyUsed => self.idle().longest(u64::MAX, now),
@@ -119,15 +121,15 @@ impl<E: EventSourced> Kind<E> {
         }
     }
 
-    /// Asks the entity that was idle longest, if it was since `limit`, to leave. False where there is
-    /// none.
+    /// Asks the longest-idle entity to passivate if it has been idle since `limit`. Returns `false`
+    /// if there is none.
     fn evict(&self, limit: u64, now: u64) -> bool {
         let longest = self.idle().longest(limit, now);
         longest.inspect(|slot| slot.ask_to_leave()).is_some()
     }
 }
 
-/// Reads a step of a transaction that travelled as a command.
+/// Decodes a transaction step that was sent as a command.
 fn read_step(
     entity: &EntityId,
     command: &str,
@@ -153,7 +155,8 @@ fn read_step(
     }
 }
 
-/// Reads the command of a part of a transaction. Its answer goes into the transaction's.
+/// Decodes the command of one transaction participant. Its reply becomes part of the transaction's
+/// reply.
 fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelope<E>, AskError> {
     let Part { entity, command, version, payload } = part;
     let Some(door) = door::<E>(&command) else {
@@ -161,7 +164,7 @@ fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelo
     };
     let (tell, mut said) = oneshot::channel();
     let reply = Away::new(entity.clone(), move |answer| {
-        // Read below, where the command does not decode; otherwise nobody asks.
+        // Read below if the command fails to decode, and otherwise unused.
         let _ = tell.send(answer);
     });
     door(Raw { version, payload, options: options.clone(), reply }).ok_or_else(|| {
@@ -170,8 +173,8 @@ fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelo
     })
 }
 
-/// How a delivery's sender hears of the answer. What this release cannot read may have been carried out under
-/// another one: then the sender hears what was answered, and does not take it for refused.
+/// Wraps the reply handle of a delivery. A command that this release cannot decode may have been
+/// executed by another release. The sender then receives the original reply instead of a rejection.
 fn unless_repeated<E: EventSourced>(
     kind: &Arc<Kind<E>>,
     entity: &EntityId,
@@ -190,7 +193,7 @@ fn unless_repeated<E: EventSourced>(
     })
 }
 
-/// What a delivery was answered that was carried out before. `None`: it was not.
+/// Returns the reply to a delivery that was already executed, or `None` if it was not.
 async fn answered_before<E: EventSourced>(
     kind: &Arc<Kind<E>>,
     id: &EntityId,
@@ -247,7 +250,7 @@ impl<E: EventSourced> AnyKind for Kind<E> {
     }
 
     fn make_ready(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()> {
-        // In no directory: the entity does not start by this.
+        // The mailbox is not added to the directory, so this does not start the entity.
         Slot::new(&id, &self).refresh()
     }
 
@@ -292,7 +295,7 @@ impl<E: EventSourced> AnyKind for Kind<E> {
 
     fn sweep(&self, now: u64) {
         self.shadows.sweep(now);
-        // At least 1, so that an entity that is put back under `now` is not found again at once.
+        // At least 1, so that an entity reinserted at `now` is not found again immediately.
         let timeout = (self.settings().idle_timeout.as_millis() as u64).max(1);
         if let Some(limit) = now.checked_sub(timeout) {
             while self.evict(limit, now) {}
@@ -302,7 +305,7 @@ impl<E: EventSourced> AnyKind for Kind<E> {
         }
     }
 
-    /// Makes every entity finish, or refuse what it has not begun, and leave memory.
+    /// Makes every entity finish or reject its queued commands, and then passivate.
     fn close_all(&self, refuse: bool) {
         for slot in self.all(|_| true) {
             slot.close(refuse);
@@ -310,7 +313,8 @@ impl<E: EventSourced> AnyKind for Kind<E> {
     }
 
     fn forget_all(&self) {
-        // Dropped outside of the locks: so are the commands that wait in them, and their callers hear of it.
+        // Drop the mailboxes outside the locks, because that drops their queued commands and
+        // notifies the callers.
         let _slots = self.all(|_| true);
         self.slots.clear();
         *self.idle() = Idle::new();

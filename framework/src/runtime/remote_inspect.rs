@@ -1,6 +1,8 @@
-//! What operators and callers ask of an entity from any node: its history where this node has no replica,
-//! what it has yet to do, the end of its quarantine. It travels to the node that runs the entity as users'
-//! commands do, under names that users cannot give.
+//! Remote inspection of an entity from any node.
+//!
+//! Covers reading an entity's history on a node without a replica, listing its pending work, and
+//! clearing its quarantine. These requests are routed to the entity's node like user commands,
+//! under reserved names.
 
 use std::sync::Arc;
 
@@ -25,14 +27,15 @@ use crate::{
     sharding::router::Arrived,
 };
 
-/// The next piece of the entity's records; nothing where there are no more.
+/// Requests the next batch of the entity's records. The reply is empty if there are no more.
 #[derive(Command)]
 #[command(reply = Vec<Line>, name = "duractor.history")]
 struct History {
     from: u64,
 }
 
-/// What of a record a history needs. Nodes of different releases talk to each other: its fields stay.
+/// The parts of a record that a history needs. Exchanged between releases, so its fields must not
+/// change.
 #[derive(Serialize, Deserialize)]
 struct Line {
     seq: u64,
@@ -44,17 +47,17 @@ struct Line {
     payload: Bytes,
 }
 
-/// What the entity has yet to do.
+/// Requests the entity's pending work.
 #[derive(Command)]
 #[command(reply = FollowUps, name = "duractor.follow-ups")]
 struct Outstanding {}
 
-/// Ends the entity's quarantine. False where there is none.
+/// Clears the entity's quarantine. Replies `false` if it was not quarantined.
 #[derive(Command)]
 #[command(reply = bool, name = "duractor.release")]
 struct Release {}
 
-/// The entity's records from the node that runs it, without tags and metadata.
+/// Streams the entity's records, without tags and metadata, from the node that runs it.
 pub(crate) fn records(
     shared: &Arc<Shared>,
     entity: &EntityId,
@@ -75,7 +78,7 @@ pub(crate) fn records(
     stream::try_unfold(from, next).boxed()
 }
 
-/// What an entity has yet to do, wherever it runs.
+/// Fetches an entity's pending work from the node that runs it.
 pub(crate) async fn follow_ups(
     shared: &Arc<Shared>,
     entity: &EntityId,
@@ -84,22 +87,23 @@ pub(crate) async fn follow_ups(
     dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
 }
 
-/// Ends an entity's quarantine, wherever it runs. False where there is none.
+/// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not
+/// quarantined.
 pub(crate) async fn release(
     shared: &Arc<Shared>,
     entity: &EntityId,
     until: Instant,
 ) -> Result<bool, AskError> {
-    // A repeat would say that there was none.
+    // Not safe to retry: a second attempt would report that there was no quarantine.
     dispatch::ask(shared, entity, &Release {}, (false, until)).await
 }
 
-/// Whether it is one of these.
+/// Returns whether `command` names one of the inspection commands.
 pub(crate) fn is_known(command: &str) -> bool {
     [History::NAME, Outstanding::NAME, Release::NAME].contains(&command)
 }
 
-/// Answers one, where this node runs the entity.
+/// Handles an inspection command for an entity that this node runs.
 pub(crate) fn arrived(shared: Arc<Shared>, kind: Arc<dyn AnyKind>, arrived: Arrived) {
     tokio::spawn(async move {
         let Arrived { entity, command, version, payload, reply, .. } = arrived;
@@ -170,9 +174,9 @@ mod tests {
     use super::*;
     use crate::{PendingDelivery, SetReminder, golden_command};
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]
-    fn questions_and_answers_keep_their_bytes() {
+    fn wire_format_is_stable() {
         golden_command(&[(&History { from: 300 }, 1, "duractor.history:ac02")]);
         let line = Line {
             seq: 7,

@@ -1,10 +1,10 @@
-//! Shadows: states of entities that this node does not run, read from its own replica.
+//! A cache of read-only states, built from the local replica, of entities that this node does not
+//! run.
 //!
-//! A shadow is an incarnation that only looks: it handles no commands but those that change nothing, and
-//! follows the log when it is asked. Two need them: reads that may be stale
-//! ([`Ask::stale`](crate::Ask::stale)), and a node that is about to be given a shard, which makes its
-//! hottest entities ready before they are needed. When an entity starts for good it takes its shadow over
-//! and has only the newest events to read.
+//! A replica state handles only read-only commands, and catches up with the log on demand. It
+//! serves stale reads ([`Ask::stale`](crate::Ask::stale)), and lets a node that is about to receive
+//! a shard preload its hottest entities. When an entity starts on this node, it takes over its
+//! replica state and replays only the newest events.
 
 use std::{
     collections::BTreeMap,
@@ -16,24 +16,25 @@ use futures_util::future::BoxFuture;
 
 use crate::entity::{erased_effect::BoxEnvelope, event_sourced::EventSourced, state_machine::Core};
 
-/// Shadows of one kind that are kept at once; beyond it the one that was used longest ago goes.
+/// The maximum number of cached states per kind. Above it, the least recently used is evicted.
 const MAX: usize = 1024;
-/// A shadow that nobody looks at is kept for so long, in milliseconds.
+/// How long an unused state stays cached, in milliseconds.
 const KEEP_MS: u64 = 10_000;
 
-/// A shadow, in turns for those that look at it. None while nothing was read.
+/// A replica state, locked by one reader at a time. `None` until it is first loaded.
 pub(crate) type Shadow<E> = Arc<tokio::sync::Mutex<Option<Box<Core<E>>>>>;
 
-/// What can be done with an entity's shadow.
+/// Operations on an entity's replica state.
 pub(crate) trait Shadowed<E: EventSourced> {
-    /// Brings it up to what this node's replica has.
+    /// Catches the state up with this node's replica.
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
-    /// Lets a command look at it as it is then, and answers the command. Returns what it saw.
+    /// Runs a read-only command on the refreshed state and sends its reply. Returns the revision
+    /// that it saw.
     fn look(self: Arc<Self>, envelope: BoxEnvelope<E>) -> BoxFuture<'static, Seq>;
 }
 
-/// The shadows of one kind.
+/// The cached replica states of one kind.
 pub(crate) struct Shadows<E: EventSourced> {
     entries: Mutex<BTreeMap<EntityId, Entry<E>>>,
 }
@@ -52,7 +53,7 @@ impl<E: EventSourced> Shadows<E> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An entity's shadow, a new one where there is none. `now` is in milliseconds.
+    /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
     pub(crate) fn get(&self, id: &EntityId, now: u64) -> Shadow<E> {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(id) {
@@ -70,13 +71,13 @@ impl<E: EventSourced> Shadows<E> {
         shadow
     }
 
-    /// Takes a shadow's state, unless somebody looks at it.
+    /// Removes an entity's replica state and returns it, unless it is being read.
     pub(crate) fn take(&self, id: &EntityId) -> Option<Box<Core<E>>> {
         let Entry { shadow, .. } = self.lock().remove(id)?;
         shadow.try_lock().ok()?.take()
     }
 
-    /// Forgets those that were not used for long.
+    /// Evicts states that have not been used recently.
     pub(crate) fn sweep(&self, now: u64) {
         self.lock().retain(|_, entry| entry.used + KEEP_MS > now);
     }

@@ -1,7 +1,7 @@
-//! The actors above the entities: one for each shard, and the node's above them.
+//! The supervision tree: one actor per shard, under the node's root actor.
 //!
-//! A shard's actor spawns the actors of its entities and hears when they end. The node's actor looks
-//! for idle entities, and takes the node down when its journal has failed.
+//! A shard's actor spawns the actors of its entities and is notified when they stop. The root actor
+//! sweeps for idle entities, and stops the node if its journal fails.
 
 use std::{
     collections::HashMap,
@@ -23,13 +23,14 @@ use crate::{
     support::task::AbortOnDrop,
 };
 
-/// The node's numbers are told about once a second: a look for idle entities may come a little early.
+/// The metrics interval. Slightly under a second, because the sweep that triggers publishing can
+/// run a little early.
 const TOLD_MS: u64 = 900;
 
-/// Spawns the actors of a shard's entities and restarts them.
+/// The supervisor that spawns and restarts the actors of a shard's entities.
 struct ShardActor;
 
-/// The entities by the actor that runs them. Looked up, never iterated.
+/// The entities by actor id. Used for lookups only, never iterated.
 type Children = HashMap<ActorId, (Arc<dyn Startable>, u32)>;
 
 impl Actor for ShardActor {
@@ -67,7 +68,7 @@ impl Actor for ShardActor {
         let (actor, failure) = match event {
             SupervisionEvent::ActorFailed(actor, error) => (actor, error.to_string()),
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
-                (actor, reason.unwrap_or_else(|| "it was stopped".to_owned()))
+                (actor, reason.unwrap_or_else(|| "the actor was stopped".to_owned()))
             }
             _ => return Ok(()),
         };
@@ -78,32 +79,32 @@ impl Actor for ShardActor {
     }
 }
 
-/// What the node's actor is told.
+/// A message to the node's root actor.
 pub(crate) enum RootMessage {
-    /// Look for idle entities.
+    /// Passivate idle entities.
     Sweep,
     /// The journal has failed.
     Failed,
-    /// Let this go on as long as the node's actor lives.
+    /// Keep this task running for as long as the root actor lives.
     Keep(AbortOnDrop),
 }
 
 // Local only: never sent to another node.
 impl ractor::Message for RootMessage {}
 
-/// The node's actor.
+/// A reference to the node's root actor.
 pub(crate) type Root = ActorRef<RootMessage>;
 
 struct RootActor {
     shared: Arc<Shared>,
     kinds: Arc<Vec<Arc<dyn AnyKind>>>,
-    /// When the node's numbers are told again.
+    /// When metrics are next published.
     telling: AtomicU64,
 }
 
 impl Actor for RootActor {
     type Msg = RootMessage;
-    /// What goes on beside it, such as waiting for the node to fail.
+    /// The background tasks, such as the one that waits for the node to fail.
     type State = Vec<AbortOnDrop>;
     type Arguments = Duration;
 
@@ -116,7 +117,7 @@ impl Actor for RootActor {
         let watcher = myself.clone();
         let watching = tokio::spawn(async move {
             shared.failing.notified().await;
-            // The actor is gone only where the node is down already.
+            // This fails only if the node is already down.
             let _ = watcher.cast(RootMessage::Failed);
         });
         myself.send_interval(sweep, || RootMessage::Sweep);
@@ -133,7 +134,7 @@ impl Actor for RootActor {
             RootMessage::Sweep => {
                 let now = self.shared.millis(tokio::time::Instant::now());
                 self.kinds.iter().for_each(|kind| kind.sweep(now));
-                // With short idle timeouts this is many times a second.
+                // With short idle timeouts, sweeps run many times per second.
                 if now >= self.telling.load(Relaxed) {
                     self.telling.store(now + TOLD_MS, Relaxed);
                     publish(&self.shared, self.kinds.iter().map(AsRef::as_ref));
@@ -158,7 +159,7 @@ impl Actor for RootActor {
     }
 }
 
-/// Starts the node's actor.
+/// Starts the node's root actor.
 pub(crate) async fn start_root(
     shared: Arc<Shared>,
     kinds: Arc<Vec<Arc<dyn AnyKind>>>,
@@ -169,7 +170,7 @@ pub(crate) async fn start_root(
     Ok(root)
 }
 
-/// Starts a shard's actor under the node's.
+/// Starts a shard's actor, supervised by the root actor.
 pub(crate) async fn start_shard(root: &Root) -> Result<ActorRef<ShardMessage>, NodeError> {
     let spawned = Actor::spawn_linked(None, ShardActor, (), root.get_cell()).await;
     Ok(spawned.map_err(actor_error)?.0)

@@ -1,4 +1,4 @@
-//! Commands of the framework itself: they look at an entity, wake it, or note that something is done.
+//! System commands, which inspect an entity, wake it, or record that work is complete.
 
 use std::sync::Arc;
 
@@ -18,9 +18,11 @@ use crate::{
     runtime::mailbox::Kind,
 };
 
-/// Reads the state by a closure that comes to the entity as a command does: after the commands before
-/// it, and the answer waits for the commit of what it saw. It starts an entity that is not in memory,
-/// and does not count as use of one that is.
+/// Reads the state with a closure that is queued like a command.
+///
+/// The closure runs after earlier commands, and the result waits for the commit of the events that
+/// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
+/// that is.
 pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
     kind: &Arc<Kind<E>>,
     id: &EntityId,
@@ -32,7 +34,7 @@ pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
     told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-/// As [`look`], at what the framework keeps of the entity.
+/// Reads the entity's system state, like [`look`].
 pub(crate) async fn look_at_meta<E: EventSourced, T: Send + 'static>(
     kind: &Arc<Kind<E>>,
     id: &EntityId,
@@ -44,19 +46,19 @@ pub(crate) async fn look_at_meta<E: EventSourced, T: Send + 'static>(
     told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-/// Brings the entity into memory, where it looks for what it has to do.
+/// Builds a command that loads the entity so that it checks for pending work.
 pub(crate) fn wake<E: EventSourced>(tell: Tell) -> BoxEnvelope<E> {
     Box::new(Quiet { wake: true, options: Options::default(), refused: None, tell })
 }
 
-/// Writes that what this came from is done, and nothing else.
+/// Builds a command that only records that the work identified by `origin` is complete.
 pub(crate) fn note<E: EventSourced>(origin: Origin, tell: Tell) -> BoxEnvelope<E> {
     let options = Options { origin: Some(Box::new(origin)), ..Options::default() };
     Box::new(Quiet { wake: false, options, refused: None, tell })
 }
 
 fn not_stored(name: &'static str) -> CodecError {
-    let reason = "a command of the framework has no reply to be stored".to_owned();
+    let reason = "a system command has no reply to store".to_owned();
     CodecError::Encode { name: name.to_owned(), reason }
 }
 

@@ -1,10 +1,13 @@
-//! Singletons: tasks of which one runs in the whole cluster; and workers, which are several of them.
+//! Singletons, which are tasks that run once in the whole cluster, and workers, which are sets of
+//! singletons.
 //!
-//! A singleton belongs to a shard, as an entity does: its name says to which. Workers of one name belong
-//! to different shards, as far as there are so many. The node that owns the
-//! shard runs it, has it finish before the shard is handed over, and stops it where the shard is lost. Each run
-//! has a fencing token that is higher than those of all runs before it, on whatever node: the epoch under which
-//! the shard is owned, and below it a count of the runs that this process began.
+//! Like an entity, a singleton belongs to a shard, which its name determines. Workers with the same
+//! name belong to different shards, as long as there are enough shards. The shard's owner runs the
+//! singleton, asks it to finish before a handoff, and aborts it if the shard is lost.
+//!
+//! Each run has a fencing token that is higher than that of every earlier run on any node. Its high
+//! bits are the shard's ownership epoch, and its low bits count the runs that this process has
+//! started.
 
 use std::{
     future::Future,
@@ -39,21 +42,22 @@ use crate::{
     support::task::AbortOnDrop,
 };
 
-/// The wait before a singleton that ended is started again; it doubles up to the second, and begins
-/// anew once it ran for as long as that.
+/// The initial delay before a singleton that ended is restarted. It doubles up to `RESTART_MAX`,
+/// and is reset once a run has lasted that long.
 const RESTART_MIN: Duration = Duration::from_millis(100);
 const RESTART_MAX: Duration = Duration::from_secs(10);
-/// So many bits of a token count runs, and those above them are the epoch. A few runs begin in a second at
-/// most: no process lives to begin 2^32.
+/// The number of low token bits that count runs; the rest hold the epoch. At most a few runs start
+/// per second, so no process lives long enough to start 2^32.
 const RUN_BITS: u32 = 32;
-/// Hashed with the name, to spread singletons over the shards. Never stored.
+/// Hashed with the name to spread singletons over the shards. Never stored.
 const KIND: &str = "singleton";
-/// Hashed with a worker's name and a shard, for the order in which shards get workers. Never stored.
+/// Hashed with a worker's name and a shard to determine the order in which shards get workers.
+/// Never stored.
 const WORKER: &str = "worker";
 
 type Run = dyn Fn(Singleton) -> BoxFuture<'static, Result<(), SideError>> + Send + Sync;
 
-/// A singleton that is to run: see [`NodeBuilder::singleton`](crate::NodeBuilder::singleton).
+/// A registered singleton. See [`NodeBuilder::singleton`](crate::NodeBuilder::singleton).
 #[derive(Clone)]
 pub(crate) struct Plan {
     id: EntityId,
@@ -61,14 +65,14 @@ pub(crate) struct Plan {
     run: Arc<Run>,
 }
 
-/// Which shards it belongs to.
+/// How a singleton is assigned to shards.
 #[derive(Clone)]
 enum Place {
-    /// Its name says to which.
+    /// The name determines the shard.
     Named,
-    /// The worker with this number of those of a name.
+    /// The worker with this index among the workers with the same name.
     Worker { of: String, index: usize },
-    /// One in each shard.
+    /// One instance in each shard.
     Each,
 }
 
@@ -83,7 +87,7 @@ impl Plan {
         Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Named, run: erased(run) })
     }
 
-    /// So many workers.
+    /// Creates `count` workers.
     pub(crate) fn workers<F>(
         name: &str,
         count: usize,
@@ -101,7 +105,7 @@ impl Plan {
         (0..count).map(worker).collect()
     }
 
-    /// A worker in each shard.
+    /// Creates one worker per shard.
     pub(crate) fn each<F>(
         name: &str,
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
@@ -112,7 +116,7 @@ impl Plan {
         Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Each, run: erased(run) })
     }
 
-    /// Beside an entity, in its shard, with its key for a name.
+    /// Creates a singleton in an entity's shard, named after the entity's key.
     pub(crate) fn at<F>(id: EntityId, run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), SideError>> + Send + 'static,
@@ -124,7 +128,7 @@ impl Plan {
         self.id.key()
     }
 
-    /// What is to run, where there are so many shards: names, numbers and shards.
+    /// Returns the name, index and shard of each instance, for the given number of shards.
     fn runs(&self, shards: u16) -> Result<Vec<(Arc<str>, usize, ShardId)>, InvalidId> {
         Ok(match &self.place {
             Place::Named => vec![(self.name().into(), 0, self.id.shard(shards))],
@@ -149,8 +153,8 @@ where
     Arc::new(move |singleton| run(singleton).boxed())
 }
 
-/// The shard of a worker: shards get workers in an order that the name says, one after the other, so that
-/// none has two before each has one.
+/// Returns a worker's shard. Workers are assigned round-robin in an order derived from the name, so
+/// no shard gets two before every shard has one.
 fn spread(name: &str, index: usize, shards: u16) -> Result<ShardId, InvalidId> {
     let mut order = Vec::new();
     for shard in 0..shards {
@@ -160,14 +164,14 @@ fn spread(name: &str, index: usize, shards: u16) -> Result<ShardId, InvalidId> {
     Ok(ShardId(order[index % order.len()].1))
 }
 
-/// A run of a singleton, or of a worker, on this node, while the node owns its shard.
+/// The context of one run of a singleton or a worker, which lasts while this node owns its shard.
 #[derive(Clone)]
 pub struct Singleton {
     name: Arc<str>,
     index: usize,
     shard: ShardId,
     epoch: Term,
-    /// Which run it is of those that this process began.
+    /// The number of this run among those that this process has started.
     run: u64,
     begun: Arc<AtomicU64>,
     shared: Weak<Shared>,
@@ -175,54 +179,56 @@ pub struct Singleton {
 }
 
 impl Singleton {
-    /// Its name.
+    /// Returns the singleton's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Which worker of its name it is, from 0; of one for each shard, the shard's number. 0 of a
-    /// singleton.
+    /// Returns the worker's index, starting at 0. For a per-shard worker this is the shard number,
+    /// and for a plain singleton it is 0.
     #[must_use]
     pub fn index(&self) -> usize {
         self.index
     }
 
-    /// The shard that it belongs to.
+    /// Returns the shard that the singleton belongs to.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The fencing token, 1 or more: every later run, on whatever node, has a higher one. Send it along
-    /// with everything that is done in the outside world, and have the outside world refuse a lower one
-    /// than it has seen: a process that stood still for a while may go on in the belief that it is the
-    /// only one, until it looks at a clock; and a request of a run that failed may arrive late. It needs
-    /// all 64 bits.
+    /// Returns the fencing token, which is at least 1. Every later run, on any node, has a higher
+    /// token.
+    ///
+    /// Send the token with every request to an external system, and have that system reject tokens
+    /// lower than the highest it has seen. A process that was paused can continue to act as the
+    /// only instance until it next checks a clock, and a request from a failed run can arrive late.
+    /// The token needs all 64 bits.
     #[must_use]
     pub fn token(&self) -> u64 {
         (self.epoch.0 << RUN_BITS) | self.run
     }
 
-    /// Under which the node owns the singleton's shard.
+    /// Returns the epoch under which the node owns the singleton's shard.
     pub(crate) fn epoch(&self) -> Term {
         self.epoch
     }
 
-    /// Waits until the node takes no more commands.
+    /// Waits until the node stops accepting commands.
     pub(crate) async fn closing(&self) {
         if let Some(shared) = self.shared.upgrade() {
             shared.closing().await;
         }
     }
 
-    /// The same for one more run, with a token of its own.
+    /// Returns the context for another run, with a new token.
     pub(crate) fn again(&self) -> Self {
         let run = self.begun.fetch_add(1, Relaxed) + 1;
         Self { run, ..self.clone() }
     }
 
-    /// Whether the node still owns the singleton's shard, as far as it knows.
+    /// Returns whether the node still owns the singleton's shard, as far as it knows.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.shared.upgrade().is_some_and(|shared| {
@@ -231,9 +237,11 @@ impl Singleton {
         })
     }
 
-    /// Waits until it is time to finish: the node shuts down, or is about to hand the singleton's shard to
-    /// another one. That waits until the task returns, for as long as
-    /// [`NodeBuilder::singleton`](crate::NodeBuilder::singleton) says. Where the shard is lost without
+    /// Waits until the singleton should finish, because the node is shutting down or is about to
+    /// hand off the singleton's shard.
+    ///
+    /// The shutdown or handoff waits for the task to return, up to the limit described in
+    /// [`NodeBuilder::singleton`](crate::NodeBuilder::singleton). If the shard is lost without
     /// notice, the task is dropped at its next `await`.
     pub async fn ending(&self) {
         let Some(shared) = self.shared.upgrade() else { return };
@@ -245,47 +253,51 @@ impl Singleton {
         }
     }
 
-    /// Whether it is time to finish.
+    /// Returns whether the singleton should finish.
     pub(crate) fn is_ending(&self) -> bool {
         let Some(shared) = self.shared.upgrade() else { return true };
         let is_told = |shard: &Shard| shard.runs.is_ending();
         shared.refusal().is_some() || shared.shard(self.shard).is_some_and(is_told)
     }
 
-    /// The node's wall-clock time.
+    /// Returns the node's wall-clock time.
     ///
     /// # Errors
-    /// [`AskError::ShuttingDown`]: the node is gone.
+    ///
+    /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
     pub(crate) fn now(&self) -> Result<Timestamp, AskError> {
         let shared = self.shared.upgrade().ok_or(AskError::ShuttingDown)?;
         Ok(shared.env.clock.now())
     }
 
-    /// The node's journal.
+    /// Returns the node's journal.
     ///
     /// # Errors
-    /// [`AskError::ShuttingDown`]: the node is gone.
+    ///
+    /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
     pub(crate) fn journal(&self) -> Result<Arc<dyn Journal>, AskError> {
         Ok(self.shared.upgrade().ok_or(AskError::ShuttingDown)?.journal.clone())
     }
 
-    /// An entity, as [`Node::entity`](crate::Node::entity).
+    /// Returns a reference to an entity, like [`Node::entity`](crate::Node::entity).
     ///
     /// # Errors
-    /// As there; [`AskError::ShuttingDown`] where the node is gone.
+    ///
+    /// Fails like [`Node::entity`](crate::Node::entity), or with [`AskError::ShuttingDown`] if the
+    /// node has been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
         EntityRef::find(&kinds, key)
     }
 }
 
-/// This node's part in a singleton's shard. `None` before the node has started.
+/// Returns this node's ownership state for a shard, or `None` before the node has started.
 fn hold(shared: &Shared, shard: ShardId) -> Option<&Hold> {
     shared.shard(shard).map(|shard| &shard.hold)
 }
 
-/// Starts to run a plan whenever this node owns its shards, until the node shuts down. The tasks end with
-/// what is returned.
+/// Spawns tasks that run a singleton's instances whenever this node owns their shards, until the
+/// node shuts down. Dropping the returned handles aborts the tasks.
 pub(crate) fn keep_all(shared: &Arc<Shared>, plan: &Plan) -> Result<Vec<AbortOnDrop>, NodeError> {
     let runs = plan.runs(shared.journal.shards())?.into_iter();
     let keep = |(name, index, shard)| {
@@ -315,18 +327,18 @@ async fn keep(shared: Arc<Shared>, template: Singleton, run: Arc<Run>) {
         match ended {
             Ended::Closing => return,
             Ended::Lost => {
-                tracing::info!(name, token, "a singleton stops: the shard is lost");
+                tracing::info!(name, token, "singleton stopped because its shard was lost");
                 wait = RESTART_MIN;
                 continue;
             }
             Ended::Done if runs.is_ending() => {
-                tracing::info!(name, token, "a singleton has finished, as it was told to");
+                tracing::info!(name, token, "singleton finished as requested");
                 wait = RESTART_MIN;
                 continue;
             }
-            Ended::Done => tracing::info!(name, "a singleton ended, and is started again"),
+            Ended::Done => tracing::info!(name, "singleton returned; restarting it"),
             Ended::Failed(error) => {
-                tracing::warn!(name, error, "a singleton failed, and is started again");
+                tracing::warn!(name, error, "singleton failed; restarting it");
             }
         }
         if began.elapsed() >= RESTART_MAX {
@@ -341,12 +353,12 @@ async fn keep(shared: Arc<Shared>, template: Singleton, run: Arc<Run>) {
     }
 }
 
-/// Waits until this node owns the shard, and nobody waits for its singletons to finish.
+/// Waits until this node owns the shard and its singletons are not being asked to finish.
 async fn begin(hold: &Hold, runs: &Arc<Runs>) -> (Term, Running) {
     loop {
         let epoch = hold.held().await;
         let running = runs.begin().await;
-        // The shard may have gone meanwhile.
+        // The shard may have been lost meanwhile.
         if hold.is_held(epoch) {
             return (epoch, running);
         }
@@ -360,7 +372,7 @@ enum Ended {
     Failed(String),
 }
 
-/// One run.
+/// Runs the singleton once.
 async fn once(
     shared: &Arc<Shared>,
     hold: &Hold,
@@ -369,7 +381,7 @@ async fn once(
     running: Running,
 ) -> Ended {
     let epoch = singleton.epoch;
-    tracing::info!(name = singleton.name(), token = singleton.token(), "a singleton starts");
+    tracing::info!(name = singleton.name(), token = singleton.token(), "singleton starting");
     let (run, counted) = (run.clone(), Counted::begin(shared));
     let goes_on = singleton.index > 0 && planted!(WorkerGoesOn);
     let guest = Guest::enter(shared, hold.shard());
@@ -390,12 +402,13 @@ async fn once(
         biased;
         () = shared.lost(hold, epoch), if !goes_on => {
             task.abort();
-            // It ends at its next `await`; the node that gets the shard starts it anew after that.
+            // The task ends at its next `await`. The shard's next owner starts it again afterwards.
             let _ = task.await;
             Ended::Lost
         }
         ended = &mut task => ended.unwrap_or_else(|error| Ended::Failed(error.to_string())),
-        // It had time to finish, and has what is left of the shutdown's; but not beside the next owner's.
+        // The task had time to finish, and gets the rest of the shutdown timeout, but must not
+        // overlap with the next owner's run.
         () = shared.closing() => {
             tokio::select! {
                 biased;
@@ -410,7 +423,7 @@ async fn once(
     }
 }
 
-/// Counts as work of the node while it lives, so that a shutdown waits for it.
+/// A guard that counts as node activity, so that shutdown waits for it.
 struct Counted(Arc<Shared>);
 
 impl Counted {
@@ -431,7 +444,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_are_spread_evenly_and_stay_where_they_are() {
+    fn workers_are_spread_evenly() {
         for shards in [1, 3, 12, 256] {
             let mut counts = vec![0; usize::from(shards)];
             for index in 0..5 * usize::from(shards) {
@@ -440,6 +453,6 @@ mod tests {
             assert!(counts.iter().all(|count| *count == 5), "{shards}: {counts:?}");
         }
         let first = |name| (0..4).map(|k| spread(name, k, 12).unwrap().0).collect::<Vec<_>>();
-        assert_ne!(first("mailer"), first("biller"), "names begin at different shards");
+        assert_ne!(first("mailer"), first("biller"), "different names start at different shards");
     }
 }

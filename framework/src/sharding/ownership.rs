@@ -1,4 +1,5 @@
-//! Who runs a shard's entities: this node under an epoch, or another. And how reads make sure.
+//! Shard ownership: whether this node runs a shard's entities, under which epoch, and how reads
+//! confirm it.
 //!
 //! ```text
 //!                 mine                  claimed             leaving
@@ -11,15 +12,16 @@
 //!                           └──────────────── mine ─────────────────────────┘
 //! ```
 //!
-//! The node's [`Follower`](crate::follow) moves a shard between these; commands and entities only
-//! look. Commands are taken in all states but the first, and handled in `Held` alone: in the others they
-//! wait. Those that wait while the shard is leaving are sent on to the next owner.
+//! The node's [`Follower`](crate::runtime::ownership_watcher) drives these transitions; commands and entities only
+//! observe them. Commands are accepted in every state except `Other`, but are handled only in
+//! `Held` and otherwise wait. Commands that wait in `Leaving` are redirected to the next owner.
 //!
-//! An owner that was deposed may not know it yet. Its writes are refused by the journal, but what it
-//! has in memory it could still tell. So an answer that rests on memory alone waits until the journal
-//! has [confirmed](duractor_journal::Journal::confirm) the epoch, once for all reads that wait on the
-//! shard. A confirmation that was asked for before a read came says nothing about that read: it waits
-//! for the next one. Where the owner never changes, as on one node, nothing waits.
+//! A deposed owner may not know that it was deposed. The journal rejects its writes, but it could
+//! still serve stale reads from memory. A reply that depends only on memory therefore waits until
+//! the journal has [confirmed](duractor_journal::Journal::confirm) the epoch. One confirmation
+//! serves all reads waiting on the shard. A confirmation requested before a read arrived proves
+//! nothing about that read, which waits for the next one. If the owner never changes, as on a
+//! single node, reads do not wait.
 
 use std::{
     mem,
@@ -37,30 +39,32 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{entity::error::AskError, support::task::until};
 
-/// This node's part in a shard.
+/// This node's ownership state for one shard.
 pub(crate) struct Hold {
     shard: ShardId,
-    /// The epoch of [`Who::Held`], and 0 in all other states: so that commands need no lock.
+    /// The epoch in [`Who::Held`], and 0 in all other states. Atomic, so that commands need no
+    /// lock.
     epoch: AtomicU64,
-    /// Incarnations up to this epoch wait no longer for what became of their writes.
+    /// Incarnations up to this epoch no longer wait for the outcome of their writes.
     overdue: AtomicU64,
     inner: Mutex<Inner>,
-    /// What runs because this node owns the shard, or was about to when it began.
+    /// The number of running activities that started while this node owned the shard or was about
+    /// to.
     guests: AtomicUsize,
-    /// Woken at every change.
+    /// Notified on every state change.
     changed: Notify,
-    /// Woken when the last guest leaves.
+    /// Notified when the last activity ends.
     empty: Notify,
 }
 
 struct Inner {
     who: Who,
-    /// When this node became the owner, last.
+    /// When this node last became the owner.
     since: Option<Instant>,
     reads: Reads,
 }
 
-/// Whose shard it is.
+/// The ownership state of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Who {
     Other {
@@ -72,48 +76,48 @@ enum Who {
     Held {
         term: Term,
     },
-    /// This node leads, and hands over to that one.
+    /// This node leads, and is handing the shard off to `to`.
     Leaving {
         to: Member,
     },
 }
 
-/// Under what an incarnation works.
+/// The ownership epoch under which an incarnation runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tenure {
     pub(crate) epoch: Term,
-    /// The owner never changes: reads need no confirmation.
+    /// Whether the owner never changes, so that reads need no confirmation.
     pub(crate) for_ever: bool,
 }
 
 /// An incarnation that waits for a confirmation.
 pub(crate) trait Reader: Send + Sync {
-    /// What became of the round, for the incarnation of this generation. Must not block.
+    /// Reports a round's result to the incarnation of this generation. Must not block.
     fn confirmed(&self, generation: u32, round: u64, result: Result<(), JournalError>);
 }
 
 type Waiter = (Arc<dyn Reader>, u32);
 
-/// The rounds of confirmations. One runs at a time; who comes meanwhile waits for the next.
+/// Confirmation rounds. One runs at a time, and readers that arrive meanwhile wait for the next.
 #[derive(Default)]
 struct Reads {
     round: u64,
     running: bool,
-    /// Those of the round that runs.
+    /// The readers waiting for the running round.
     now: Vec<Waiter>,
     next: Vec<Waiter>,
 }
 
-/// Which round a reader waits for.
+/// The round that a reader joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) round: u64,
-    /// Whether the caller is to run it.
+    /// Whether the caller must run the round.
     pub(crate) begin: bool,
 }
 
 impl Hold {
-    /// A shard of which nothing is known yet.
+    /// Creates the state for a shard whose owner is not yet known.
     pub(crate) fn new(shard: ShardId) -> Self {
         let who = Who::Other { leader: None };
         let inner = Inner { who, since: None, reads: Reads::default() };
@@ -136,22 +140,23 @@ impl Hold {
         self.shard
     }
 
-    /// The epoch under which this node owns the shard, if it does.
+    /// Returns the epoch under which this node owns the shard, if it does.
     pub(crate) fn epoch(&self) -> Option<Term> {
         Some(self.epoch.load(SeqCst)).filter(|epoch| *epoch > 0).map(Term)
     }
 
-    /// Since when it does; `now` where that is not known.
+    /// Returns when this node became the owner, or `now` if that is unknown.
     pub(crate) fn since(&self, now: Instant) -> Instant {
         self.lock().since.map_or(now, |since| since.min(now))
     }
 
-    /// Whether this epoch is the one under which this node owns the shard.
+    /// Returns whether this node owns the shard under this epoch.
     pub(crate) fn is_held(&self, epoch: Term) -> bool {
         self.epoch() == Some(epoch)
     }
 
-    /// Whether commands for the shard are taken: this node owns it, is about to, or hands it over.
+    /// Checks that commands for the shard are accepted: this node owns it, is claiming it, or is
+    /// handing it off.
     pub(crate) fn check(&self) -> Result<(), AskError> {
         if self.epoch().is_some() {
             return Ok(());
@@ -163,7 +168,7 @@ impl Hold {
         }
     }
 
-    /// Who leads the shard where this node does not, as far as its replica knows.
+    /// Returns the shard's leader according to the local replica, if it is another node.
     pub(crate) fn believed(&self) -> Option<Member> {
         match self.lock().who {
             Who::Other { leader } => leader,
@@ -171,8 +176,8 @@ impl Hold {
         }
     }
 
-    /// The error for what cannot be answered because this node is not the owner, or not the one
-    /// that it was.
+    /// Returns the error for a request that fails because this node is not the owner, or is the
+    /// owner under a different epoch.
     pub(crate) fn not_owner(&self) -> JournalError {
         let who = self.lock().who;
         self.refusal(who)
@@ -187,12 +192,12 @@ impl Hold {
         JournalError::NotLeader { shard: self.shard, leader }
     }
 
-    /// Waits until this node owns the shard, or does not.
+    /// Waits until it is settled whether this node owns the shard.
     pub(crate) async fn tenure(&self) -> Result<Tenure, AskError> {
         until(&self.changed, || self.now()).await
     }
 
-    /// `None` while the shard is being claimed or handed over.
+    /// Returns the current ownership, or `None` while the shard is being claimed or handed off.
     fn now(&self) -> Option<Result<Tenure, AskError>> {
         let inner = self.lock();
         match inner.who {
@@ -205,12 +210,12 @@ impl Hold {
         }
     }
 
-    /// Waits for something that changes with who owns the shard.
+    /// Waits until the closure returns `Some`, re-evaluating it on every ownership change.
     pub(crate) async fn until<T>(&self, look: impl Fn() -> Option<T>) -> T {
         until(&self.changed, look).await
     }
 
-    /// Waits until the shard is being handed over, and says to whom it goes.
+    /// Waits until the shard is being handed off, and returns an error that names the next owner.
     pub(crate) async fn handed_over(&self) -> AskError {
         let leaving = || match self.lock().who {
             Who::Leaving { to } => Some(AskError::NotOwner { shard: self.shard, leader: Some(to) }),
@@ -219,7 +224,7 @@ impl Hold {
         until(&self.changed, leaving).await
     }
 
-    /// Waits until this node owns the shard, and says under which epoch.
+    /// Waits until this node owns the shard, and returns the epoch.
     pub(crate) async fn held(&self) -> Term {
         until(&self.changed, || self.epoch()).await
     }
@@ -229,34 +234,37 @@ impl Hold {
         until(&self.changed, || (!self.is_held(epoch)).then_some(())).await;
     }
 
-    /// Something begins to run, and is waited for when the shard is handed over. Whoever enters must
-    /// look afterwards whether the epoch is still in force.
+    /// Registers an activity that a handoff must wait for. The caller must check afterwards that
+    /// its epoch is still current.
     pub(crate) fn enter(&self) {
-        // One order with the end of an epoch: either that is seen after this, or this by `empty`.
+        // Totally ordered with the end of an epoch: either the caller sees that end, or `empty`
+        // sees this increment.
         self.guests.fetch_add(1, SeqCst);
     }
 
-    /// It has ended.
+    /// Unregisters an activity.
     pub(crate) fn leave(&self) {
         if self.guests.fetch_sub(1, SeqCst) == 1 {
             self.empty.notify_waiters();
         }
     }
 
-    /// Waits until nothing runs.
+    /// Waits until no activity is running.
     pub(crate) async fn empty(&self) {
         until(&self.empty, || (self.guests.load(SeqCst) == 0).then_some(())).await;
     }
 
-    /// Whether incarnations of this epoch should have heard what became of their writes by now.
+    /// Returns whether incarnations of this epoch should stop waiting for the outcome of their
+    /// writes.
     pub(crate) fn is_overdue(&self, epoch: Term) -> bool {
         epoch.0 <= self.overdue.load(Acquire)
     }
 }
 
-/// Changes. Each ends what was before; where an epoch ended, it is returned.
+/// State transitions. A transition that ends an epoch returns it.
 impl Hold {
-    /// This node leads under `term`, and is to claim the shard. `Err` where that is known already.
+    /// Records that this node leads under `term` and must claim the shard. Returns `Err` if that is
+    /// already known.
     pub(crate) fn mine(&self, term: Term) -> Result<Option<Term>, ()> {
         let inner = self.lock();
         match inner.who {
@@ -265,12 +273,13 @@ impl Hold {
         }
     }
 
-    /// Whether the shard is to be claimed under this leadership.
+    /// Returns whether the shard is being claimed under this term.
     pub(crate) fn is_claiming(&self, term: Term) -> bool {
         self.lock().who == Who::Claiming { term }
     }
 
-    /// The claim under this leadership succeeded. False where that is over already.
+    /// Records a successful claim. Returns `false` if the shard is no longer being claimed under
+    /// `term`.
     pub(crate) fn claimed(&self, term: Term, epoch: Term) -> bool {
         let mut inner = self.lock();
         if inner.who != (Who::Claiming { term }) {
@@ -281,19 +290,22 @@ impl Hold {
         true
     }
 
-    /// Another node leads, or none.
+    /// Records that another node leads, or that none does.
     pub(crate) fn other(&self, leader: Option<Member>) -> Option<Term> {
         self.change(self.lock(), Who::Other { leader }, 0)
     }
 
-    /// This node hands the shard over: what waits is kept for the next owner.
+    /// Records that this node is handing the shard off. Queued commands are kept for the next
+    /// owner.
     pub(crate) fn leaving(&self, to: Member) -> Option<Term> {
         self.change(self.lock(), Who::Leaving { to }, 0)
     }
 
-    /// The journal knows a newer epoch. Returns the leadership under which the shard is to be claimed
-    /// again, where this is the first that is heard of it; and `Err` where ownership never changes,
-    /// so that somebody else must have taken the journal itself.
+    /// Records that the journal has a newer epoch.
+    ///
+    /// On the first such report, returns the term under which to claim the shard again. Returns
+    /// `Err` if ownership never changes, which means that another writer must have taken over the
+    /// journal itself.
     pub(crate) fn fenced(&self, epoch: Term) -> Result<Option<Term>, ()> {
         let inner = self.lock();
         match inner.who {
@@ -306,7 +318,7 @@ impl Hold {
         }
     }
 
-    /// Incarnations up to this epoch wait no longer for their writes.
+    /// Makes incarnations up to this epoch stop waiting for their writes.
     pub(crate) fn give_up_on(&self, epoch: Term) {
         self.overdue.fetch_max(epoch.0, AcqRel);
     }
@@ -324,9 +336,9 @@ impl Hold {
     }
 }
 
-/// Confirmations.
+/// Read confirmations.
 impl Hold {
-    /// Waits, with others, for the next confirmation of this epoch.
+    /// Adds a reader to the next confirmation round for this epoch.
     pub(crate) fn join(
         &self,
         epoch: Term,
@@ -349,13 +361,13 @@ impl Hold {
         Ok(Joined { round: reads.round, begin: true })
     }
 
-    /// A round is over. Returns the next one, which the caller is to run, where somebody waits for
-    /// it.
+    /// Completes a round. If more readers are waiting, returns the next round, which the caller
+    /// must run.
     pub(crate) fn finished(&self, round: u64, result: &Result<(), JournalError>) -> Option<u64> {
         let mut inner = self.lock();
         let reads = &mut inner.reads;
         if !reads.running || reads.round != round {
-            // It was abandoned, and everybody has heard.
+            // The round was abandoned, and its readers were already notified.
             return None;
         }
         let done = mem::replace(&mut reads.now, mem::take(&mut reads.next));
@@ -373,10 +385,10 @@ impl Hold {
 }
 
 impl Reads {
-    /// Nobody is to hear of what runs: the epoch has ended. Returns who waits, and for which round.
+    /// Abandons all rounds because the epoch has ended. Returns each waiting reader with its round.
     fn abandon(&mut self) -> Vec<(Waiter, u64)> {
         let (round, next) = (self.round, self.round + 1);
-        // Past both, so that the end of the round that runs is not taken for that of a later one.
+        // Skip both rounds, so that the running round's completion is not mistaken for a later one.
         self.round += 2;
         self.running = false;
         let now = self.now.drain(..).map(|waiter| (waiter, round));
@@ -393,30 +405,30 @@ mod tests {
 
     const TO: Member = Member::new(2, 1);
 
-    /// Cause: a shard that was handed over refused commands from the moment its entities stopped, and
-    /// nobody led it yet. Consequence: callers ran from node to node until somebody did. Now they wait
-    /// where they are until the next owner is known, and are sent there.
+    /// Cause: during a handoff, a shard rejected commands as soon as its entities stopped, before
+    /// it had a new leader. Consequence: callers bounced between nodes until one was elected. Fix:
+    /// commands stay queued until the next owner is known, and are then redirected to it.
     #[test]
-    fn commands_wait_while_the_shard_is_handed_over() {
+    fn commands_wait_during_handoff() {
         let hold = Hold::new(ShardId(3));
         hold.mine(Term(5)).expect("new");
         assert!(hold.claimed(Term(5), Term(7)));
         assert_eq!(hold.leaving(TO), Some(Term(7)), "the epoch ends");
-        assert!(hold.check().is_ok(), "commands are taken");
-        assert!(!hold.is_held(Term(7)) && hold.tenure().now_or_never().is_none(), "and wait");
+        assert!(hold.check().is_ok(), "commands are accepted");
+        assert!(!hold.is_held(Term(7)) && hold.tenure().now_or_never().is_none(), "commands wait");
         assert_eq!(hold.believed(), None);
         assert_eq!(hold.other(Some(TO)), None);
-        let gone = hold.tenure().now_or_never().expect("it is over");
+        let gone = hold.tenure().now_or_never().expect("the handoff has ended");
         assert!(matches!(gone, Err(AskError::NotOwner { leader: Some(TO), .. })), "{gone:?}");
     }
 
     #[test]
-    fn a_hand_over_that_failed_leads_to_a_new_claim() {
+    fn failed_handoff_leads_to_new_claim() {
         let hold = Hold::new(ShardId(3));
         hold.mine(Term(5)).expect("new");
         assert!(hold.claimed(Term(5), Term(7)));
         hold.leaving(TO);
-        assert_eq!(hold.mine(Term(5)), Ok(None), "the same leadership, claimed again");
+        assert_eq!(hold.mine(Term(5)), Ok(None), "the same term is claimed again");
         assert!(hold.claimed(Term(5), Term(8)));
         let tenure = hold.tenure().now_or_never().expect("held").expect("held");
         assert_eq!(tenure.epoch, Term(8));

@@ -1,8 +1,8 @@
-//! A shard's singletons on this node, for whoever waits until they have finished: before the shard goes to
-//! another node, and before this node shuts down.
+//! Tracks a shard's singletons on this node, so that a handoff or a shutdown can wait for them to
+//! finish.
 //!
-//! They finish while the node owns the shard, so that no other node runs them meanwhile, and whatever they
-//! still ask is answered.
+//! They finish while the node still owns the shard, so no other node runs them at the same time and
+//! their last commands still get replies.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -16,21 +16,21 @@ use tokio::{
 
 use crate::support::task::{deadline, until};
 
-/// How many singletons of a shard run, and whether they are to finish.
+/// The number of running singletons of a shard, and whether they were asked to finish.
 #[derive(Default)]
 pub(crate) struct Runs {
     inner: Mutex<Inner>,
-    /// Woken at every change.
+    /// Notified on every change.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct Inner {
     running: usize,
-    /// How many wait for them to finish.
+    /// The number of callers waiting for the singletons to finish.
     endings: usize,
-    /// When the first of those waits no longer. It holds for whoever comes later: one that did not finish
-    /// before a shutdown does not hold up each hand-over that follows from it.
+    /// The first waiter's deadline, which later waiters share. A singleton that missed the shutdown
+    /// deadline therefore does not delay each handoff that the shutdown causes.
     by: Option<Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Runs {
         changed
     }
 
-    /// Waits until a singleton may begin, which then runs until what is returned is dropped.
+    /// Waits until a singleton may start. It counts as running until the returned guard is dropped.
     pub(crate) async fn begin(self: &Arc<Self>) -> Running {
         let begin = || {
             let mut inner = self.lock();
@@ -56,23 +56,24 @@ impl Runs {
         until(&self.changed, begin).await
     }
 
-    /// Whether they are to finish.
+    /// Returns whether the singletons were asked to finish.
     pub(crate) fn is_ending(&self) -> bool {
         self.lock().endings > 0
     }
 
-    /// Whether they are finishing, and have time left.
+    /// Returns whether singletons are still finishing and the deadline has not passed.
     pub(crate) fn are_finishing(&self) -> bool {
         let inner = self.lock();
         inner.running > 0 && inner.by.is_some_and(|by| Instant::now() < by)
     }
 
-    /// Waits until they are to finish.
+    /// Waits until the singletons are asked to finish.
     pub(crate) async fn ending(&self) {
         until(&self.changed, || self.is_ending().then_some(())).await;
     }
 
-    /// Tells them to finish within this time. None begins until what is returned is dropped.
+    /// Asks the singletons to finish within the given time. None can start until the returned guard
+    /// is dropped.
     pub(crate) fn end(self: &Arc<Self>, within: Duration) -> Ending {
         let new = deadline(within);
         let by = self.change(|inner| {
@@ -83,7 +84,7 @@ impl Runs {
     }
 }
 
-/// A singleton that runs.
+/// A guard for one running singleton.
 pub(crate) struct Running(Arc<Runs>);
 
 impl Drop for Running {
@@ -92,14 +93,14 @@ impl Drop for Running {
     }
 }
 
-/// A shard's singletons are to finish, as long as this is there.
+/// A guard that asks a shard's singletons to finish for as long as it exists.
 pub(crate) struct Ending {
     runs: Arc<Runs>,
     by: Instant,
 }
 
 impl Ending {
-    /// Waits until they have. False where their time is over first.
+    /// Waits until the singletons have finished. Returns `false` if the deadline passes first.
     pub(crate) async fn finished(&self) -> bool {
         let none = || (self.runs.lock().running == 0).then_some(());
         timeout_at(self.by, until(&self.runs.changed, none)).await.is_ok()
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn none_begins_while_somebody_waits_for_them_to_finish() {
+    async fn no_singleton_starts_while_finishing() {
         let runs = Arc::new(Runs::default());
         let running = runs.begin().await;
         assert!(runs.ending().now_or_never().is_none());
@@ -135,11 +136,11 @@ mod tests {
         drop(running);
         assert!(ending.finished().await && runs.begin().now_or_never().is_none());
         drop(ending);
-        assert!(runs.begin().now_or_never().is_some(), "where the shard stays, they go on");
+        assert!(runs.begin().now_or_never().is_some(), "singletons resume if the shard stays");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_does_not_finish_has_its_time_once() {
+    async fn overlapping_stops_share_one_deadline() {
         let (runs, began) = (Arc::new(Runs::default()), Instant::now());
         let _running = runs.begin().await;
         let node = runs.end(Duration::from_secs(5));
@@ -149,6 +150,6 @@ mod tests {
         assert!(began.elapsed() < Duration::from_secs(6));
         drop((node, hand_over));
         assert!(!runs.end(Duration::from_secs(5)).finished().await);
-        assert!(began.elapsed() >= Duration::from_secs(10), "and anew where it went on");
+        assert!(began.elapsed() >= Duration::from_secs(10), "a later stop gets a new deadline");
     }
 }

@@ -1,15 +1,16 @@
-//! Marks of coverage: what simulated tests must have seen.
+//! Coverage marks: conditions that simulation tests must reach.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// Marks that were looked at, each with how often it was so. `None` where nobody wants to know.
+/// The marks evaluated so far, each with the number of times its condition was true. `None` if
+/// recording is off.
 pub type Marks = Option<BTreeMap<&'static str, u64>>;
 
 thread_local! {
     static MARKS: RefCell<Marks> = const { RefCell::new(None) };
 }
 
-/// Notes on this thread that something was looked at, and whether it was so.
+/// Records on this thread that a mark was evaluated, and whether its condition was true.
 pub fn mark(name: &'static str, is: bool) {
     MARKS.with_borrow_mut(|marks| {
         if let Some(marks) = marks {
@@ -18,21 +19,25 @@ pub fn mark(name: &'static str, is: bool) {
     });
 }
 
-/// Goes on from these marks on this thread. Returns those until now.
+/// Replaces this thread's marks and returns the previous ones.
 pub fn replace_marks(marks: Marks) -> Marks {
     MARKS.replace(marks)
 }
 
-/// A mark of coverage: that a rare way was taken at least once in all seeds of a simulated test, a `sim_test`
-/// of `duractor-testkit`. Where a condition was looked at and was never so, the test fails: its seeds do not
-/// test what they were meant to.
+/// Asserts that a condition is true at least once across all seeds of a simulation test (a
+/// `sim_test` of `duractor-testkit`).
 ///
-/// It may stand anywhere, also in an entity's handler. Outside of such tests it costs a look at a variable of
-/// the thread, and the condition.
+/// Use it to check that a rare code path is covered. If the condition is evaluated but never true,
+/// the test fails, because its seeds do not exercise what they were meant to.
+///
+/// The macro can be used anywhere, including in an entity's handler. Outside simulation tests, it
+/// costs one thread-local lookup plus the condition.
+///
+/// # Examples
 ///
 /// ```
-/// # let refused = true;
-/// duractor::sometimes!(refused, "a withdrawal was refused");
+/// # let rejected = true;
+/// duractor::sometimes!(rejected, "a withdrawal was rejected");
 /// ```
 #[macro_export]
 macro_rules! sometimes {

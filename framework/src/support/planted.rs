@@ -1,51 +1,51 @@
-//! Bugs to plant in the framework, for simulations that must find them. Each holds for the thread that
-//! sets it.
+//! Deliberate bugs that simulations must detect. A planted bug applies only to the thread that sets
+//! it.
 
 use std::cell::Cell;
 
-/// A bug.
+/// A bug that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Planted {
-    /// Fencing tokens are counted in the owner's memory.
+    /// Fencing tokens are counted only in the owner's memory.
     TokenInMemory,
-    /// Leases run by the wall clock.
+    /// Leases use the wall clock.
     LeaseByWallClock,
-    /// A new owner takes holders whose leases it does not know for dead.
+    /// A new owner treats holders whose leases it does not know as dead.
     LeaseNotGivenAnew,
-    /// What was acquired for a caller who gave up stays acquired.
+    /// An acquisition is not released after its caller stops waiting.
     AcquireNotUndone,
-    /// The coordinator of a transaction forgets the last of its participants.
+    /// The transaction coordinator omits the last participant.
     CoordinatorForgets,
-    /// An entity that was prepared for a transaction has forgotten it when it recovers.
+    /// A prepared participant forgets its transaction when it recovers.
     PreparedForgotten,
-    /// Who takes a shard does not look at its agenda for what is due.
+    /// A shard's new owner ignores the due times in the wakeup index.
     ReminderLost,
-    /// Nor for the entities that are remembered.
+    /// A shard's new owner ignores the remembered entities in the wakeup index.
     RememberedForgotten,
-    /// A receiver takes each delivery for new.
+    /// A receiver does not deduplicate deliveries.
     DeliveryRepeated,
-    /// An entity is not put on the agenda.
+    /// An entity is not added to the wakeup index.
     AgendaSkipped,
-    /// Groups are changed on what was reported long ago, whatever has become of them.
+    /// Groups are changed based on outdated reports.
     StaleView,
-    /// A shard's entities are run from the election on, before the leader has claimed the shard and has
-    /// applied what came before.
+    /// A shard's entities run from the election on, before the leader has claimed the shard and
+    /// applied earlier entries.
     HostedEarly,
-    /// Who does not lead a shard any more goes on with it.
+    /// A node keeps running a shard that it no longer leads.
     StopForgotten,
-    /// What waits for the next owner of a shard is dropped.
+    /// Commands that wait for a shard's next owner are dropped.
     BufferDropped,
-    /// That an occurrence of a schedule was begun is recorded once it is over.
+    /// The start of a scheduled occurrence is recorded only after it has finished.
     ScheduleUnrecorded,
-    /// A worker goes on when its shard is lost.
+    /// A worker keeps running after its shard is lost.
     WorkerGoesOn,
-    /// A handler of the leader goes on when the leadership is lost.
+    /// A leader handler keeps running after leadership is lost.
     LeaderGoesOn,
-    /// A call to the leader is repeated whatever became of it.
+    /// A call to the leader is retried regardless of its outcome.
     LeaderAskedAgain,
-    /// A party of a barrier that asks again is counted again.
+    /// A barrier party that retries is counted twice.
     PartyCountedTwice,
-    /// Leaderships move for load also while nothing is to be moved.
+    /// Load balancing moves leaderships even while rebalancing is paused.
     PauseForgotten,
 }
 
@@ -53,7 +53,7 @@ thread_local! {
     static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
 }
 
-/// Plants a bug on this thread; `None` takes it away.
+/// Plants a bug on this thread, or removes it with `None`.
 pub fn plant(bug: Option<Planted>) {
     PLANTED.set(bug);
 }

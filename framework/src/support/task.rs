@@ -1,4 +1,5 @@
-//! Tasks that end with their owner, work that leaves room for others, and waiting: for a change, or until a time.
+//! Task helpers: abort-on-drop handles, throttled background work, deadlines and waiting for a
+//! condition.
 
 use std::time::Duration;
 
@@ -9,28 +10,29 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// What is longer counts as for ever: no time can be said that is [`Duration::MAX`] from now.
+/// The cap on timeouts, treated as infinite. An `Instant` cannot represent [`Duration::MAX`] from
+/// now.
 const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Work in the background rests when it has gone on for so long: about as long as a commit takes.
+/// How long background work runs before it pauses. About the duration of a commit.
 const STRETCH: Duration = Duration::from_micros(500);
-/// And for so long, which is the least that the runtime's timers do.
+/// The length of a pause, which is the resolution of the runtime's timers.
 const REST: Duration = Duration::from_millis(1);
-/// What is done gradually is done in at most so many steps, so in a second or two however much it is.
+/// The maximum number of steps of gradual work, so that any amount completes in a second or two.
 const STEPS: usize = 1000;
 
-/// When a user's time limit is over.
+/// Returns the deadline for a user-supplied timeout.
 pub(crate) fn deadline(limit: Duration) -> Instant {
     Instant::now() + limit.min(FOR_EVER)
 }
 
-/// Spawns what is boxed already. Code that is compiled for each kind of entities uses this: the runtime's
-/// part of a task is compiled anew for each type of future.
+/// Spawns a boxed future. Code that is generic over the entity kind uses this, because the
+/// runtime's task code is monomorphized for each future type.
 pub(crate) fn spawn(work: BoxFuture<'static, ()>) -> JoinHandle<()> {
     tokio::spawn(work)
 }
 
-/// Begins work here, and leaves what is not done at once to a task of its own: such tasks may begin in any
+/// Polls `work` once inline, and spawns it if it is not finished. Spawned tasks may resume in any
 /// order.
 pub(crate) fn begin(mut work: BoxFuture<'static, ()>) {
     if (&mut work).now_or_never().is_none() {
@@ -38,8 +40,8 @@ pub(crate) fn begin(mut work: BoxFuture<'static, ()>) {
     }
 }
 
-/// Does jobs one after the other, with rests. What is read from memory never waits: without them it keeps a thread
-/// of the runtime, which may be the one that would look at the sockets, and a processor that commits need.
+/// Runs jobs sequentially, with pauses. Reads from memory never yield, so without pauses they would
+/// occupy a runtime thread, possibly the one that polls the sockets, and a CPU that commits need.
 pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output = ()>>) {
     let mut began = Instant::now();
     for job in jobs {
@@ -51,7 +53,8 @@ pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output 
     }
 }
 
-/// Does something with each, with rests: for work that other tasks do then, so that it cannot be timed here.
+/// Calls `each` for every item, with pauses. For work that other tasks perform, whose duration
+/// cannot be measured here.
 pub(crate) async fn gradually<T>(all: Vec<T>, each: impl Fn(T)) {
     let at_once = all.len().div_ceil(STEPS);
     for (done, one) in all.into_iter().enumerate() {
@@ -62,7 +65,7 @@ pub(crate) async fn gradually<T>(all: Vec<T>, each: impl Fn(T)) {
     }
 }
 
-/// A task that ends when this value is dropped.
+/// A handle that aborts its task when dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
 
 impl AbortOnDrop {
@@ -70,7 +73,7 @@ impl AbortOnDrop {
         Self(task.abort_handle())
     }
 
-    /// Whether it has ended, in whatever way.
+    /// Returns whether the task has finished, for any reason.
     pub(crate) fn is_finished(&self) -> bool {
         self.0.is_finished()
     }
@@ -90,24 +93,25 @@ mod tests {
 
     use super::*;
 
-    /// How long four jobs are in the background, of which each takes so long.
+    /// Returns how long four background jobs of the given duration take.
     async fn four_of(each: Duration) -> Duration {
         let began = Instant::now();
         in_background((0..4).map(|_| advance(each))).await;
         began.elapsed()
     }
 
-    /// Cause: the next owner of a shard read all of its hottest entities in one go. Consequence: meanwhile that
-    /// node answered nobody for up to 30 ms, also not the leaders of other shards. Fix: it rests in between.
+    /// Cause: a shard's next owner preloaded all of its hottest entities without yielding.
+    /// Consequence: the node responded to nothing for up to 30 ms, including the leaders of other
+    /// shards. Fix: background work pauses between jobs.
     #[tokio::test(start_paused = true)]
-    async fn long_work_rests_and_short_work_does_not() {
+    async fn only_long_background_work_pauses() {
         assert_eq!(four_of(Duration::ZERO).await, Duration::ZERO);
         let long = Duration::from_millis(2);
         assert_eq!(four_of(long).await, 4 * long + 3 * REST);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_done_gradually_ends_in_time_however_much_it_is() {
+    async fn gradual_work_finishes_in_bounded_time() {
         for (count, rests) in [(0, 0), (1, 0), (80, 79), (100 * STEPS, STEPS - 1)] {
             let (began, done) = (Instant::now(), Cell::new(0));
             gradually(vec![1; count], |one| done.set(done.get() + one)).await;

@@ -1,6 +1,7 @@
-//! Clients: processes that ask a cluster's entities and are no part of it. Real nodes and a real client,
-//! over mutual TLS on loopback.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Tests of clients: processes that send commands to a cluster's entities without being members.
+//!
+//! Uses real nodes and a real client, over mutual TLS on loopback.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     path::Path,
@@ -65,7 +66,7 @@ impl Handle<Get> for Counter {
     }
 }
 
-/// An entity of the framework's own, as a client would make it up.
+/// A client's imitation of a framework-internal entity.
 struct Forged;
 
 impl EventSourced for Forged {
@@ -171,7 +172,7 @@ async fn until(what: &str, done: impl Fn() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("waited in vain for {what}");
+    panic!("timed out waiting for {what}");
 }
 
 async fn stop(members: Vec<Member>) {
@@ -181,7 +182,7 @@ async fn stop(members: Vec<Member>) {
     }
 }
 
-/// A client's load on one entity: each addition once, whatever happens meanwhile.
+/// Client load on one entity. Each addition must take effect exactly once, despite failures.
 struct Load {
     going: Arc<AtomicBool>,
     added: Arc<AtomicI64>,
@@ -210,13 +211,13 @@ impl Load {
         Self { going, added, tasks }
     }
 
-    /// Waits for so many more additions.
+    /// Waits for 50 more additions.
     async fn goes_on(&self, what: &str) {
         let goal = self.added.load(SeqCst) + 50;
         until(what, || self.added.load(SeqCst) >= goal).await;
     }
 
-    /// How many were acknowledged.
+    /// Stops the load and returns the number of acknowledged additions.
     async fn end(self) -> i64 {
         self.going.store(false, SeqCst);
         for task in self.tasks {
@@ -231,29 +232,30 @@ fn clients(status: &ClusterStatus) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_asks_through_hand_overs_and_the_loss_of_a_leader() {
+async fn client_survives_handoff_and_leader_failure() {
     let site = Site::new();
     let mut members = site.members(3).await;
     let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
     until("links to all members", || client.linked().len() == 3).await;
     assert_eq!(client.members().len(), 3);
     for member in &members {
-        until("every member to know the client", || member.cluster.status().clients == 1).await;
-        assert_eq!(clients(&member.cluster.status()), (3, 1), "it is no member");
-        assert_eq!(member.cluster.transport().peers().len(), 2, "and no peer");
+        until("every member to see the client", || member.cluster.status().clients == 1).await;
+        assert_eq!(clients(&member.cluster.status()), (3, 1), "a client is not a member");
+        assert_eq!(member.cluster.transport().peers().len(), 2, "a client is not a peer");
     }
 
     let entity = client.entity::<Counter>("a").unwrap();
     let shard = entity.id().shard(SHARDS).0;
     let load = Load::start(&client, "a");
     load.goes_on("additions").await;
-    // Handed over, in good order. It may go back by itself, and be refused when it is just going.
+    // Graceful handoff. The shard may move back on its own, and the request is rejected if it is
+    // already moving.
     let from = members.iter().position(|member| leads(member, shard)).unwrap();
     let to = members[(from + 1) % 3].cluster.me().node;
     let moved = members[from].cluster.hand_over(ShardId(shard), to).await;
-    println!("handed over: {moved:?}");
-    load.goes_on("additions after a hand-over").await;
-    // Killed, with what it had accepted: the leader, whom the client may not know to be one.
+    println!("handoff result: {moved:?}");
+    load.goes_on("additions after a handoff").await;
+    // Kill the leader with commands in flight. The client may not know that this node leads.
     until("a leader", || members.iter().any(|member| leads(member, shard))).await;
     let leader = members.iter().position(|member| leads(member, shard)).unwrap();
     let killed = members.remove(leader);
@@ -286,26 +288,26 @@ async fn a_client_asks_through_hand_overs_and_the_loss_of_a_leader() {
     assert!(matches!(error, AskError::ShuttingDown), "{error}");
     assert_eq!(error.effect(), TookEffect::None);
     for member in &members {
-        until("the client to be gone", || member.cluster.status().clients == 0).await;
+        until("the client to disconnect", || member.cluster.status().clients == 0).await;
     }
     stop(members).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_follows_who_the_members_are() {
+async fn client_tracks_membership_changes() {
     let site = Site::new();
     let mut members = site.members(3).await;
     let seed = [members[0].cluster.address().to_owned()];
     let client = site.client("web", &seed).await.unwrap();
     let fourth = site.member(4, &seed, 4).await;
     until("a link to the new member", || client.linked().len() == 4).await;
-    // The one that the client was told of first leaves.
+    // The client's seed node leaves.
     let first = members.remove(0);
     first.cluster.leave().await.unwrap();
     until("the member that left to be forgotten", || client.members().len() == 3).await;
     stop(vec![first]).await;
     members.push(fourth);
-    until("links to the others", || client.linked().len() == 3).await;
+    until("links to the remaining members", || client.linked().len() == 3).await;
     let entity = client.entity::<Counter>("b").unwrap();
     assert_eq!(entity.ask(Add { by: 2 }).await.unwrap(), 2);
     client.shutdown().await;
@@ -313,23 +315,24 @@ async fn a_client_follows_who_the_members_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_of_the_other_kind_and_too_many_clients_are_refused() {
+async fn wrong_certificate_kind_and_excess_clients_are_rejected() {
     let site = Site::new();
     let member = site.member(1, &[], 1).await;
     let seed = [member.cluster.address().to_owned()];
-    // A node's certificate at a client.
+    // A client with a node certificate.
     let config = site.config(&site.ca.node(7).unwrap(), &seed).load().unwrap();
     let error = Client::connect(config, Env::production()).await.err().unwrap();
     assert!(error.to_string().contains("duractor://test/node/7"), "{error}");
     assert!(matches!(error, ClusterError::Links { .. }), "{error}");
-    // A client's at a node.
+    // A node with a client certificate.
     let config = site.config(&site.ca.client("web").unwrap(), &seed).set("node.number", "2");
     let config = config.set("node.data_dir", site.home.path().join("two").display().to_string());
     let error = Cluster::start(config.load().unwrap(), Env::production()).await.err().unwrap();
     assert!(error.to_string().contains("duractor://test/client/web"), "{error}");
     assert!(matches!(error, ClusterError::Links { .. }), "{error}");
 
-    // One is let in, and the next one when that is gone. Both have the same certificate.
+    // One client is accepted, and the next only after the first has disconnected. Both use the same
+    // certificate.
     let first = site.client("web", &seed).await.unwrap();
     let error = site.client("web", &seed).await.err().unwrap();
     assert!(matches!(error, ClusterError::TimedOut { .. }), "{error}");
@@ -337,17 +340,17 @@ async fn certificates_of_the_other_kind_and_too_many_clients_are_refused() {
     first.shutdown().await;
     let second = site.client("web", &seed).await.unwrap();
     assert_eq!(second.entity::<Counter>("c").unwrap().ask(Add { by: 1 }).await.unwrap(), 1);
-    // Forgotten, and not ended.
+    // Dropped without a shutdown.
     drop(second);
     site.client("web", &seed).await.unwrap().shutdown().await;
     stop(vec![member]).await;
 }
 
 #[tokio::test]
-async fn a_client_needs_somebody_to_ask() {
+async fn client_requires_seeds() {
     let site = Site::new();
     let config = site.config(&site.ca.client("web").unwrap(), &[]).load().unwrap();
     let error = Client::connect(config, Env::production()).await.err().unwrap();
     assert!(error.to_string().contains("discovery.seeds"), "{error}");
-    assert!(site.ca.client("no/such").is_err(), "a name that does not fit into a certificate");
+    assert!(site.ca.client("no/such").is_err(), "the name is not valid in a certificate");
 }

@@ -1,4 +1,4 @@
-//! Leaderships that move because of load: they come to an end, and noise moves none.
+//! Tests of load-based leadership balancing: it converges, and it ignores noise.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use proptest::prelude::*;
 const RULES: Rules =
     Rules { margin_percent: 30, least_per_s: 1_000, hold_ms: 20_000, pause_ms: 30_000 };
 
-/// A cluster in which everything is where it belongs.
+/// Model of a cluster whose placement starts out balanced.
 struct Model {
     state: ClusterState,
     view: View,
@@ -79,7 +79,7 @@ impl Model {
         self.state.apply(event, Seq(self.state.revision + 1), Timestamp(0));
     }
 
-    /// A second goes by. Whether a leadership moves.
+    /// Advances time by one second. Returns whether a leadership moved.
     fn second(&mut self, loads: &[u64]) -> bool {
         self.now_ms += 1_000;
         let load = |(n, per_s): (usize, &u64)| {
@@ -113,7 +113,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn moves_come_to_an_end_and_each_makes_the_most_less(
+    fn balancing_converges_without_raising_peak_load(
         nodes in 3..7_u32,
         loads in prop::collection::vec(prop_oneof![3 => 0..500_u64, 1 => 500..20_000_u64], 1..24),
     ) {
@@ -129,16 +129,16 @@ proptest! {
             } else {
                 quiet += 1;
             }
-            prop_assert!(moves <= 2 * loads.len(), "it goes on and on");
+            prop_assert!(moves <= 2 * loads.len(), "balancing does not converge");
         }
         prop_assert!(model.highest(&loads) <= before);
     }
 
     #[test]
-    fn noise_moves_nothing(
+    fn noise_causes_no_moves(
         seconds in prop::collection::vec(prop::collection::vec(900..1_100_u64, 12), 200),
     ) {
-        // 12 shards on 3 nodes, 4 each: at most a tenth more or less.
+        // 12 shards on 3 nodes, 4 each, with loads within 10% of the mean.
         let mut model = Model::new(3, 12);
         for loads in &seconds {
             prop_assert!(!model.second(loads));
@@ -147,7 +147,7 @@ proptest! {
 }
 
 #[test]
-fn two_hot_shards_of_one_node_are_parted_after_a_while() {
+fn sustained_hot_shards_on_one_node_are_spread() {
     let mut model = Model::new(3, 12);
     let leader = model.view.groups[&ShardId(0)].leader;
     let loads: Vec<u64> = (0..12)
@@ -155,7 +155,7 @@ fn two_hot_shards_of_one_node_are_parted_after_a_while() {
         .collect();
     let hot = loads.iter().filter(|load| **load > 100).count() as u64;
     assert_eq!(model.highest(&loads), hot * 2_500);
-    // A burst is not enough.
+    // A short burst does not trigger a move.
     for _ in 0..19 {
         assert!(!model.second(&loads));
     }
@@ -168,7 +168,7 @@ fn two_hot_shards_of_one_node_are_parted_after_a_while() {
         model.second(&loads);
     }
     assert!(model.highest(&loads) <= 5_700, "{}", model.highest(&loads));
-    // An operator's word stands.
+    // Leaders pinned by an operator do not move.
     let mut pinned = Model::new(3, 12);
     for shard in (0..12).map(ShardId) {
         let node = Some(pinned.view.groups[&shard].leader.node);

@@ -1,13 +1,13 @@
-//! The configuration: what wins, what is refused and how it is told, what is never shown.
+//! Tests of the configuration: precedence, validation messages and redaction of secrets.
 
 use duractor::config::{Config, Loader};
 
 fn refused(loader: Loader) -> String {
-    loader.load().expect_err("it must be refused").to_string()
+    loader.load().expect_err("the configuration should be rejected").to_string()
 }
 
 #[test]
-fn the_defaults_are_as_documented() {
+fn defaults_match_documentation() {
     let config = Config::default();
     assert_eq!((config.cluster.shards, config.cluster.replication), (12, 3));
     assert_eq!(config.timing(), duractor_journal::Timing::default());
@@ -19,7 +19,7 @@ fn the_defaults_are_as_documented() {
 }
 
 #[test]
-fn flags_win_over_variables_and_those_over_the_file() {
+fn flags_override_variables_which_override_file() {
     let file = "[timing]\nheartbeat_ms = 10\nelection_min_ms = 100\nelection_max_ms = 400\n";
     let loader = Loader::new().text("a.toml", file);
     assert_eq!(loader.clone().load().unwrap().timing.election_min_ms, 100);
@@ -39,7 +39,7 @@ fn flags_win_over_variables_and_those_over_the_file() {
 }
 
 #[test]
-fn all_that_is_wrong_is_told_at_once() {
+fn all_errors_are_reported_together() {
     let file =
         "[cluster]\nshards = 0\nnmae = \"x\"\n[node]\nnumber = \"3\"\n[log]\nqueue_bytes = 1.5";
     let why = refused(
@@ -63,9 +63,9 @@ fn all_that_is_wrong_is_told_at_once() {
     }
 }
 
-/// Nobody is to look for a cluster without the seeds that are still set in an older way.
+/// A node must not look for a cluster while ignoring seeds that are set in a legacy way.
 #[test]
-fn older_ways_to_say_seeds_are_refused() {
+fn legacy_seed_settings_are_rejected() {
     let why = refused(
         Loader::new()
             .text("a.toml", "discovery.env = \"SEEDS\"")
@@ -76,7 +76,7 @@ fn older_ways_to_say_seeds_are_refused() {
 }
 
 #[test]
-fn values_must_fit_each_other() {
+fn inconsistent_values_are_rejected() {
     let file = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 200\nelection_max_ms = 200\n\
                 [tls]\nca = \"ca.pem\"\n[net]\ninsecure = true\nlisten = \"0.0.0.0:1\"\n";
     let why = refused(Loader::new().text("a.toml", file));
@@ -91,10 +91,11 @@ fn values_must_fit_each_other() {
     }
 }
 
-/// Cause: the elements of a list were checked as one text, with commas between. Consequence: two addresses in one
-/// element were taken for one, which nobody could dial. Fix: each is checked by itself.
+/// Cause: the elements of a list were validated as one comma-separated string. Consequence: two
+/// addresses in one element were accepted as a single address that could not be dialed. Fix: each
+/// element is validated separately.
 #[test]
-fn each_element_of_a_list_is_checked() {
+fn each_list_element_is_validated() {
     let two = "[discovery]\nseeds = [\"n1:7400,n2:7400\"]\n[node]\nroles = [\"web,db\"]\n";
     let why = refused(Loader::new().text("a.toml", two));
     assert!(why.contains("discovery.seeds") && why.contains("node.roles"), "{why}");
@@ -105,7 +106,7 @@ fn each_element_of_a_list_is_checked() {
 }
 
 #[test]
-fn a_file_that_is_no_toml_is_refused_with_its_name() {
+fn invalid_toml_error_names_the_file() {
     let why = refused(Loader::new().text("a.toml", "[node\nnumber = 1"));
     assert!(why.contains("a.toml") && why.contains("line 1"), "{why}");
     let why = refused(Loader::new().text("a.toml", "node = 3"));
@@ -113,7 +114,7 @@ fn a_file_that_is_no_toml_is_refused_with_its_name() {
 }
 
 #[test]
-fn variables_of_a_container_platform_are_let_be() {
+fn container_platform_variables_are_ignored() {
     let of_a_service = [
         ("DURACTOR_NODE_SERVICE_HOST", "10.0.0.1"),
         ("DURACTOR_NODE_PORT_7400_TCP", "tcp://10.0.0.1:7400"),
@@ -123,7 +124,7 @@ fn variables_of_a_container_platform_are_let_be() {
 }
 
 #[test]
-fn lists_come_from_text_and_from_toml() {
+fn lists_parse_from_text_and_toml() {
     let config = Loader::new().set("discovery.seeds", "a:1, b:2").load().unwrap();
     assert_eq!(config.discovery.seeds, ["a:1", "b:2"]);
     let config = Loader::new().text("a.toml", "discovery.seeds = [\"c:3\"]").load().unwrap();
@@ -133,7 +134,7 @@ fn lists_come_from_text_and_from_toml() {
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----";
 
 #[test]
-fn the_contents_of_a_key_are_never_shown() {
+fn private_key_contents_are_never_shown() {
     let texts = [
         refused(Loader::new().set("tls.key", PEM)),
         refused(Loader::new().text("a.toml", format!("[tls]\nkey = '''{PEM}'''"))),

@@ -1,4 +1,4 @@
-//! Draining, resuming, pausing, replacing a node that is gone, and what the dry run says of it.
+//! Tests of draining, resuming, pausing, replacing an unreachable node, and dry runs of these.
 
 use std::{
     collections::BTreeSet,
@@ -34,31 +34,31 @@ fn kept(place: &Place, member: Member) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drained_node_leads_nothing_until_it_is_resumed() {
+async fn drained_node_leads_nothing_until_resumed() {
     let place = Place::new(9);
     let mut clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
     let member = clusters[2].me();
     assert!(led(&place, member) > 0);
-    // Asked of a node that neither leads the cluster nor is the one.
+    // Send the request to a node that is neither the cluster leader nor the one being drained.
     let status = clusters[1].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     assert!(status.done && status.safe_to_stop && status.leads.is_empty(), "{status:?}");
     assert_eq!((led(&place, member), kept(&place, member), status.keeps.len()), (0, 9, 9));
     place
-        .until("everybody to know", || {
+        .until("all nodes to see the drain", || {
             clusters.iter().all(|cluster| {
                 let balance = cluster.status().balance;
                 balance.is_some_and(|b| b.drains.iter().any(|d| d.node == 3 && d.safe_to_stop))
             })
         })
         .await;
-    // It survives restarts of anybody.
+    // The drain survives a restart of any node.
     for at in [2, 0, 1] {
         let node = at as u32 + 1;
         clusters[at].shutdown().await;
         clusters[at] = place.start(node).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2)).await;
-        place.until("it to lead nothing", || led(&place, member) == 0).await;
+        place.until("the drained node to lead nothing", || led(&place, member) == 0).await;
     }
     let status = clusters[0].status();
     let row = status.members.iter().find(|member| member.node == 3).unwrap();
@@ -71,12 +71,12 @@ async fn a_drained_node_leads_nothing_until_it_is_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_done_to_the_cluster_can_be_read_on_any_node() {
+async fn cluster_history_is_readable_on_any_node() {
     let place = Place::new(3);
     let clusters = place.cluster(3).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     let revision = clusters[0].state().revision;
-    place.until("it to be known", || clusters[1].state().revision >= revision).await;
+    place.until("the change to replicate", || clusters[1].state().revision >= revision).await;
     let all = clusters[1].history(1, 100).await.unwrap();
     assert!((1..).zip(&all).all(|(n, change)| change.revision == n), "{all:#?}");
     assert_eq!(all[0].what, "node 1.1 formed the cluster: 3 shards, 3 replicas");
@@ -87,12 +87,13 @@ async fn what_was_done_to_the_cluster_can_be_read_on_any_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_is_refused_where_a_quorum_would_break() {
+async fn drain_that_would_break_quorum_is_rejected() {
     let place = Place::new(6);
     let clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "first").await.unwrap();
-    // Both may be stopped from then on, and two of three are no quorum without them.
+    // Both drained nodes could then be stopped, and the one remaining node of three is not a
+    // quorum.
     let error = clusters[0].drain(NodeId(2), DrainMode::Leaderships, "second").await;
     match &error {
         Err(ClusterError::Refused(why @ Refusal::WouldBreakQuorum { node, shards })) => {
@@ -101,7 +102,10 @@ async fn draining_is_refused_where_a_quorum_would_break() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(clusters[0].state().drained(Member::new(2, 1)).is_none(), "nothing was done");
+    assert!(
+        clusters[0].state().drained(Member::new(2, 1)).is_none(),
+        "the rejected drain had no effect"
+    );
     clusters[0].resume(NodeId(3), "done").await.unwrap();
     let error = clusters[0].drain(NodeId(9), DrainMode::Leaderships, "who").await;
     assert!(matches!(error, Err(ClusterError::Refused(Refusal::UnknownNode { .. }))), "{error:?}");
@@ -121,11 +125,12 @@ async fn draining_is_refused_where_a_quorum_would_break() {
     cluster.shutdown().await;
 }
 
-/// Cause: a node in maintenance counted as one that stays when another was decommissioned or left.
-/// Consequence: the shards of three nodes were left with two replicas each, one of them on a node that was
-/// said to be safe to stop. Fix: those that stay must be a quorum without it.
+/// Cause: a node in maintenance counted as remaining when another node was decommissioned or left.
+/// Consequence: the shards of a three-node cluster ended up with two replicas each, one of them on
+/// a node that was reported as safe to stop. Fix: the remaining nodes must form a quorum without
+/// it.
 #[tokio::test(start_paused = true)]
-async fn nobody_leaves_its_replicas_to_one_that_may_be_stopped() {
+async fn departure_cannot_rely_on_node_in_maintenance() {
     let place = Place::new(6);
     let clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
@@ -142,36 +147,37 @@ async fn nobody_leaves_its_replicas_to_one_that_may_be_stopped() {
     stop_all(clusters).await;
 }
 
-/// Who leads the shards that are getting another replica. In shard 0 everybody has one.
+/// Returns the leaders of shards that are adding a replica. Skips shard 0, which every node
+/// replicates.
 fn begun(place: &Place) -> Vec<Member> {
     let groups = place.world.groups().into_iter().skip(1);
     groups.filter(|group| !group.learners.is_empty()).filter_map(|group| group.leader).collect()
 }
 
-/// Four nodes, of which the last waits for its replicas in vain; and who leads a shard of which it waits for
-/// one.
+/// Starts four nodes, the last of which is stalled while receiving its replicas. Also returns the
+/// leader of one of those shards.
 async fn waiting_for_replicas(place: &Place) -> (Vec<Cluster>, Member) {
     let mut clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
     place.world.stalled.store(true, SeqCst);
-    clusters.push(place.start(4).await.expect("it joins"));
-    place.until("a replica to begin", || !begun(place).is_empty()).await;
+    clusters.push(place.start(4).await.expect("node 4 should join"));
+    place.until("a replica copy to start", || !begun(place).is_empty()).await;
     let leader = begun(place)[0];
     (clusters, leader)
 }
 
-/// Cause: a shard could not be handed over while a new replica of it was waited for, which may take long.
-/// Consequence: a node that was drained or stopped kept it until it was killed with it. Fix: the replica is
-/// left to whoever leads next.
+/// Cause: a shard could not be handed off while waiting for a new replica, which can take a long
+/// time. Consequence: a node that was drained or stopped kept the shard until it was killed. Fix:
+/// the next leader takes over adding the replica.
 #[tokio::test(start_paused = true)]
-async fn a_shard_is_handed_over_while_it_gets_another_replica() {
+async fn shard_is_handed_off_while_adding_replica() {
     let place = Place::new(6);
     let (clusters, leader) = waiting_for_replicas(&place).await;
     let began = Instant::now();
     clusters[0].drain(leader.node, DrainMode::Leaderships, "a new fan").await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     assert_eq!(led(&place, leader), 0);
-    assert!(!begun(&place).is_empty(), "what was copied is not thrown away");
+    assert!(!begun(&place).is_empty(), "the partial copy is kept");
     stop_all(clusters).await;
 
     let place = Place::new(6);
@@ -183,14 +189,14 @@ async fn a_shard_is_handed_over_while_it_gets_another_replica() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelling_drops_replicas_that_were_begun() {
+async fn cancel_drops_incomplete_replicas() {
     let place = Place::new(6);
     let (clusters, _) = waiting_for_replicas(&place).await;
     clusters[0].rebalance_cancel("not now").await.unwrap();
-    place.until("them to be dropped", || begun(&place).is_empty()).await;
+    place.until("the incomplete replicas to be dropped", || begun(&place).is_empty()).await;
     place.world.stalled.store(false, SeqCst);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(begun(&place).is_empty() && kept(&place, clusters[3].me()) == 0, "nothing begins anew");
+    assert!(begun(&place).is_empty() && kept(&place, clusters[3].me()) == 0, "no copy restarts");
     clusters[0].rebalance_resume("now").await.unwrap();
     balanced(&clusters[0]).await;
     assert!(kept(&place, clusters[3].me()) > 0);
@@ -198,7 +204,7 @@ async fn cancelling_drops_replicas_that_were_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_decommissioned_keeps_nothing_and_gets_it_back() {
+async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
     let place = Place::new(8);
     let clusters = place.cluster(4).await;
     balanced(&clusters[0]).await;
@@ -214,7 +220,7 @@ async fn a_node_that_is_decommissioned_keeps_nothing_and_gets_it_back() {
     let status = clusters[0].drain(node, DrainMode::Decommission, "sold").await.unwrap();
     assert!(status.done && status.safe_to_stop && status.keeps.is_empty(), "{status:?}");
     assert_eq!((led(&place, member), kept(&place, member)), (0, 0));
-    // As it said, and nothing else.
+    // The number of moves matches the dry run.
     let voters = |groups: &[cluster_world::Group]| -> Vec<BTreeSet<Member>> {
         groups.iter().map(|group| group.voters.clone()).collect()
     };
@@ -231,7 +237,7 @@ async fn a_node_that_is_decommissioned_keeps_nothing_and_gets_it_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_it_is_paused_a_new_node_gets_nothing() {
+async fn new_node_gets_no_replicas_while_rebalancing_is_paused() {
     let place = Place::new(6);
     let mut clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
@@ -245,9 +251,9 @@ async fn while_it_is_paused_a_new_node_gets_nothing() {
     assert!(plan.to_string().contains("held back, but for what must be: the auditors are here"));
     let balance = clusters[0].status().balance.unwrap();
     assert!(!balance.waiting.is_empty() && balance.moving.is_empty(), "{balance:?}");
-    // What is asked for by name goes on.
+    // Explicitly requested moves still proceed.
     clusters[0].drain(NodeId(2), DrainMode::Decommission, "sold").await.unwrap();
-    assert!(kept(&place, new) > 0, "it takes what node 2 had");
+    assert!(kept(&place, new) > 0, "the new node takes over the replicas of node 2");
     clusters[0].resume(NodeId(2), "not sold").await.unwrap();
     clusters[0].rebalance_resume("they have gone").await.unwrap();
     balanced(&clusters[0]).await;
@@ -261,7 +267,7 @@ fn impatient(place: &Place, node: u32) -> duractor::cluster::Parts {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_gone_for_long_loses_its_replicas_until_it_is_back() {
+async fn long_absent_node_loses_replicas_until_it_returns() {
     let place = Place::new(8);
     let mut clusters = vec![Cluster::bootstrap_with(impatient(&place, 1)).await.unwrap()];
     for node in 2..=4 {
@@ -276,12 +282,16 @@ async fn a_node_that_is_gone_for_long_loses_its_replicas_until_it_is_back() {
     let member = fourth.me();
     fourth.shutdown().await;
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(kept(&place, member), 6, "it may come back");
-    place.until("its replicas to go", || kept(&place, member) == 0).await;
+    assert_eq!(kept(&place, member), 6, "replicas are kept while the node may still return");
+    place.until("its replicas to be moved away", || kept(&place, member) == 0).await;
     place.settled(3).await;
     let absent = |cluster: &Cluster| cluster.status().balance.map(|balance| balance.absent);
-    place.until("the news", || absent(&clusters[0]) == Some(vec!["4.1".into()])).await;
-    // With it, one node more than two would be gone: nothing is gained by fewer replicas.
+    place
+        .until("the node to be reported as absent", || {
+            absent(&clusters[0]) == Some(vec!["4.1".into()])
+        })
+        .await;
+    // Replacing this node too would leave only two nodes, and having fewer replicas gains nothing.
     let third = clusters.pop().unwrap();
     third.shutdown().await;
     tokio::time::sleep(Duration::from_secs(20)).await;
@@ -296,7 +306,7 @@ async fn a_node_that_is_gone_for_long_loses_its_replicas_until_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_in_maintenance_is_not_replaced() {
+async fn node_in_maintenance_is_not_replaced() {
     let place = Place::new(4);
     let mut clusters = vec![Cluster::bootstrap_with(impatient(&place, 1)).await.unwrap()];
     for node in 2..=4 {
@@ -315,7 +325,7 @@ async fn a_node_in_maintenance_is_not_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leadership_goes_only_to_who_can_take_it() {
+async fn leadership_moves_only_to_eligible_nodes() {
     let place = Place::new(3);
     let clusters = place.cluster(4).await;
     balanced(&clusters[0]).await;
@@ -331,7 +341,7 @@ async fn a_leadership_goes_only_to_who_can_take_it() {
         "{refused:?}"
     );
     let other = groups[1].voters.iter().copied().find(|voter| *voter != leader).unwrap();
-    // Whoever is asked: one that follows the shard, or one that has nothing of it.
+    // The request can go to any node: a follower of the shard, or a node without a replica of it.
     for (asked, to) in [(other, other), (outside, leader)] {
         let asked = clusters.iter().find(|cluster| cluster.me() == asked).unwrap();
         asked.hand_over(ShardId(1), to.node).await.unwrap();
@@ -342,62 +352,69 @@ async fn a_leadership_goes_only_to_who_can_take_it() {
             "{refused:?}"
         );
     }
-    // It goes where it is asked to, and stays there.
+    // Leadership moves to the preferred node and stays there.
     clusters[0].prefer_leader(ShardId(1), Some(other.node), "test").await.unwrap();
-    place.until("it to lead", || place.world.group_of(1).leader == Some(other)).await;
+    place
+        .until("the preferred node to lead", || place.world.group_of(1).leader == Some(other))
+        .await;
     balanced(&clusters[0]).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(place.world.group_of(1).leader, Some(other));
     clusters[0].prefer_leader(ShardId(1), None, "test").await.unwrap();
-    // Bound to the node that had nothing of it.
+    // Bind the shard to the node that had no replica of it.
     let bound = Some(Affinity::Nodes(vec![outside.node]));
     clusters[0].bind_shard(ShardId(1), bound, "test").await.unwrap();
-    place.until("it to lead", || place.world.group_of(1).leader == Some(outside)).await;
+    place.until("the bound node to lead", || place.world.group_of(1).leader == Some(outside)).await;
     stop_all(clusters).await;
 }
 
-/// Cause: whoever had asked for a hand-over stopped waiting for it. Consequence: its shard counted as being
-/// changed for ever, so that it was never moved again, and no drain was ever done. Fix: it counts until the
-/// hand-over ends, however that is.
+/// Cause: the caller of a handoff stopped waiting for it. Consequence: the shard counted as
+/// changing forever, so it was never moved again and no drain completed. Fix: it counts as changing
+/// only until the handoff ends, however it ends.
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_that_is_given_up_holds_nothing_up() {
+async fn cancelled_handoff_does_not_block_later_moves() {
     let place = Place::new(3);
     let clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
     let leader = place.world.group_of(1).leader.unwrap();
     let leads = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
     let to = clusters.iter().map(Cluster::me).find(|member| *member != leader).unwrap();
-    assert!(leads.hand_over(ShardId(1), to.node).now_or_never().is_none(), "it takes a while");
+    assert!(
+        leads.hand_over(ShardId(1), to.node).now_or_never().is_none(),
+        "the handoff should not complete immediately"
+    );
     leads.hand_over(ShardId(1), to.node).await.unwrap();
     assert_eq!(place.world.group_of(1).leader, Some(to));
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_steps_down_leads_nothing_and_gets_nothing() {
+async fn node_that_steps_down_gets_no_leadership_back() {
     let place = Place::new(9);
     let clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
-    // The one that leads the cluster: it has most to hand over.
+    // Use the cluster leader, which has the most to hand off.
     let leader = place.world.group_of(0).leader.unwrap();
     let stepping = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
     stepping.step_down(Duration::from_secs(10)).await;
     assert_eq!(led(&place, leader), 0);
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(led(&place, leader), 0, "nobody gives it any back");
+    assert_eq!(led(&place, leader), 0, "no leadership returns to it");
     stop_all(clusters).await;
 }
 
-/// Cause: until a node had read its snapshot store, it refused to hand over what it had been elected to lead.
-/// Consequence: nobody served those shards meanwhile, which may be long. Fix: they go to others at once, as
-/// nothing runs there that would have to stop. And where it led shard 0, it told nobody that it was not to lead:
-/// the next leader gave that back, for ever.
+/// Cause: until a node had read its snapshot store, it rejected handoffs of shards that it had been
+/// elected to lead. Consequence: those shards were not served meanwhile, possibly for a long time.
+/// Fix: they are handed off immediately, because nothing is running that would have to stop.
+///
+/// Also, if the node led shard 0, it did not report that it should not lead, so the next leader
+/// kept handing the shard back.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_starts_hands_over_what_it_was_elected_to_lead() {
+async fn starting_node_hands_off_shards_it_was_elected_to_lead() {
     let place = Place::new(3);
     let mut clusters = place.cluster(3).await;
     clusters.pop().unwrap().shutdown().await;
-    // It is to have entities, and they are not up yet.
+    // The node is configured to run entities, but they have not started yet.
     let parts = duractor::cluster::Parts { entities: true, ..place.parts(3) };
     clusters.push(Cluster::start_with(parts).await.unwrap());
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -406,9 +423,9 @@ async fn a_node_that_starts_hands_over_what_it_was_elected_to_lead() {
     assert_eq!(led(&place, member), 0);
     let leader = place.world.group_of(1).leader.unwrap();
     let leads = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
-    // The journal alone moves it, as by an election.
+    // Transfer leadership in the journal only, as an election would.
     leads.groups().transfer_leadership(ShardId(1), member).await.unwrap();
-    place.until("another to lead", || led(&place, member) == 0).await;
+    place.until("another node to lead", || led(&place, member) == 0).await;
     stop_all(clusters).await;
 }
 
@@ -440,13 +457,14 @@ impl Handle<Count> for Counter {
     }
 }
 
-/// A node with entities is a cluster's member whose groups change only with them.
+/// Starts the entity runtime on a member, whose group changes are then coordinated with its
+/// entities.
 async fn with_entities(place: &Place, cluster: &Cluster) -> Node {
-    place.entities(cluster).register(Counter).start().await.expect("a node")
+    place.entities(cluster).register(Counter).start().await.expect("the node should start")
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_hands_its_leaderships_over_first() {
+async fn shutdown_transfers_leaderships_first() {
     let place = Place::new(6);
     let clusters = place.cluster(3).await;
     let mut nodes = Vec::new();
@@ -457,7 +475,7 @@ async fn a_node_that_shuts_down_hands_its_leaderships_over_first() {
     let member = clusters[2].me();
     assert!(led(&place, member) > 0);
     nodes[2].shutdown().await;
-    assert_eq!(led(&place, member), 0, "before its links went down");
+    assert_eq!(led(&place, member), 0, "leaderships moved before the links closed");
     clusters[2].shutdown().await;
     for node in &nodes[..2] {
         node.shutdown().await;
@@ -465,17 +483,19 @@ async fn a_node_that_shuts_down_hands_its_leaderships_over_first() {
     stop_all(clusters).await;
 }
 
-/// That a worker began, or came to its end: its shard, its node, its token, and whether it is the end.
+/// A worker's start or end: shard, node, fencing token, and whether it is the end.
 type Worked = (u16, u32, u64, bool);
 
-/// A node with a worker in each shard, which takes 2 s to finish.
+/// Starts a node with one worker per shard. Each worker takes 2 s to finish.
 async fn with_workers(place: &Place, cluster: &Cluster, work: &Arc<Mutex<Vec<Worked>>>) -> Node {
     let (node, work) = (cluster.me().node.0, work.clone());
     let run = move |worker: Singleton| {
         let work = work.clone();
         async move {
             let of = (worker.shard().0, node, worker.token());
-            let note = |end| work.lock().expect("no panic").push((of.0, of.1, of.2, end));
+            let note = |end| {
+                work.lock().expect("lock should not be poisoned").push((of.0, of.1, of.2, end))
+            };
             note(false);
             worker.ending().await;
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -485,14 +505,19 @@ async fn with_workers(place: &Place, cluster: &Cluster, work: &Arc<Mutex<Vec<Wor
             Ok(())
         }
     };
-    place.entities(cluster).shard_workers("tender", run).start().await.expect("a node")
+    place
+        .entities(cluster)
+        .shard_workers("tender", run)
+        .start()
+        .await
+        .expect("the node should start")
 }
 
-/// Cause: a node that was drained or shut down ended its ownership of a shard before the shard's singletons heard of
-/// anything. Consequence: they were dropped in the middle of their work, though there was time. Fix: they are told
-/// first, and the shard stays until they have finished.
+/// Cause: a node that was drained or shut down gave up ownership of a shard before notifying the
+/// shard's singletons. Consequence: they were dropped in the middle of their work, although there
+/// was time to finish. Fix: they are notified first, and the shard stays until they have finished.
 #[tokio::test(start_paused = true)]
-async fn singletons_finish_before_their_shard_goes() {
+async fn singletons_finish_before_shard_handoff() {
     const SHARDS: u16 = 6;
     let place = Place::new(SHARDS);
     let clusters = place.cluster(3).await;
@@ -502,12 +527,14 @@ async fn singletons_finish_before_their_shard_goes() {
         nodes.push(with_workers(&place, cluster, &work).await);
     }
     let begun = || work.lock().unwrap().iter().filter(|(.., end)| !end).count();
-    place.until("all to work", || begun() >= usize::from(SHARDS)).await;
+    place.until("all workers to start", || begun() >= usize::from(SHARDS)).await;
     let member = clusters[2].me();
     let leads = led(&place, member);
     assert!(leads > 0);
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
-    place.until("its work to go on", || begun() >= usize::from(SHARDS) + leads).await;
+    place
+        .until("its workers to restart elsewhere", || begun() >= usize::from(SHARDS) + leads)
+        .await;
     clusters[0].resume(NodeId(3), "done").await.unwrap();
     balanced(&clusters[0]).await;
     assert!(led(&place, member) > 0);
@@ -522,13 +549,16 @@ async fn singletons_finish_before_their_shard_goes() {
     for shard in 0..SHARDS {
         let of: Vec<Worked> = work.iter().filter(|(at, ..)| *at == shard).copied().collect();
         let whole = |run: &[Worked]| matches!(run, [(.., a, false), (.., b, true)] if a == b);
-        assert!(of.chunks(2).all(whole), "each to its end, and none beside another: {of:?}");
+        assert!(
+            of.chunks(2).all(whole),
+            "every run should finish, and none should overlap: {of:?}"
+        );
         let tokens: Vec<u64> = of.chunks(2).map(|run| run[0].2).collect();
         assert!(tokens.windows(2).all(|two| two[0] < two[1]), "{tokens:?}");
     }
 }
 
-/// One that does not look whether it is to finish holds a hand-over up for a while, and not for ever.
+/// A singleton that ignores the request to finish delays a handoff only for a limited time.
 #[tokio::test(start_paused = true)]
 async fn singletons_that_never_finish_are_dropped() {
     let place = Place::new(3);
@@ -544,7 +574,7 @@ async fn singletons_that_never_finish_are_dropped() {
         let builder = place.entities(cluster).shutdown_timeout(Duration::from_secs(8));
         nodes.push(builder.shard_workers("tender", run).start().await.unwrap());
     }
-    place.until("all to work", || begun.load(SeqCst) == 3).await;
+    place.until("all workers to start", || begun.load(SeqCst) == 3).await;
     let member = clusters[2].me();
     let leader = |shard| place.world.group_of(shard).leader;
     let shard = (1..3).find(|shard| leader(*shard) != Some(member)).unwrap();
@@ -555,14 +585,14 @@ async fn singletons_that_never_finish_are_dropped() {
     let began = Instant::now();
     from.hand_over(ShardId(shard), to.me().node).await.unwrap();
     let took = began.elapsed();
-    assert!((3..6).contains(&took.as_secs()), "a quarter of 15 s: {took:?}");
+    assert!((3..6).contains(&took.as_secs()), "expected a quarter of 15 s: {took:?}");
 
     assert!(led(&place, member) > 0);
     let (began, stopping) = (Instant::now(), nodes[2].clone());
     let stopping = tokio::spawn(async move { stopping.shutdown().await });
-    place.until("it to hand over", || led(&place, member) == 0).await;
+    place.until("the node to hand off its shards", || led(&place, member) == 0).await;
     let took = began.elapsed();
-    assert!((4..7).contains(&took.as_secs()), "half of 8 s: {took:?}");
+    assert!((4..7).contains(&took.as_secs()), "expected half of 8 s: {took:?}");
     stopping.await.unwrap();
     clusters[2].shutdown().await;
     for node in &nodes[..2] {
@@ -571,10 +601,11 @@ async fn singletons_that_never_finish_are_dropped() {
     stop_all(clusters).await;
 }
 
-/// Cause: a second after a hand-over all entities of the shard left the old owner's memory at once. Consequence: its
-/// other shards, and its next hand-over, stood still for up to 50 ms. Fix: they leave a few at a time.
+/// Cause: one second after a handoff, the old owner evicted all entities of the shard at once.
+/// Consequence: its other shards and its next handoff stalled for up to 50 ms. Fix: entities are
+/// evicted a few at a time.
 #[tokio::test(start_paused = true)]
-async fn entities_of_a_shard_that_was_handed_over_leave_a_few_at_a_time() {
+async fn entities_are_evicted_gradually_after_handoff() {
     let place = Place::new(3);
     let clusters = place.cluster(3).await;
     balanced(&clusters[0]).await;
@@ -604,7 +635,7 @@ async fn entities_of_a_shard_that_was_handed_over_leave_a_few_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_asked_most_is_told() {
+async fn hot_entities_and_shards_are_reported() {
     let place = Place::new(3);
     let clusters = place.cluster(1).await;
     let node = with_entities(&place, &clusters[0]).await;
@@ -631,7 +662,7 @@ async fn what_is_asked_most_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_what_it_is_and_what_changes_is_noted() {
+async fn node_properties_and_their_changes_are_recorded() {
     let place = Place::new(6);
     let described = |node: u32, zone: &str, version: &str| {
         let mut config = place.config(node);
@@ -651,10 +682,13 @@ async fn a_node_says_what_it_is_and_what_changes_is_noted() {
     let zones = |group: &cluster_world::Group| {
         group.voters.iter().map(|voter| voter.node.0 <= 2).collect::<BTreeSet<_>>().len()
     };
-    assert!(place.world.groups().iter().all(|group| zones(group) == 2), "in both zones");
+    assert!(
+        place.world.groups().iter().all(|group| zones(group) == 2),
+        "every shard has replicas in both zones"
+    );
     let known = clusters[0].state().members[&Member::new(3, 1)].clone();
     assert_eq!((known.properties.zone.as_str(), known.level), ("b", 2));
-    // It is started anew as something else, and the newest version is to lead.
+    // Restart the node with a newer version, and prefer the newest version for leadership.
     clusters[2].shutdown().await;
     clusters[2] = Cluster::start_with(described(3, "b", "1.1.0")).await.unwrap();
     let version = || clusters[0].state().members[&Member::new(3, 1)].properties.version.clone();

@@ -1,10 +1,10 @@
-//! The events of the cluster's state: their bytes never change.
+//! Golden tests for the events of the cluster state, whose encoding must never change.
 
 use duractor::{cluster::event::ClusterEvent, golden};
 use duractor_journal::{Member, NodeId, ShardId};
 
 #[test]
-fn events_keep_their_bytes() {
+fn event_encoding_is_stable() {
     let member = Member::new(2, 1);
     let text = |text: &str| text.to_owned();
     let reason = || text("r");

@@ -1,4 +1,5 @@
-//! Forming a cluster, joining, leaving, removing, replacing, and coming back.
+//! Tests of forming a cluster, and of nodes joining, leaving, being removed or replaced, and
+//! restarting.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,7 +26,7 @@ fn phase(cluster: &Cluster, member: Member) -> Option<Phase> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_is_a_cluster() {
+async fn single_node_forms_a_cluster() {
     let place = Place::new(3);
     let cluster = place.bootstrap().await;
     let status = cluster.status();
@@ -42,17 +43,17 @@ async fn one_node_is_a_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_is_formed_once() {
+async fn cluster_can_be_formed_only_once() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
-    // On the same folder, running or not.
+    // In the same directory, whether or not the node is running.
     let twice = Cluster::bootstrap_with(place.parts(1)).await;
     assert!(matches!(twice, Err(ClusterError::AlreadyFormed { .. })));
     // On another node, which can reach the first.
     let Err(error) = Cluster::bootstrap_with(place.parts(2)).await else { panic!("formed") };
     assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
     assert!(!place.data(2).exists(), "nothing was written");
-    // In a folder with something else in it.
+    // In a directory that contains other files.
     std::fs::create_dir_all(place.data(3)).unwrap();
     std::fs::write(place.data(3).join("letter.txt"), "dear").unwrap();
     let mut alone = place.parts(3);
@@ -64,7 +65,7 @@ async fn a_cluster_is_formed_once() {
     cluster.shutdown().await;
 }
 
-/// Names node 1, after a while.
+/// Discovery that returns the address of node 1 after a delay.
 struct Slow;
 
 impl Discovery for Slow {
@@ -76,11 +77,11 @@ impl Discovery for Slow {
     }
 }
 
-/// Cause: the time for finding out whether there is a cluster was counted from before names were looked up.
-/// Consequence: where that took a second, nobody was asked, and a second cluster of the same name was formed.
-/// Fix: it is counted from when they are known.
+/// Cause: the timeout for detecting an existing cluster started before name resolution.
+/// Consequence: if resolution took a second, no node was queried and a second cluster with the same
+/// name was formed. Fix: the timeout starts after resolution.
 #[tokio::test(start_paused = true)]
-async fn a_slow_name_service_does_not_hide_a_cluster() {
+async fn slow_discovery_does_not_hide_existing_cluster() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
     let parts = Parts { discovery: vec![Arc::new(Slow)], ..place.parts(2) };
@@ -89,14 +90,14 @@ async fn a_slow_name_service_does_not_hide_a_cluster() {
     cluster.shutdown().await;
 }
 
-/// Cause: nodes were asked one after the other whether they know a cluster. Consequence: one that did not
-/// answer used up the time for those that were linked after it, and a second cluster was formed. Fix: each is
-/// asked as soon as it is linked.
+/// Cause: nodes were queried for an existing cluster one after another. Consequence: an
+/// unresponsive node used up the time for those that connected after it, and a second cluster was
+/// formed. Fix: each node is queried as soon as it connects.
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_does_not_hide_a_cluster() {
+async fn unresponsive_node_does_not_hide_existing_cluster() {
     let place = Place::new(1);
     let cluster = Cluster::bootstrap_with(place.parts(2)).await.unwrap();
-    // It is linked, and nobody listens there.
+    // This node accepts links but never responds.
     let silent = Wire::new(place.network.clone(), address(1));
     silent.connect(Member::new(1, 1)).await.unwrap();
     place.network.cut(cluster.me(), Member::new(3, u32::MAX));
@@ -112,15 +113,15 @@ async fn a_silent_node_does_not_hide_a_cluster() {
     cluster.shutdown().await;
 }
 
-/// Nodes that ask to be let in are linked with each other, and have nothing to say: who waited for their
-/// answers was up 3 s later for each of them.
+/// Joining nodes are linked to each other but cannot admit each other. Waiting for their responses
+/// would delay startup by 3 s per node.
 #[tokio::test(start_paused = true)]
-async fn nodes_that_start_at_once_do_not_ask_each_other() {
+async fn concurrently_joining_nodes_do_not_query_each_other() {
     let place = Place::new(1);
     let all = Arc::new(Fixed((1..=3).map(address).collect()));
     let parts = |node| Parts { discovery: vec![all.clone()], ..place.parts(node) };
     let joining = [2, 3].map(|node| tokio::spawn(Cluster::start_with(parts(node))));
-    // They are linked, and ask, before anybody is there who could let them in.
+    // They connect and try to join before there is a member that could admit them.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let began = tokio::time::Instant::now();
     let mut clusters = vec![Cluster::bootstrap_with(parts(1)).await.unwrap()];
@@ -132,18 +133,18 @@ async fn nodes_that_start_at_once_do_not_ask_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_folder_without_seeds_is_told_what_to_do() {
+async fn empty_directory_without_seeds_gets_helpful_error() {
     let place = Place::new(1);
     let Err(error) = Cluster::start_with(place.parts(1)).await else { panic!("started") };
     assert!(error.to_string().contains("form a new cluster on one node, or set"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_join_and_get_their_share() {
+async fn joining_nodes_get_an_even_share() {
     let place = Place::new(12);
     let clusters = place.cluster(4).await;
     let first = &clusters[0];
-    // 36 replicas on 4 nodes, each with as many; 12 leaders, 3 a node.
+    // 36 replicas spread evenly over 4 nodes, and 12 leaders, 3 per node.
     let groups = place.world.groups();
     let mut kept = BTreeMap::new();
     for voter in groups.iter().flat_map(|group| &group.voters) {
@@ -159,16 +160,20 @@ async fn nodes_join_and_get_their_share() {
             led.len() == 4 && led.values().all(|count| (2..=4).contains(count))
         })
         .await;
-    // Everybody has the state: whoever does not vote in shard 0 follows it.
+    // Every node has the cluster state: those that do not vote in shard 0 are learners.
     let all = |group: cluster_world::Group| group.voters.len() + group.learners.len();
     assert_eq!(all(place.world.group_of(0)), 4);
     assert!((1..12).all(|shard| place.world.group_of(shard).learners.is_empty()));
     for cluster in &clusters {
-        place.until("the state", || cluster.state().revision == first.state().revision).await;
+        place
+            .until("the cluster state to replicate", || {
+                cluster.state().revision == first.state().revision
+            })
+            .await;
         assert_eq!(cluster.state(), first.state());
         assert_eq!(cluster.state().in_phase(&[Phase::Joined]).count(), 4);
     }
-    // Nothing moves any more.
+    // The placement is stable.
     let transfers = place.world.transfers.lock().unwrap().len();
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(place.world.transfers.lock().unwrap().len(), transfers);
@@ -176,12 +181,12 @@ async fn nodes_join_and_get_their_share() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_come_back_in_any_order() {
+async fn nodes_restart_in_any_order() {
     let place = Place::new(4);
     let clusters = place.cluster(3).await;
     let before = clusters[0].status().cluster_id;
     stop_all(clusters).await;
-    // The seed comes last, and the others find each other without it.
+    // The seed starts last, and the others find each other without it.
     let third = Cluster::start_with(place.parts(3)).await.unwrap();
     let second = Cluster::start_with(place.parts(2)).await.unwrap();
     second.wait_ready(SOON).await.unwrap();
@@ -193,7 +198,7 @@ async fn nodes_come_back_in_any_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_owner_of_shard_0_and_the_manager_do_not_fence_each_other() {
+async fn shard_0_owner_and_manager_do_not_fence_each_other() {
     let place = Place::new(1);
     let first = place.bootstrap().await;
     let epoch = first.journal().claim(ShardId(0)).await.unwrap();
@@ -209,15 +214,15 @@ async fn the_owner_of_shard_0_and_the_manager_do_not_fence_each_other() {
     };
     let leader = place.world.group_of(0).leader;
     let owner = if leader == Some(first.me()) { &first } else { &second };
-    owner.journal().append(batch).await.expect("the owner's epoch is in force still");
+    owner.journal().append(batch).await.expect("the owner's epoch should still be valid");
     stop_all(vec![first, second]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_leaves_and_takes_nothing_with_it() {
+async fn leaving_node_gives_up_all_replicas() {
     let place = Place::new(6);
     let mut clusters = place.cluster(4).await;
-    // The one that leads the cluster: it has most to give away.
+    // Use the cluster leader, which has the most to hand off.
     let leader = place.world.group_of(0).leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
     let leaving = clusters.remove(at);
@@ -227,19 +232,22 @@ async fn a_node_leaves_and_takes_nothing_with_it() {
         groups.iter().any(|g| g.voters.contains(&member) || g.learners.contains(&member))
     };
     assert!(!has(leader));
-    leaving.leave().await.expect("it has left");
+    leaving.leave().await.expect("leaving again should succeed");
     leaving.shutdown().await;
     place.settled(3).await;
     for cluster in &clusters {
-        place.until("the news", || phase(cluster, leader) == Some(Phase::Removed)).await;
+        place
+            .until("the removal to replicate", || phase(cluster, leader) == Some(Phase::Removed))
+            .await;
     }
-    // With its old disk it is refused, and says so.
+    // With its old disk, the node is rejected and reports why.
     let back = Cluster::start_with(place.parts(leader.node.0)).await.unwrap();
-    let refused = back.wait_ready(SOON).await.expect_err("it was removed").to_string();
+    let refused =
+        back.wait_ready(SOON).await.expect_err("a removed node should be rejected").to_string();
     assert!(refused.contains("was removed from the cluster"), "{refused}");
-    assert!(back.transport().peers().is_empty(), "nobody talks to it");
+    assert!(back.transport().peers().is_empty(), "a removed node has no peers");
     back.shutdown().await;
-    // With an empty one it is a new member.
+    // With an empty disk, it joins as a new member.
     wipe(&place.data(leader.node.0));
     let mut parts = place.parts(leader.node.0);
     let others = clusters.iter().map(|cluster| cluster.address().to_owned());
@@ -253,51 +261,53 @@ async fn a_node_leaves_and_takes_nothing_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_node_does_not_leave() {
+async fn last_node_cannot_leave() {
     let place = Place::new(2);
     let cluster = place.bootstrap().await;
-    let error = cluster.leave().await.expect_err("it is the last");
+    let error = cluster.leave().await.expect_err("the last node should be unable to leave");
     assert!(matches!(error, ClusterError::Refused(Refusal::LastNode { .. })), "{error}");
     cluster.shutdown().await;
 }
 
-/// Cause: only nodes that have joined counted as others. Consequence: while the second one was joining, the
-/// first was told to stop and delete its folder, which had all data. Fix: it waits for the other, and says so.
+/// Cause: only fully joined nodes counted as other nodes. Consequence: while the second node was
+/// still joining, the first was advised to stop and delete its directory, which held all the data.
+/// Fix: it waits for the other node and reports that.
 #[tokio::test(start_paused = true)]
-async fn a_node_does_not_leave_before_another_has_joined() {
+async fn node_cannot_leave_before_another_has_joined() {
     let place = Place::new(2);
     let mut config = place.config(1);
-    // So the last one that is asked is the second, which knows only that it does not lead.
+    // With this timeout, the last node queried is the second, which knows only that it is not the
+    // leader.
     config.timing.operation_timeout_ms = 1_100;
     let first = Cluster::bootstrap_with(place.parts_of(config)).await.unwrap();
     first.wait_ready(SOON).await.unwrap();
-    // Nobody gets a replica, so the second one goes on joining.
+    // Adding replicas fails, so the second node never finishes joining.
     *place.world.failing.lock().unwrap() = u32::MAX;
     let second = Cluster::start_with(place.parts(2)).await.unwrap();
-    let error = first.leave().await.expect_err("the other has nothing").to_string();
+    let error = first.leave().await.expect_err("the other node has no data yet").to_string();
     assert!(error.contains("no other node has what node 1 has"), "{error}");
     assert_eq!(phase(&first, first.me()), Some(Phase::Joined));
     stop_all(vec![first, second]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_node_is_removed_and_a_live_one_is_not() {
+async fn dead_node_can_be_removed_but_live_node_cannot() {
     let place = Place::new(6);
     let mut clusters = place.cluster(4).await;
     let fourth = clusters.pop().unwrap();
     let first = clusters[0].clone();
-    let error = first.remove(NodeId(4), false, "test").await.expect_err("it is up");
+    let error = first.remove(NodeId(4), false, "test").await.expect_err("the node is still up");
     assert!(matches!(error, ClusterError::Refused(Refusal::StillUp { .. })), "{error}");
-    let error = first.remove(NodeId(9), false, "test").await.expect_err("there is none");
+    let error = first.remove(NodeId(9), false, "test").await.expect_err("the node does not exist");
     assert!(matches!(error, ClusterError::Refused(Refusal::UnknownNode { .. })), "{error}");
     let member = fourth.me();
     fourth.shutdown().await;
     first.remove(NodeId(4), false, "its machine burnt").await.unwrap();
     place.settled(3).await;
     assert!(place.world.groups().iter().all(|group| !group.voters.contains(&member)));
-    place.until("the news", || phase(&first, member) == Some(Phase::Removed)).await;
+    place.until("the removal to replicate", || phase(&first, member) == Some(Phase::Removed)).await;
 
-    // Two of three are gone: nothing can be removed, and it says so.
+    // With two of three nodes down, removal fails with a timeout.
     let third = clusters.pop().unwrap();
     let second = clusters.pop().unwrap();
     second.shutdown().await;
@@ -309,10 +319,10 @@ async fn a_dead_node_is_removed_and_a_live_one_is_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_would_break_a_quorum_is_refused() {
+async fn removal_that_would_break_quorum_is_rejected() {
     let place = Place::new(6);
     let mut clusters = place.cluster(5).await;
-    // Nodes 4 and 5 die: shards that both keep have no quorum, others have.
+    // Nodes 4 and 5 die. Shards with replicas on both lose their quorum; the others keep it.
     let dead: Vec<_> = clusters.split_off(3);
     stop_all(dead).await;
     tokio::time::sleep(Duration::from_secs(4)).await;
@@ -324,12 +334,12 @@ async fn a_removal_that_would_break_a_quorum_is_refused() {
         })
         .map(ShardId)
         .collect();
-    assert!(!broken.is_empty(), "the placement gives such a shard");
+    assert!(!broken.is_empty(), "the placement should include a shard on both nodes");
     match result {
         Err(ClusterError::Refused(Refusal::WouldBreakQuorum { shards, .. })) => {
             assert!(broken.iter().all(|shard| shards.contains(shard)), "{broken:?} {shards:?}");
         }
-        // Where shard 0 is one of them, there is nobody to ask.
+        // If shard 0 is among them, there is no leader to handle the request.
         Err(ClusterError::TimedOut { .. }) => assert!(broken.contains(&ShardId(0))),
         other => panic!("{other:?}"),
     }
@@ -337,7 +347,7 @@ async fn a_removal_that_would_break_a_quorum_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_disk_takes_the_place_of_the_old_one() {
+async fn empty_disk_replaces_old_incarnation() {
     let place = Place::new(6);
     let mut clusters = place.cluster(4).await;
     balanced(&clusters[0]).await;
@@ -348,7 +358,7 @@ async fn an_empty_disk_takes_the_place_of_the_old_one() {
     };
     let before: Vec<_> = [1, 2, 3, 4].map(kept).into();
 
-    // While the old one is up, its place cannot be taken.
+    // The old incarnation cannot be replaced while it is up.
     let mut config = place.config(2);
     config.node.data_dir = place.data(22);
     config.net.listen = address(22);
@@ -364,38 +374,44 @@ async fn an_empty_disk_takes_the_place_of_the_old_one() {
     assert_eq!(second.me(), Member::new(2, 2));
     place.settled(3).await;
     place
-        .until("the old one to be removed", || {
+        .until("the old incarnation to be removed", || {
             phase(&clusters[0], Member::new(2, 1)) == Some(Phase::Removed)
         })
         .await;
     assert_eq!(before, Vec::from([1, 2, 3, 4].map(kept)), "no other replica moved");
 
-    // The old disk turns up again: refused, while the new one works on.
+    // The old disk reappears and is rejected, because the new incarnation has replaced it.
     second.shutdown().await;
     wipe(&place.data(2));
     std::fs::rename(&old, place.data(2)).unwrap();
     let back = Cluster::start_with(place.parts(2)).await.unwrap();
-    let refused = back.wait_ready(SOON).await.expect_err("it was replaced").to_string();
+    let refused = back
+        .wait_ready(SOON)
+        .await
+        .expect_err("a replaced incarnation should be rejected")
+        .to_string();
     assert!(refused.contains("2.2 took the place of 2.1"), "{refused}");
     back.shutdown().await;
     stop_all(clusters).await;
 }
 
-/// Cause: an empty disk was let in also where shards had no quorum without the old one, as when another node
-/// was still getting its replicas back. Consequence: the old one was refused from then on, and those shards
-/// were lost. Fix: it waits until they do without.
+/// Cause: a node with an empty disk was admitted even if some shards had no quorum without its old
+/// disk, for example while another node was still restoring its replicas. Consequence: the old disk
+/// was rejected from then on, and those shards were lost. Fix: the node waits until the shards have
+/// a quorum without the old disk.
 #[tokio::test(start_paused = true)]
-async fn an_empty_disk_waits_while_a_quorum_needs_the_old_one() {
+async fn empty_disk_waits_while_quorum_needs_old_disk() {
     let place = Place::new(6);
     let mut clusters = place.cluster(5).await;
     balanced(&clusters[0]).await;
-    // Two that a shard needs, and shard 0 does not. Node 1 is everybody's seed.
+    // Pick two nodes that some shard needs for a quorum but shard 0 does not. Skip node 1, the
+    // seed.
     let groups = place.world.groups();
     let keeps = |shard: usize, node| groups[shard].voters.contains(&Member::new(node, 1));
     let both = |shard, (a, b)| keeps(shard, a) && keeps(shard, b);
     let mut pairs = (2..=5).flat_map(|a| (a + 1..=5).map(move |b| (a, b)));
     let pair = pairs.find(|pair| !both(0, *pair) && (1..6).any(|shard| both(shard, *pair)));
-    let (first, second) = pair.expect("three nodes keep each shard");
+    let (first, second) = pair.expect("each shard has three replicas");
     for node in [second, first] {
         clusters.remove(node as usize - 1).shutdown().await;
     }
@@ -412,30 +428,34 @@ async fn an_empty_disk_waits_while_a_quorum_needs_the_old_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_disk_of_another_cluster_is_refused() {
+async fn disk_of_another_cluster_is_rejected() {
     let place = Place::new(2);
     let clusters = place.cluster(2).await;
     let other = Place::new(2);
     stop_all(other.cluster(3).await).await;
-    // Node 3 of the other cluster of the same name, plugged into this one.
+    // Start node 3 of another cluster with the same name in this cluster.
     let mut config = place.config(3);
     config.node.data_dir = other.data(3);
     let stranger = Cluster::start_with(place.parts_of(config)).await.unwrap();
-    let refused = stranger.wait_ready(SOON).await.expect_err("it is a stranger").to_string();
+    let refused = stranger
+        .wait_ready(SOON)
+        .await
+        .expect_err("a node of another cluster should be rejected")
+        .to_string();
     assert!(refused.contains("is of cluster \"test\" with id"), "{refused}");
     assert!(stranger.transport().peers().is_empty());
     assert!(clusters.iter().all(|cluster| cluster.transport().peers().len() == 1));
-    // The stranger refuses the members in its turn, which must not keep them from working.
-    place.until("the strife to be told", || clusters[0].status().problems.len() == 1).await;
+    // The foreign node rejects the members too, which must not keep them from working.
+    place.until("the conflict to be reported", || clusters[0].status().problems.len() == 1).await;
     let mut clusters = clusters;
-    clusters.push(place.start(4).await.expect("the cluster takes in another node"));
+    clusters.push(place.start(4).await.expect("the cluster should still admit nodes"));
     stranger.shutdown().await;
-    place.until("the problem to pass", || clusters[0].status().problems.is_empty()).await;
+    place.until("the problem to clear", || clusters[0].status().problems.is_empty()).await;
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_folder_of_another_node_is_refused() {
+async fn directory_of_another_node_is_rejected() {
     let place = Place::new(1);
     place.bootstrap().await.shutdown().await;
     let mut config = place.config(2);
@@ -445,7 +465,7 @@ async fn the_folder_of_another_node_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_disk_is_set_aside_and_the_node_comes_back() {
+async fn damaged_disk_is_set_aside_and_node_rejoins() {
     let place = Place::new(3);
     let mut clusters = place.cluster(3).await;
     let second = clusters.remove(1);
@@ -465,15 +485,15 @@ async fn a_damaged_disk_is_set_aside_and_the_node_comes_back() {
     stop_all(clusters).await;
 }
 
-/// Cause: a node whose log had been deleted made a new one and went on as the same member. Consequence: it
-/// had forgotten what it had acknowledged and for whom it had voted, and events were lost. Fix: it knows
-/// which log was its own, and comes back as with an empty disk.
+/// Cause: a node whose log had been deleted created a new one and continued as the same member.
+/// Consequence: it forgot its acknowledgements and votes, and events were lost. Fix: the node
+/// records the ID of its log, and rejoins as if its disk were empty.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_log_is_gone_comes_back_as_another_member() {
+async fn node_with_deleted_log_rejoins_as_new_member() {
     let place = Place::new(3);
     let mut clusters = place.cluster(3).await;
     clusters.remove(1).shutdown().await;
-    // The release before did not write it down.
+    // The previous release did not record the log ID.
     std::fs::remove_file(place.data(2).join("log-id")).unwrap();
     let second = place.start(2).await.unwrap();
     assert_eq!(second.me(), Member::new(2, 1));
@@ -486,15 +506,16 @@ async fn a_node_whose_log_is_gone_comes_back_as_another_member() {
     stop_all(clusters).await;
 }
 
-/// Cause: a node did not start where it could not write down which log is its own. Consequence: with a full
-/// disk, the release before started and this one did not. Fix: it tries again the next time.
+/// Cause: a node failed to start if it could not record the ID of its log. Consequence: with a full
+/// disk, the previous release started and this one did not. Fix: the write is retried at the next
+/// start.
 #[tokio::test(start_paused = true)]
-async fn a_node_starts_though_its_log_id_cannot_be_written() {
+async fn node_starts_when_log_id_cannot_be_written() {
     let place = Place::new(1);
     place.bootstrap().await.shutdown().await;
     let path = place.data(1).join("log-id");
     std::fs::remove_file(&path).unwrap();
-    // A folder where the file is to be made.
+    // Block the temporary file with a directory.
     std::fs::create_dir(path.with_extension("tmp")).unwrap();
     place.start(1).await.unwrap().shutdown().await;
     assert!(!path.exists());
@@ -504,15 +525,15 @@ async fn a_node_starts_though_its_log_id_cannot_be_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_disk_stays_where_nobody_else_has_what_it_had() {
+async fn damaged_disk_is_kept_if_data_cannot_be_restored() {
     let place = Place::new(1);
     place.bootstrap().await.shutdown().await;
     place.world.damage(Member::new(1, 1));
     let Err(error) = Cluster::start_with(place.parts(1)).await else { panic!("started") };
     assert!(error.to_string().contains("a flipped bit"), "{error}");
-    assert!(place.data(1).join("log/META").exists(), "nothing moved");
+    assert!(place.data(1).join("log/META").exists(), "the data was not moved");
 
-    // Nor where the others are there and have no quorum.
+    // It is also kept if other nodes exist but have no quorum.
     let place = Place::new(1);
     let mut clusters = place.cluster(3).await;
     let third = clusters.pop().unwrap();
@@ -521,12 +542,12 @@ async fn a_damaged_disk_stays_where_nobody_else_has_what_it_had() {
     place.world.damage(Member::new(3, 1));
     let Err(error) = Cluster::start_with(place.parts(3)).await else { panic!("started") };
     assert!(matches!(error, ClusterError::TimedOut { .. }), "{error}");
-    assert!(place.data(3).join("log/META").exists(), "nothing moved");
+    assert!(place.data(3).join("log/META").exists(), "the data was not moved");
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_cluster_is_made_of_the_last_node() {
+async fn new_cluster_can_be_forced_from_last_node() {
     let place = Place::new(3);
     let clusters = place.cluster(3).await;
     let before = clusters[0].status().cluster_id;
@@ -541,15 +562,23 @@ async fn a_new_cluster_is_made_of_the_last_node() {
     let second = place.start(2).await.unwrap();
     let after = second.status();
     assert_ne!(after.cluster_id, before);
-    place.until("the state", || second.state().in_phase(&[Phase::Joined]).count() == 1).await;
+    place
+        .until("the cluster state to have one member", || {
+            second.state().in_phase(&[Phase::Joined]).count() == 1
+        })
+        .await;
     let audit = std::fs::read_to_string(place.data(2).join("audit.log")).unwrap();
     assert!(audit.contains("2.1 is made the only node") && audit.contains(&before), "{audit}");
-    // A lost node that turns up all the same is refused.
+    // A lost node that reappears is rejected.
     let mut third = parts(3);
     third.discovery =
         vec![std::sync::Arc::new(duractor::cluster::discovery::Fixed(vec![address(2)]))];
     let third = Cluster::start_with(third).await.unwrap();
-    let refused = third.wait_ready(SOON).await.expect_err("it is of the old one").to_string();
+    let refused = third
+        .wait_ready(SOON)
+        .await
+        .expect_err("a node of the old cluster should be rejected")
+        .to_string();
     assert!(refused.contains("there are two clusters of this name"), "{refused}");
     assert!(second.transport().peers().is_empty());
     third.shutdown().await;
@@ -557,22 +586,22 @@ async fn a_new_cluster_is_made_of_the_last_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_that_fail_are_tried_again() {
+async fn failed_changes_are_retried() {
     let place = Place::new(4);
     *place.world.failing.lock().unwrap() = 5;
     let clusters = place.cluster(3).await;
     assert_eq!(*place.world.failing.lock().unwrap(), 0);
     place
-        .until("the problems to pass", || clusters.iter().all(|c| c.status().problems.is_empty()))
+        .until("the problems to clear", || clusters.iter().all(|c| c.status().problems.is_empty()))
         .await;
     stop_all(clusters).await;
 }
 
-/// Cause: a replica that failed counted as one that the node does not have. Consequence: the status said that
-/// all is well while a shard had one replica less, and whoever stopped another node took its quorum. Fix: it
-/// is among the problems, and its node is not ready.
+/// Cause: a failed replica was treated as one that the node does not have. Consequence: the status
+/// looked healthy while a shard was one replica short, so stopping another node broke its quorum.
+/// Fix: the failure is listed as a problem, and the node is not ready.
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_does_not_work_is_a_problem() {
+async fn failed_replica_is_reported_as_problem() {
     let place = Place::new(2);
     let clusters = place.cluster(3).await;
     let leader = place.world.group_of(1).leader.unwrap();
@@ -588,13 +617,14 @@ async fn a_replica_that_does_not_work_is_a_problem() {
     stop_all(clusters).await;
 }
 
-/// Cause: only a node that leads the cluster took back that nobody reports to lead a shard. Consequence: one
-/// that led it before went on saying so for ever. Fix: it takes that back when it leads no more.
+/// Cause: only the cluster leader cleared the problem that no node reports leading a shard.
+/// Consequence: a former leader kept reporting it forever. Fix: a node clears it when it stops
+/// leading.
 #[tokio::test(start_paused = true)]
-async fn who_leads_the_cluster_no_more_says_nothing_of_other_leaders() {
+async fn former_cluster_leader_clears_leaderless_shard_problem() {
     let place = Place::new(2);
     let clusters = place.cluster(3).await;
-    // So that it does not get its leadership back.
+    // Pause rebalancing so that the node does not get its leadership back.
     clusters[0].rebalance_pause("test").await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = place.world.group_of(0).leader.unwrap();
@@ -602,19 +632,19 @@ async fn who_leads_the_cluster_no_more_says_nothing_of_other_leaders() {
     let says = || clusters[at].status().problems.iter().any(|what| what.contains("nobody reports"));
     let all: Vec<_> = clusters.iter().map(|cluster| (cluster.me(), ShardId(1))).collect();
     place.world.broken.lock().unwrap().extend(all);
-    place.until("it to be told", says).await;
+    place.until("the problem to be reported", says).await;
     let next = clusters[(at + 1) % 3].me().node;
     clusters[at].hand_over(ShardId(0), next).await.unwrap();
-    place.until("it to be taken back", || !says()).await;
+    place.until("the problem to clear", || !says()).await;
     stop_all(clusters).await;
 }
 
-/// Cause: a leader took its own `timing.election_max_ms` for the others'. Consequence: where theirs was
-/// shorter, they may have elected another while it still answered reads from memory, and nothing told that
-/// the settings differ. Fix: nodes tell each other, count on nobody for longer than it said, and name what
-/// differs.
+/// Cause: a leader assumed that other nodes had the same `timing.election_max_ms`. Consequence: if
+/// theirs was shorter, they could elect a new leader while it still served reads from memory, and
+/// the mismatch was not reported. Fix: nodes exchange the setting, limit their lease to what each
+/// peer reported, and report mismatches.
 #[tokio::test(start_paused = true)]
-async fn nodes_notice_that_others_elect_sooner() {
+async fn shorter_election_timeout_of_peer_is_detected() {
     let place = Place::new(1);
     let first = place.bootstrap().await;
     let mut config = place.config(2);
@@ -624,11 +654,13 @@ async fn nodes_notice_that_others_elect_sooner() {
     let says = |cluster: &Cluster, what: &str| cluster.status().problems.iter().any(|p| p == what);
     let here = "the settings of 2.1: timing.election_max_ms is 200, not 300 as on 1.1";
     let there = "the settings of 1.1: timing.election_max_ms is 300, not 200 as on 2.1";
-    place.until("both to say so", || says(&first, here) && says(&second, there)).await;
+    place
+        .until("both nodes to report the mismatch", || says(&first, here) && says(&second, there))
+        .await;
     assert_eq!(place.world.leases.lock().unwrap()[&first.me()], 200);
     second.shutdown().await;
     let second = place.start(2).await.unwrap();
     let lease = || place.world.leases.lock().unwrap()[&first.me()];
-    place.until("all to be well again", || lease() == 300 && !says(&first, here)).await;
+    place.until("the mismatch to clear", || lease() == 300 && !says(&first, here)).await;
     stop_all(vec![first, second]).await;
 }

@@ -1,6 +1,7 @@
-//! Real nodes: journal groups in files, over mutual TLS on loopback. A cluster is formed, grows,
-//! writes, loses a disk, stops and comes back.
-#![allow(clippy::unwrap_used, reason = "a test")]
+//! Tests with real nodes: file-backed journal groups over mutual TLS on loopback.
+//!
+//! A cluster is formed, grows, writes, loses a disk, stops and restarts.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -48,10 +49,10 @@ async fn until(what: &str, clusters: &[&Cluster], done: impl Fn() -> bool) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let statuses: Vec<_> = clusters.iter().map(|cluster| cluster.status()).collect();
-    panic!("waited in vain for {what}: {statuses:#?}");
+    panic!("timed out waiting for {what}: {statuses:#?}");
 }
 
-/// Every group has these voters and a leader, as its leader says.
+/// Waits until every group has a leader that reports exactly these voters.
 async fn settled(clusters: &[&Cluster], voters: &[Member]) {
     let wanted = voters.iter().copied().collect();
     let settled = |shard| {
@@ -62,7 +63,7 @@ async fn settled(clusters: &[&Cluster], voters: &[Member]) {
     until("the groups to settle", clusters, || (0..SHARDS).all(settled)).await;
 }
 
-/// Appends an event at whoever leads its shard.
+/// Appends an event on the node that leads the entity's shard.
 async fn append(clusters: &[&Cluster], entity: &EntityId, seq: u64) {
     let shard = entity.shard(SHARDS);
     let mut last = None;
@@ -83,7 +84,7 @@ async fn append(clusters: &[&Cluster], entity: &EntityId, seq: u64) {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("no append: {last:?}");
+    panic!("append did not succeed on any node: {last:?}");
 }
 
 fn batch(entity: &EntityId, epoch: Term, seq: u64) -> AppendBatch {
@@ -105,10 +106,10 @@ async fn replay(cluster: &Cluster, entity: &EntityId) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_lives() {
+async fn cluster_lifecycle() {
     let home = tempfile::tempdir().unwrap();
     let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
-    // The others listen elsewhere each time.
+    // The other nodes get a new port at each start.
     let third_listens = free_addresses(1).unwrap()[0].to_string();
     let start = async |node: u32, seeds: &[String]| {
         let mut config = config(home.path(), &ca, node, seeds);
@@ -150,7 +151,7 @@ async fn a_cluster_lives() {
     settled(&all, &[m(1, 1), m(2, 2), m(3, 1)]).await;
     for entity in &entities {
         append(&all, entity, 6).await;
-        // A group that is just being handed over has no leader for a moment.
+        // A group briefly has no leader during a leadership transfer.
         let shard = entity.shard(SHARDS);
         let mut barrier = second.journal().barrier(shard).await;
         for _ in 0..200 {
@@ -164,19 +165,19 @@ async fn a_cluster_lives() {
         assert_eq!(replay(&second, entity).await, ["1", "2", "3", "4", "5", "6"]);
     }
 
-    // All stop, and the last two find each other without the seed.
+    // Stop all nodes. The last two then find each other without the seed.
     for cluster in all {
         cluster.shutdown().await;
     }
-    // None is ready before both are there.
+    // Neither is ready until both have started.
     let (second, third) = tokio::join!(start(2, &seed), start(3, &seed));
     for entity in &entities {
         append(&[&second, &third], entity, 7).await;
     }
-    // Two of three are a quorum. The last one gets every leadership, and can serve nothing.
+    // A quorum is two of three. The last node gets every leadership but cannot serve anything.
     second.step_down(SOON).await;
     second.shutdown().await;
-    until("it to say so", &[&third], || !third.status().ready).await;
+    until("the node to report that it is not ready", &[&third], || !third.status().ready).await;
     assert!(third.wait_ready(Duration::from_millis(100)).await.is_err());
     third.shutdown().await;
 }
@@ -186,11 +187,12 @@ async fn snapshots(config: &Config) -> std::sync::Arc<RedbSnapshots> {
     RedbSnapshots::open(path, SnapshotOptions::default(), Env::production()).await.unwrap()
 }
 
-/// Cause: a new cluster was made of one node, and the node kept snapshots of events that its log did not
-/// have. Consequence: their entities were quarantined, or, once other events had got those numbers, went on
-/// from a state that their history did not have. Fix: such snapshots are deleted with what is given up.
+/// Cause: when a new cluster was forced from one node, it kept snapshots of events that were
+/// missing from its log. Consequence: those entities were quarantined or, once other events had
+/// reused the sequence numbers, continued from a state that did not match their history. Fix: such
+/// snapshots are deleted along with the lost data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_of_lost_events_are_given_up_with_them() {
+async fn snapshots_of_lost_events_are_deleted() {
     let home = tempfile::tempdir().unwrap();
     let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
     let config = config(home.path(), &ca, 1, &[]);
@@ -230,10 +232,11 @@ async fn snapshots_of_lost_events_are_given_up_with_them() {
     cluster.shutdown().await;
 }
 
-/// Cause: a node was marked as the only one of a new cluster before its log was opened, which fails while the
-/// node runs. Consequence: it ran on, and refused its next start. Fix: its log must be free first.
+/// Cause: a node was marked as the only member of a new cluster before its log was opened, and
+/// opening the log fails while the node is running. Consequence: the node kept running but failed
+/// at its next start. Fix: the log must be unlocked first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_runs_is_not_made_the_only_one() {
+async fn new_cluster_cannot_be_forced_on_running_node() {
     let home = tempfile::tempdir().unwrap();
     let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
     let config = config(home.path(), &ca, 1, &[]);
@@ -248,7 +251,7 @@ async fn a_node_that_runs_is_not_made_the_only_one() {
     cluster.shutdown().await;
 }
 
-/// A clock that stands still.
+/// A clock that always returns the same time.
 struct Standing(Timestamp);
 
 impl Clock for Standing {
@@ -257,18 +260,20 @@ impl Clock for Standing {
     }
 }
 
-/// Cause: nobody looked until when a certificate is valid. Consequence: links that stood went on, and weeks
-/// after it had expired a node that was restarted did not get back. Fix: it is a problem from 30 days before
-/// on.
+/// Cause: certificate expiry was not checked. Consequence: established links kept working, and a
+/// node restarted weeks after the expiry could not reconnect. Fix: expiry is reported as a problem
+/// 30 days in advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_that_expires_soon_is_a_problem() {
+async fn expiring_certificate_is_reported_as_problem() {
     let home = tempfile::tempdir().unwrap();
     let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
-    // Certificates for development expire with the year 4095: ten days and an hour before that.
+    // Development certificates expire at the end of the year 4095. This is ten days and one hour
+    // earlier.
     let now = Timestamp((67_090_118_400 - 10 * 86_400 - 3_600) * 1_000);
     let env = Env { clock: Arc::new(Standing(now)), ..Env::production() };
     let cluster = Cluster::bootstrap(config(home.path(), &ca, 1, &[]), env).await.unwrap();
     let what = "the certificate: it expires in 10 days".to_owned();
-    until("it to be told", &[&cluster], || cluster.status().problems.contains(&what)).await;
+    until("the problem to be reported", &[&cluster], || cluster.status().problems.contains(&what))
+        .await;
     cluster.shutdown().await;
 }

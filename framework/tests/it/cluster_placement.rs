@@ -1,4 +1,4 @@
-//! Where shards belong: what must hold of every set of nodes, whatever they weigh and wherever they are.
+//! Properties of shard placement that must hold for any set of nodes, weights and locations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ fn placement(sites: &[Site], shards: u16, replication: u8) -> Placement {
     Placement { sites, shards, replication, ..Placement::default() }
 }
 
-/// How a shard's replicas are spread over zones, or over the racks of a zone: the counts, sorted.
+/// Returns the sorted replica counts per zone, or per rack within a zone.
 fn counts(nodes: impl Iterator<Item = String>) -> Vec<usize> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for name in nodes {
@@ -32,7 +32,8 @@ fn counts(nodes: impl Iterator<Item = String>) -> Vec<usize> {
     counts
 }
 
-/// The best that can be: each gets one more in turn, as long as it has room.
+/// Returns the most even spread possible: round-robin over the locations that still have free
+/// nodes.
 fn best(sizes: &BTreeMap<String, usize>, mut want: usize) -> Vec<usize> {
     let mut given: BTreeMap<&String, usize> = BTreeMap::new();
     while want > 0 {
@@ -71,7 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn every_shard_has_its_replicas_spread_as_well_as_can_be(
+    fn replicas_are_spread_optimally_over_zones_and_racks(
         sites in sites(),
         shards in 1..65_u16,
         replication in 1..6_u8,
@@ -104,7 +105,7 @@ proptest! {
     }
 
     #[test]
-    fn nodes_get_their_share_by_weight_within_one(
+    fn replica_counts_are_within_one_of_weighted_share(
         weights in prop::collection::vec(prop_oneof![Just(100), Just(200), 20..400_u32], 1..10),
         shards in 1..129_u16,
         replication in 1..5_u8,
@@ -112,7 +113,8 @@ proptest! {
         let sites: Vec<Site> = weights.iter().map(|weight| site(0, 0, *weight)).collect();
         let places = placement(&sites, shards, replication).places();
         let kept = kept(&places);
-        // A node keeps each shard at most once. What is over goes to the others by weight.
+        // A node holds at most one replica of each shard. Its excess share goes to the others by
+        // weight.
         let copies = usize::from(replication).min(sites.len());
         let mut total = (usize::from(shards) * copies) as f64;
         let mut free: BTreeSet<usize> = (0..sites.len()).collect();
@@ -134,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn who_does_not_lead_is_not_asked_to(
+    fn non_leading_nodes_are_not_preferred_leaders(
         sites in sites(),
         out in prop::collection::btree_set(0..12_usize, 0..6),
         shards in 1..33_u16,
@@ -146,7 +148,8 @@ proptest! {
         }
         let after = placement.places();
         for (before, after) in before.iter().zip(&after) {
-            prop_assert_eq!(&before.voters, &after.voters, "no replica moves for it");
+            prop_assert_eq!(&before.voters, &after.voters, "leadership eligibility moves no \
+                                                            replicas");
             let leads = |node: &NodeId| placement.sites[node].leads;
             let any = after.voters.iter().any(leads);
             prop_assert!(!any || leads(&after.preferred));
@@ -155,10 +158,10 @@ proptest! {
 }
 
 #[test]
-fn nodes_that_are_alike_are_placed_as_ever() {
+fn identical_nodes_get_the_default_placement() {
     let nodes: BTreeSet<NodeId> = (1..=7).map(NodeId).collect();
     let plain = place(&nodes, 64, 3);
-    // Whatever they weigh, and wherever they are, as long as it is the same.
+    // Weight and location do not matter if they are the same for all nodes.
     let sites: Vec<Site> = (1..=7).map(|_| site(2, 1, 300)).collect();
     assert_eq!(placement(&sites, 64, 3).places(), plain);
 }
@@ -168,7 +171,7 @@ fn moved(before: &[Place], after: &[Place]) -> usize {
 }
 
 #[test]
-fn few_replicas_move_when_a_node_comes_or_goes() {
+fn few_replicas_move_when_node_joins_or_leaves() {
     for zones in [1, 3] {
         for count in [3, 6, 9] {
             let sites: Vec<Site> = (0..=count).map(|n| site((n % zones) as u8, 0, 100)).collect();
@@ -186,7 +189,7 @@ fn few_replicas_move_when_a_node_comes_or_goes() {
 }
 
 #[test]
-fn a_shard_that_is_bound_is_where_it_had_better_be() {
+fn bound_shards_follow_their_affinity() {
     let mut sites: Vec<Site> = (0..6).map(|n| site(n % 3, 0, 100)).collect();
     for n in [1, 4] {
         sites[n].properties.roles.insert("fast".into());
@@ -205,17 +208,17 @@ fn a_shard_that_is_bound_is_where_it_had_better_be() {
     assert!(places[4].voters.is_superset(&nodes(&[2, 5])), "{:?}", places[4]);
     assert!(nodes(&[2, 5]).contains(&places[4].preferred));
     assert!(places[5].voters.is_superset(&nodes(&[2, 5])), "nodes 2 and 5 are zone 1");
-    assert_eq!(places[6].voters.len(), 3, "nobody fits, so others have it");
-    // The others even out what the bound ones have.
+    assert_eq!(places[6].voters.len(), 3, "no node matches, so other nodes hold the replicas");
+    // Unbound shards compensate for the bound ones.
     let kept = kept(&places);
     assert!(kept.values().all(|count| (5..=7).contains(count)), "{kept:?}");
-    // A node that is drained does not lead, though it is named first.
+    // A drained node does not lead, even if it is listed first.
     placement.sites.get_mut(&NodeId(6)).expect("there").leads = false;
     assert_eq!(placement.places()[3].preferred, NodeId(1));
 }
 
 #[test]
-fn the_newest_version_leads_where_that_is_asked_for() {
+fn newest_version_leads_when_enabled() {
     let mut sites: Vec<Site> = (0..5).map(|_| site(0, 0, 100)).collect();
     for (n, version) in ["1.9.0", "1.10.0", "1.9.0", "", "1.10.0-rc.1"].iter().enumerate() {
         sites[n].properties.version = (*version).into();
@@ -230,7 +233,7 @@ fn the_newest_version_leads_where_that_is_asked_for() {
 }
 
 #[test]
-fn in_turn_means_in_turn() {
+fn round_robin_placement_rotates_through_nodes() {
     let sites: Vec<Site> = (0..4).map(|n| site(n, 0, 100)).collect();
     let mut placement = placement(&sites, 6, 3);
     placement.modulo = true;

@@ -1,5 +1,5 @@
-//! Decisions by themselves: random clusters, carried out step by step, and what must hold of every
-//! step.
+//! Tests of the planner in isolation: plans for random clusters are executed step by step, and
+//! invariants are checked at every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ struct Model {
 }
 
 impl Model {
-    /// A cluster of one node.
+    /// Creates a single-node cluster.
     fn new() -> Self {
         let mut model = Self { state: ClusterState::default(), view: View::default() };
         model.record(&ClusterEvent::Formed {
@@ -107,7 +107,7 @@ impl Model {
         self.elect();
     }
 
-    /// Records what an operator asks for, where it is not refused.
+    /// Records an operator's drain request, unless it is rejected.
     fn drain(&mut self, member: Member, mode: DrainMode) -> Result<(), Refusal> {
         check_drain(&self.state, &self.view, member, mode)?;
         let decommission = mode == DrainMode::Decommission;
@@ -115,7 +115,7 @@ impl Model {
         Ok(())
     }
 
-    /// Raft: a group whose leader is gone elects another, if it can.
+    /// Models Raft: a group whose leader is down elects another if it can.
     fn elect(&mut self) {
         let up = &self.view.up;
         for group in self.view.groups.values_mut() {
@@ -132,7 +132,7 @@ impl Model {
         voters.iter().filter(|voter| self.view.up.contains_key(voter)).count() * 2 > voters.len()
     }
 
-    /// Carries out what is planned, and checks it. False where there is nothing to do.
+    /// Executes and checks one round of planned steps. Returns `false` if there was nothing to do.
     fn step(&mut self) -> bool {
         let steps = plan(&self.state, &self.view);
         let mut handing = BTreeSet::new();
@@ -142,7 +142,7 @@ impl Model {
                 Step::Members { shard, leader, voters, learners } => {
                     let group = &self.view.groups[&shard];
                     assert_eq!(leader, group.leader);
-                    assert!(voters.contains(&leader), "a leader is never taken out: {step:?}");
+                    assert!(voters.contains(&leader), "a leader must never be removed: {step:?}");
                     assert!(voters.is_disjoint(&learners));
                     assert!(!voters.is_empty() && voters.len() <= 4, "{step:?}");
                     let new = voters.difference(&group.voters);
@@ -160,7 +160,10 @@ impl Model {
                     let group = self.view.groups.get_mut(&shard).expect("there");
                     assert_eq!(leader, group.leader);
                     assert!(group.voters.contains(&to) && self.view.up.contains_key(&to));
-                    assert!(handing.insert(leader) && handing.insert(to), "one at a time a node");
+                    assert!(
+                        handing.insert(leader) && handing.insert(to),
+                        "a node takes part in at most one transfer at a time"
+                    );
                     group.leader = to;
                 }
             }
@@ -169,17 +172,17 @@ impl Model {
         !steps.is_empty()
     }
 
-    /// Carries out everything. It must come to an end.
+    /// Executes steps until the plan is empty. Panics if it does not converge.
     fn settle(&mut self) {
         for _ in 0..500 {
             if !self.step() {
                 return;
             }
         }
-        panic!("it never ends: {:?}", plan(&self.state, &self.view));
+        panic!("planning does not converge: {:?}", plan(&self.state, &self.view));
     }
 
-    /// Whether all is as the placement says.
+    /// Asserts that all groups match the desired placement.
     fn check_placed(&self) {
         let sharing = self.state.sharing();
         let places = place(&self.state.placed_nodes(), SHARDS, 3);
@@ -241,8 +244,8 @@ fn happen(model: &mut Model, what: &Happening) {
         }
         Happening::Replace(node) => {
             let Some(old) = joined(model, node) else { return };
-            // A disk that a quorum needs, as that of one of two voters, cannot be replaced: what it
-            // had is lost. Only forming a new cluster helps then.
+            // A disk that a quorum depends on, such as that of one of two voters, cannot be
+            // replaced: its data is lost, and the only remedy is to form a new cluster.
             if check_removal(&model.state, &model.view, old, false).is_err() {
                 return;
             }
@@ -262,7 +265,7 @@ fn happen(model: &mut Model, what: &Happening) {
             }
         }
         Happening::Down(node) => {
-            // One at a time: two of three would leave nothing to decide.
+            // Only one node is down at a time: with two of three down, nothing could be decided.
             if model.state.present().keys().all(|member| model.view.up.contains_key(member))
                 && let Some(member) = joined(model, node)
             {
@@ -283,7 +286,7 @@ fn happen(model: &mut Model, what: &Happening) {
         Happening::Drain(node, all) => {
             let Some(member) = joined(model, node) else { return };
             let mode = if all { DrainMode::Decommission } else { DrainMode::Leaderships };
-            // It is refused where it must not be.
+            // Unsafe drains are rejected, which is fine here.
             let _ = model.drain(member, mode);
         }
         Happening::Resume(node) => {
@@ -305,7 +308,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn whatever_happens_groups_end_where_they_belong(
+    fn groups_converge_to_placement_after_any_history(
         history in prop::collection::vec(happening(), 1..40),
     ) {
         let mut model = Model::new();
@@ -328,10 +331,11 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..Default::default() })]
 
-    /// Whoever is drained ends without leaderships, or without anything, whatever happened before; and
-    /// where it is safe to stop all that are drained, every group has a quorum without them.
+    /// After any history, a drained node ends up without leaderships, and a decommissioned node
+    /// without replicas. If all drained nodes are reported as safe to stop, every group has a
+    /// quorum without them.
     #[test]
-    fn who_is_drained_may_be_stopped_in_the_end(
+    fn drained_nodes_eventually_become_safe_to_stop(
         history in prop::collection::vec(happening(), 1..40),
     ) {
         let mut model = Model::new();
@@ -382,13 +386,13 @@ fn settled(nodes: u32) -> Model {
 }
 
 #[test]
-fn nothing_is_done_where_all_is_well() {
+fn settled_cluster_has_empty_plan() {
     let model = settled(5);
     assert_eq!(plan(&model.state, &model.view), []);
 }
 
 #[test]
-fn a_node_that_is_down_for_a_while_keeps_its_place() {
+fn briefly_down_node_keeps_its_replicas() {
     let mut model = settled(4);
     let before = model.view.groups.clone();
     model.set_up(member(2), false);
@@ -397,7 +401,7 @@ fn a_node_that_is_down_for_a_while_keeps_its_place() {
         groups.values().map(|group| group.voters.clone()).collect::<Vec<_>>()
     };
     assert_eq!(voters(&model.view.groups), voters(&before));
-    // It gets its leaderships back only when it was up for a while.
+    // It regains its leaderships only after it has been up for `settle_ms`.
     model.set_up(member(2), true);
     model.view.settle_ms = 5_000;
     model.view.up.insert(member(2), 4_999);
@@ -409,7 +413,7 @@ fn a_node_that_is_down_for_a_while_keeps_its_place() {
 }
 
 #[test]
-fn a_replica_that_lags_does_not_get_to_lead() {
+fn lagging_replica_does_not_get_leadership() {
     let mut model = settled(3);
     model.set_up(member(2), false);
     model.settle();
@@ -418,10 +422,11 @@ fn a_replica_that_lags_does_not_get_to_lead() {
         group.last_index = Some(1_000_000);
     }
     let steps = plan(&model.state, &model.view);
-    assert_eq!(steps, [], "nobody is handed a group that it cannot serve at once");
+    assert_eq!(steps, [], "leadership must not go to a node that cannot serve immediately");
 }
 
-/// Three nodes, and a fourth that has just joined and is to get its replicas. Nobody has to hand over first.
+/// Creates three nodes and a fourth that has just joined and has no replicas yet. No leadership
+/// transfer is needed before replicas move.
 fn with_a_new_node() -> Model {
     let mut model = settled(3);
     model.join(member(4));
@@ -436,7 +441,7 @@ fn with_a_new_node() -> Model {
     model
 }
 
-/// The shards in which node 4 is to get a vote now.
+/// Returns the shards in which the current plan makes node 4 a voter.
 fn given_to_the_fourth(model: &Model) -> BTreeSet<ShardId> {
     let steps = plan(&model.state, &model.view).into_iter();
     let given = steps.filter_map(|step| match step {
@@ -446,10 +451,11 @@ fn given_to_the_fourth(model: &Model) -> BTreeSet<ShardId> {
     given.collect()
 }
 
-/// Cause: a copy that a node refuses for want of room is begun again and again, and counted as one that is under way.
-/// Consequence: where two shards were to go to a full node, no other was moved either. Fix: only what is sent counts.
+/// Cause: a copy that a node rejects for lack of disk space restarts repeatedly, and it counted as
+/// in progress. Consequence: if two shards were assigned to a full node, no other shard moved
+/// either. Fix: only copies that are transferring data count.
 #[test]
-fn copies_that_are_refused_do_not_hold_the_others_up() {
+fn rejected_copies_do_not_block_other_moves() {
     let mut model = with_a_new_node();
     let first = given_to_the_fourth(&model);
     for shard in &first {
@@ -462,31 +468,32 @@ fn copies_that_are_refused_do_not_hold_the_others_up() {
 }
 
 #[test]
-fn few_shards_move_at_once() {
+fn concurrent_moves_are_limited() {
     let mut model = with_a_new_node();
     assert!((1..=2).contains(&given_to_the_fourth(&model).len()));
     model.view.busy = [ShardId(0), ShardId(1)].into();
-    assert!(given_to_the_fourth(&model).is_empty(), "two are under way");
+    assert!(given_to_the_fourth(&model).is_empty(), "two moves are already in progress");
 }
 
-/// Cause: shards were gone through by number, and few are moved at once. Consequence: two that could not be
-/// moved were tried again and again, and kept all others from being moved. Fix: those that failed come last.
+/// Cause: shards were considered in numerical order, and only a few move at once. Consequence: two
+/// unmovable shards were retried endlessly and blocked all others. Fix: shards whose move failed
+/// are considered last.
 #[test]
-fn shards_that_cannot_be_moved_do_not_hold_the_others_up() {
+fn unmovable_shards_do_not_block_other_moves() {
     let mut model = with_a_new_node();
     let first = given_to_the_fourth(&model);
     model.view.failed = first.iter().map(|shard| (*shard, 1)).collect();
     let next = given_to_the_fourth(&model);
     assert!(first.len() == 2 && next.len() == 2 && first.is_disjoint(&next), "{first:?} {next:?}");
-    // All have failed by now, the first ones before the others.
+    // Once all have failed, those with the oldest failure go first.
     model.view.failed = (0..SHARDS).map(|shard| (ShardId(shard), 2)).collect();
     model.view.failed.extend(next.iter().map(|shard| (*shard, 1)));
     assert_eq!(given_to_the_fourth(&model), next);
 }
 
-/// A step that waits for a copy takes too long and fails, and the copy goes on: then no other begins.
+/// A step that waits for a copy times out while the copy continues. No further copy may start then.
 #[test]
-fn few_shards_are_copied_at_once() {
+fn concurrent_copies_are_limited() {
     let mut model = with_a_new_node();
     model.view.moves = usize::from(SHARDS);
     let copied: BTreeSet<ShardId> = given_to_the_fourth(&model).into_iter().rev().take(2).collect();
@@ -499,14 +506,15 @@ fn few_shards_are_copied_at_once() {
     assert_eq!(given_to_the_fourth(&model), copied);
 }
 
-/// Cause: in a pause, and while a node was in maintenance, replicas were dropped that were not complete.
-/// Consequence: a copy of hours began anew afterwards. Fix: they stay, and get their votes when moves go on.
+/// Cause: incomplete replicas were dropped while rebalancing was paused or a node was in
+/// maintenance. Consequence: a copy that had taken hours restarted afterwards. Fix: they are kept,
+/// and become voters when moves resume.
 #[test]
-fn a_pause_throws_no_copy_away() {
+fn pause_keeps_partial_copies() {
     let mut model = with_a_new_node();
     let places = place(&model.state.placed_nodes(), SHARDS, 3);
     let belongs = |shard: &u16| places[usize::from(*shard)].voters.contains(&NodeId(4));
-    let shard = ShardId((1..SHARDS).find(belongs).expect("it has its share"));
+    let shard = ShardId((1..SHARDS).find(belongs).expect("node 4 should be assigned a shard"));
     model.view.groups.get_mut(&shard).unwrap().learners = members(&[4]);
     let before = model.view.groups.clone();
     model.record(&ClusterEvent::Paused { reason: String::new() });
@@ -520,7 +528,7 @@ fn a_pause_throws_no_copy_away() {
 }
 
 #[test]
-fn removal_is_refused_where_it_would_break_a_quorum() {
+fn removal_that_would_break_quorum_is_rejected() {
     let mut model = settled(3);
     let refused = |model: &Model, node: u32, force: bool| {
         check_removal(&model.state, &model.view, member(node), force)
@@ -531,25 +539,26 @@ fn removal_is_refused_where_it_would_break_a_quorum() {
     assert_eq!(refused(&model, 3, false), Ok(()));
     model.set_up(member(2), false);
     for force in [false, true] {
-        let why = refused(&model, 3, force).expect_err("one of three is left");
+        let why = refused(&model, 3, force).expect_err("only one of three nodes is up");
         assert!(matches!(&why, Refusal::WouldBreakQuorum { shards, .. } if shards.len() == 8));
     }
-    // A shard that nobody reports to lead.
+    // A shard that no node reports leading.
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.groups.remove(&ShardId(5));
-    let why = refused(&model, 4, false).expect_err("shard 5 is without a leader");
+    let why = refused(&model, 4, false).expect_err("shard 5 has no leader");
     assert_eq!(why, Refusal::WouldBreakQuorum { node: NodeId(4), shards: vec![ShardId(5)] });
     let model = settled(1);
     assert_eq!(refused(&model, 1, true), Err(Refusal::LastNode { node: NodeId(1) }));
 }
 
-/// Cause: a leader that is deposed in the middle of a change of members leaves its group half-way: what
-/// it decides takes a quorum of the old voters too. All that vote are the wanted ones then, so nothing
-/// was left to do. Consequence: the group kept counting on its old voters, and lost its quorum with one
-/// of two of them, though it had three replicas. Fix: a change that is under way is ordered again.
+/// Cause: a leader deposed during a membership change leaves its group in the joint configuration,
+/// where decisions also need a quorum of the old voters. The voter set then already matches the
+/// desired one, so the planner saw nothing to do. Consequence: the group kept depending on its old
+/// voters and, despite having three replicas, lost its quorum when one of the two old voters
+/// failed. Fix: an unfinished change is ordered again.
 #[test]
-fn a_change_that_stopped_half_way_is_ordered_again() {
+fn interrupted_membership_change_is_reissued() {
     let mut model = settled(3);
     let shard = ShardId(5);
     model.view.groups.get_mut(&shard).unwrap().changing = true;
@@ -559,12 +568,13 @@ fn a_change_that_stopped_half_way_is_ordered_again() {
     assert_eq!(steps, [Step::Members { shard, leader, voters, learners }]);
 }
 
-/// Cause: a node that leaves was taken out of shard 0 as soon as nobody reported a group that counts on
-/// it, also where nobody reported those groups at all. Consequence: it led them, heard no more who leads
-/// shard 0, so reported to nobody and was given no orders: it never left, and nobody else could take
-/// them over. Fix: it stays in shard 0 until every group is known to be without it.
+/// Cause: a leaving node was removed from shard 0 as soon as no reported group depended on it, even
+/// if some groups were not reported at all. Consequence: it still led those groups but no longer
+/// learned who leads shard 0, so it sent no reports and received no orders. It never left, and no
+/// other node could take the groups over. Fix: it stays in shard 0 until every group is known to be
+/// without it.
 #[test]
-fn who_leaves_follows_the_cluster_until_every_group_is_known_to_be_without_it() {
+fn leaving_node_stays_in_shard_0_until_all_groups_report_without_it() {
     let mut model = settled(3);
     let (leaving, reason) = (member(3), String::new());
     model.record(&ClusterEvent::Leaving { member: leaving, reason });
@@ -576,32 +586,33 @@ fn who_leaves_follows_the_cluster_until_every_group_is_known_to_be_without_it() 
 }
 
 #[test]
-fn what_is_drained_of_leaderships_leads_nothing_and_keeps_its_replicas() {
+fn leadership_drain_keeps_replicas() {
     let mut model = settled(4);
     let before: Vec<_> = model.view.groups.values().map(|group| group.voters.clone()).collect();
     model.drain(member(2), DrainMode::Leaderships).expect("three others are up");
-    let status = drain_status(&model.state, &model.view, member(2)).expect("it is drained");
+    let status = drain_status(&model.state, &model.view, member(2)).expect("the node is draining");
     assert!(
         !status.done && !status.safe_to_stop && status.why.starts_with("it leads"),
         "{status:?}"
     );
     model.settle();
-    let status = drain_status(&model.state, &model.view, member(2)).expect("it is drained");
+    let status = drain_status(&model.state, &model.view, member(2)).expect("the node is draining");
     assert!(status.done && status.safe_to_stop, "{status:?}");
     let after: Vec<_> = model.view.groups.values().map(|group| group.voters.clone()).collect();
     assert_eq!(before, after);
-    // Another voter that lags is none that counts.
+    // A lagging voter does not count toward the remaining quorum.
     for group in model.view.groups.values_mut() {
         group.replicated.iter_mut().filter(|(m, _)| *m == member(3)).for_each(|(_, at)| *at = None);
     }
-    let status = drain_status(&model.state, &model.view, member(2)).expect("it is drained");
+    let status = drain_status(&model.state, &model.view, member(2)).expect("the node is draining");
     assert!(!status.safe_to_stop && status.why.contains("no quorum that is up"), "{status:?}");
 }
 
 #[test]
-fn a_dry_run_says_what_is_done_then() {
+fn dry_run_matches_actual_moves() {
     let mut model = settled(4);
-    let nothing = forecast(&model.state, &model.view, WhatIf::Nothing).expect("as it is");
+    let nothing = forecast(&model.state, &model.view, WhatIf::Nothing)
+        .expect("a dry run without changes should succeed");
     assert_eq!(nothing.moves, []);
     let (node, mode) = (NodeId(3), DrainMode::Decommission);
     let dry = forecast(&model.state, &model.view, WhatIf::Drain { node, mode }).expect("known");
@@ -618,11 +629,11 @@ fn a_dry_run_says_what_is_done_then() {
     assert_eq!(unknown, Err(Refusal::UnknownNode { node: NodeId(99) }));
 }
 
-/// Cause: only members that had joined were looked for. Consequence: the share of a node whose disk was
-/// replaced was kept for it also where it never came up: its shards stayed with a replica less. Fix: it is
-/// as absent as any other.
+/// Cause: only fully joined members were checked for absence. Consequence: a node whose disk was
+/// replaced kept its share even if it never came up, leaving its shards one replica short. Fix: it
+/// is marked absent like any other member.
 #[test]
-fn a_replacement_that_never_comes_up_loses_its_share() {
+fn replacement_that_never_starts_loses_its_share() {
     let mut model = settled(4);
     model.set_up(member(4), false);
     happen(&mut model, &Happening::Replace(4));
@@ -636,29 +647,31 @@ fn a_replacement_that_never_comes_up_loses_its_share() {
     }
 }
 
-/// Whether a member counts as gone for good with the next look.
+/// Returns whether the next plan marks a member as absent.
 fn is_given_up(model: &Model) -> bool {
     let steps = plan(&model.state, &model.view);
     steps.iter().any(|step| matches!(step, Step::Record(ClusterEvent::Absent { .. })))
 }
 
-/// Cause: whoever had just begun to lead shard 0 decided before the others had said whom they reach.
-/// Consequence: a node that only this one did not reach lost its replicas. Fix: all are heard first.
+/// Cause: a new leader of shard 0 decided before the other nodes had reported which nodes they can
+/// reach. Consequence: a node that only the leader could not reach lost its replicas. Fix: the
+/// leader waits for all reports.
 #[test]
-fn nobody_is_given_up_before_the_others_are_heard() {
+fn node_is_not_marked_absent_before_all_have_reported() {
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.down.insert(member(4), 1_000);
-    let about = model.view.about.remove(&member(3)).expect("it is up");
+    let about = model.view.about.remove(&member(3)).expect("node 3 is up");
     assert!(!is_given_up(&model));
     model.view.about.insert(member(3), about);
     assert!(is_given_up(&model));
 }
 
-/// Cause: a member that leaves counted as removed while a step that was begun before was giving it a replica.
-/// Consequence: a shard had a voter that nobody talked to. Fix: the step ends first.
+/// Cause: a leaving member was recorded as removed while an earlier step was still giving it a
+/// replica. Consequence: a shard had a voter that no node communicated with. Fix: the step finishes
+/// first.
 #[test]
-fn nobody_is_removed_who_is_getting_something() {
+fn member_receiving_replica_is_not_removed() {
     let mut model = settled(3);
     model.join(member(4));
     model.record(&ClusterEvent::Leaving { member: member(4), reason: String::new() });
@@ -672,26 +685,27 @@ fn nobody_is_removed_who_is_getting_something() {
     assert!(removed(&model));
 }
 
-/// Nodes of a release that does not know an event must never find it in the cluster's state: they could
-/// not read it any more.
+/// An event must not be recorded while any member runs a release that does not know it, because
+/// that member could no longer read the cluster state.
 #[test]
-fn nothing_is_recorded_that_a_member_does_not_understand() {
+fn events_unknown_to_a_member_are_not_recorded() {
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.down.insert(member(4), 1_000);
     assert!(is_given_up(&model));
     // Node 3 was started with an older release.
-    model.view.about.get_mut(&member(3)).expect("it is up").level = 1;
+    model.view.about.get_mut(&member(3)).expect("node 3 is up").level = 1;
     assert!(!is_given_up(&model));
     let steps = plan(&model.state, &model.view);
     assert!(steps.iter().all(|step| !matches!(step, Step::Record(_))), "{steps:?}");
 }
 
-/// Cause: a leader that had to leave its group gave it to a drained one, as the only voter that stays, and
-/// that one gave it back. Consequence: the leadership went to and fro, and the others never got their
-/// votes. Fix: it waits for those, unless all that stay are drained.
+/// Cause: a leader that had to leave its group transferred leadership to a drained node, the only
+/// remaining voter, which transferred it back. Consequence: leadership bounced between them, and
+/// the other nodes never became voters. Fix: the leader waits for those nodes, unless all remaining
+/// nodes are drained.
 #[test]
-fn leadership_does_not_go_to_and_fro_between_who_leaves_and_who_is_drained() {
+fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     use Happening::{Down, Drain, Join, Replace, Steps};
     let mut model = Model::new();
     for what in [

@@ -1,6 +1,6 @@
-//! Who sees whom: lines that are cut between some, and nodes that are sick.
+//! Tests of reachability and health: partial partitions and unhealthy nodes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::cluster_world::Place;
 
 const REPLACE_AFTER_MS: u64 = 3_000;
 
-/// A cluster that replaces nodes soon.
+/// Starts a cluster that replaces unreachable nodes quickly.
 async fn start(place: &Place, nodes: u32) -> Vec<Cluster> {
     let parts = |node| {
         let mut config = place.config(node);
@@ -27,7 +27,7 @@ async fn start(place: &Place, nodes: u32) -> Vec<Cluster> {
     place.settled(3).await;
     let balanced =
         || clusters[0].status().balance.is_some_and(|b| b.in_place == usize::from(place.shards));
-    place.until("everything to be in its place", balanced).await;
+    place.until("the placement to be balanced", balanced).await;
     clusters
 }
 
@@ -54,10 +54,10 @@ fn led(place: &Place, member: Member) -> usize {
     place.world.groups().iter().filter(|group| group.leader == Some(member)).count()
 }
 
-/// Cause: whoever leads the cluster may be cut off from one node alone. Consequence of going by that: all
-/// data of a node that is well are shipped to others. Only whom nobody reaches is gone.
+/// The cluster leader may be the only node that cannot reach a member. Acting on its view alone
+/// would move all data off a healthy node, so a member is absent only if no node can reach it.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_cut_off_from_the_leader_alone_is_not_replaced() {
+async fn node_unreachable_only_from_leader_is_not_replaced() {
     let place = Place::new(6);
     let clusters = start(&place, 4).await;
     let leader = place.world.group_of(0).leader.unwrap();
@@ -74,21 +74,21 @@ async fn a_node_that_is_cut_off_from_the_leader_alone_is_not_replaced() {
     assert_eq!(kept(&place, cut_off), before);
     let seen = sight(&clusters[at], cut_off).unwrap();
     assert_eq!((seen.reached_by.len(), &seen.missed_by[..]), (2, &[leader.to_string()][..]));
-    assert_eq!(seen.sick, None, "one line is nobody's illness");
+    assert_eq!(seen.sick, None, "one broken link does not make a node unhealthy");
 
-    // From all: now it is gone.
+    // Once it is cut off from all nodes, it is marked absent.
     for cluster in clusters.iter().filter(|cluster| cluster.me() != cut_off) {
         place.network.cut(cluster.me(), cut_off);
     }
-    place.until("it to be given up", || is_absent(&clusters[at], cut_off)).await;
+    place.until("the node to be marked absent", || is_absent(&clusters[at], cut_off)).await;
     place.network.mend();
-    place.until("it to be back", || !is_absent(&clusters[at], cut_off)).await;
+    place.until("the node to return", || !is_absent(&clusters[at], cut_off)).await;
     stop_all(clusters).await;
 }
 
-/// The leader of the cluster itself, which has to see that of itself.
+/// The slow node is the cluster leader, which has to detect its own condition.
 #[tokio::test(start_paused = true)]
-async fn a_node_with_a_slow_log_hands_its_leaderships_over_and_gets_them_back() {
+async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     let place = Place::new(6);
     let clusters = start(&place, 3).await;
     let sick = place.world.group_of(0).leader.unwrap();
@@ -98,46 +98,46 @@ async fn a_node_with_a_slow_log_hands_its_leaderships_over_and_gets_them_back() 
     let first = transfers();
     place.world.delays.lock().unwrap().insert(sick, 3_000);
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(transfers(), first, "a moment moves nothing");
-    place.until("it to lead nothing", || led(&place, sick) == 0).await;
-    assert_eq!(kept(&place, sick), voted, "it keeps its replicas, and votes");
-    // Whoever leads the cluster now comes to the same view.
+    assert_eq!(transfers(), first, "a brief slowdown causes no transfer");
+    place.until("the unhealthy node to lead nothing", || led(&place, sick) == 0).await;
+    assert_eq!(kept(&place, sick), voted, "it keeps its replicas and votes");
+    // The new cluster leader reaches the same conclusion.
     let says = || clusters.iter().filter_map(|cluster| sight(cluster, sick)?.sick).count();
-    place.until("all to know", || says() == clusters.len()).await;
+    place.until("all nodes to see it as unhealthy", || says() == clusters.len()).await;
     let what = format!("node {sick}: leads nothing until it is well: its log is slow");
     let told = |cluster: &Cluster| cluster.status().problems.contains(&what);
-    place.until("all to call it a problem", || clusters.iter().all(told)).await;
+    place.until("all nodes to report the problem", || clusters.iter().all(told)).await;
     let moved = transfers();
     tokio::time::sleep(Duration::from_secs(120)).await;
     let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == sick);
-    assert!(!to_it(&place.world.transfers.lock().unwrap()[moved..]), "it gets nothing back");
+    assert!(!to_it(&place.world.transfers.lock().unwrap()[moved..]), "no leadership returns to it");
     let others: BTreeSet<_> = place.world.groups().iter().filter_map(|g| g.leader).collect();
-    assert_eq!(others.len(), 2, "both others lead");
+    assert_eq!(others.len(), 2, "both healthy nodes lead");
 
     place.world.delays.lock().unwrap().clear();
     tokio::time::sleep(Duration::from_secs(25)).await;
-    assert_eq!(led(&place, sick), 0, "it must be well for long");
-    place.until("it to lead again", || led(&place, sick) == before).await;
+    assert_eq!(led(&place, sick), 0, "it must stay healthy for longer first");
+    place.until("the node to lead again", || led(&place, sick) == before).await;
     stop_all(clusters).await;
 }
 
-/// Cause: a full disk refuses writes before they wait, so its log did not look slow. Consequence: its node
-/// kept what it led, and those shards took no writes until there was room. Fix: it counts as sick, and says
-/// what is wrong.
+/// Cause: a full disk rejects writes before they queue, so the log did not look slow. Consequence:
+/// the node kept its leaderships, and those shards accepted no writes until disk space was freed.
+/// Fix: the node counts as unhealthy and reports the reason.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_disk_is_full_hands_its_leaderships_over() {
+async fn node_with_full_disk_transfers_leaderships() {
     let place = Place::new(6);
     let clusters = start(&place, 3).await;
     let full = place.world.group_of(0).leader.unwrap();
     let itself = clusters.iter().find(|cluster| cluster.me() == full).unwrap();
     place.world.full.lock().unwrap().insert(full);
     let problems = itself.status().problems;
-    assert!(problems.contains(&"the disk is full: told to be".to_owned()), "{problems:?}");
-    place.until("it to lead nothing", || led(&place, full) == 0).await;
+    assert!(problems.contains(&"the disk is full: injected".to_owned()), "{problems:?}");
+    place.until("the full node to lead nothing", || led(&place, full) == 0).await;
     let why = |cluster: &Cluster| sight(cluster, full).and_then(|sight| sight.sick);
     let known = || clusters.iter().all(|one| why(one).as_deref() == Some("its disk is full"));
-    place.until("all to know", known).await;
+    place.until("all nodes to see it as unhealthy", known).await;
     place.world.full.lock().unwrap().clear();
-    place.until("it to lead again", || led(&place, full) > 0).await;
+    place.until("the node to lead again", || led(&place, full) > 0).await;
     stop_all(clusters).await;
 }

@@ -1,5 +1,5 @@
-//! Nodes of two releases in one cluster.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Tests of clusters whose nodes run different releases.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ struct Put;
 #[command(reply = u64)]
 struct Look;
 
-/// A kind that came with the newer release.
+/// A kind that was added in the newer release.
 struct Letters;
 
 impl EventSourced for Letters {
@@ -93,8 +93,10 @@ async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
     cluster
 }
 
-/// What came of one letter to a kind that node 1 does not know, which leads everything for ten minutes, after node 2
-/// took over that does: how many letters there are, and how many were given up.
+/// Delivers one letter to a kind that node 1 does not know. Node 1 leads for ten minutes, and then
+/// node 2, which knows the kind, takes over.
+///
+/// Returns the numbers of delivered and dead-lettered letters.
 async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
     let place = Place::new(1);
     let clusters = [
@@ -130,16 +132,16 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
     (letters, dead)
 }
 
-/// Cause: that a node did not know a command counted as a refusal by its receiver. Consequence: what a newer
-/// release delivered was given up where an upgrade took longer than some two minutes. Fix: it waits as long as the
-/// members are of different releases.
+/// Cause: a command unknown to a node counted as rejected by its receiver. Consequence: a newer
+/// release's delivery was dead-lettered if the upgrade took longer than about two minutes. Fix: the
+/// delivery waits for as long as the members run different releases.
 #[tokio::test(start_paused = true)]
-async fn a_delivery_waits_for_the_release_that_knows_it() {
+async fn delivery_waits_for_release_that_knows_it() {
     assert_eq!(sent_to_an_older_node("1.0.0", "1.1.0").await, (1, 0));
 }
 
-/// Where no other release is there to come, the sender hears that nobody takes it.
+/// If all members run the same release, the sender learns that the delivery cannot be handled.
 #[tokio::test(start_paused = true)]
-async fn a_delivery_that_no_release_knows_is_given_up() {
+async fn delivery_unknown_to_every_release_is_dead_lettered() {
     assert_eq!(sent_to_an_older_node("1.0.0", "1.0.0").await, (0, 1));
 }

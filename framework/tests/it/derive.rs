@@ -1,4 +1,4 @@
-//! What the derives store and read back.
+//! Tests of the encoding and decoding that the derive macros generate.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,7 +31,7 @@ enum OrderEvent {
     Cancelled,
 }
 
-/// The same events, after a lot of tidying up that changes nothing that is stored.
+/// The same events after a refactoring that does not change the stored format.
 #[derive(Debug, Clone, PartialEq, Event)]
 enum Tidied {
     New {
@@ -66,7 +66,7 @@ fn order_events() -> impl Strategy<Value = OrderEvent> {
     ]
 }
 
-/// The same cases at every run.
+/// Uses a fixed seed, so every run tests the same cases.
 fn cases() -> ProptestConfig {
     ProptestConfig {
         rng_seed: RngSeed::Fixed(0x6475_7261),
@@ -79,7 +79,7 @@ proptest! {
     #![proptest_config(cases())]
 
     #[test]
-    fn events_come_back(event in order_events()) {
+    fn events_round_trip(event in order_events()) {
         let (Schema { name, version }, bytes) = (event.schema(), event.encode()?);
         prop_assert_eq!(OrderEvent::decode(name, version, &bytes)?, vec![event]);
     }
@@ -92,9 +92,9 @@ proptest! {
         prop_assert_eq!(tidied.encode()?, bytes);
     }
 
-    /// Also the proof that no byte string makes the decoder panic.
+    /// Also checks that arbitrary bytes do not make the decoder panic.
     #[test]
-    fn what_decodes_has_no_bytes_left_over(
+    fn trailing_bytes_are_rejected(
         which in 0..4usize,
         payload in prop::collection::vec(any::<u8>(), 0..64),
         more in 1..5usize,
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn a_payload_that_is_cut_off_does_not_decode(event in order_events()) {
+    fn truncated_payload_is_rejected(event in order_events()) {
         let (Schema { name, version }, bytes) = (event.schema(), event.encode()?);
         for len in 0..bytes.len() {
             prop_assert!(OrderEvent::decode(name, version, &bytes[..len]).is_err());
@@ -123,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn replies_come_back(reply in any::<Result<i64, String>>()) {
+    fn replies_round_trip(reply in any::<Result<i64, String>>()) {
         let bytes = encode_reply::<Add>(&reply)?;
         prop_assert_eq!(decode_reply::<Add>(&bytes)?, reply);
     }
@@ -231,7 +231,7 @@ impl Upcast for DepositedV2 {
 impl Upcast for MovedV1 {
     type Next = MovedV2;
     fn upcast(self) -> impl IntoIterator<Item = MovedV2> {
-        // Split: one became two, to see that a chain multiplies.
+        // Split one event into two, to check that splits multiply along the chain.
         [MovedV2 { out: self.out, times: 1 }, MovedV2 { out: self.out + 1, times: 2 }]
     }
 }
@@ -255,7 +255,7 @@ fn deposited(cents: i64, currency: &str) -> Account {
 }
 
 #[test]
-fn old_versions_are_brought_up_step_by_step() {
+fn old_versions_are_upcast_step_by_step() {
     duractor::golden(&[
         (&[deposited(5, "USD")], "deposited", 3, "0a03555344"),
         (&[deposited(5, "USD")], "deposited", 2, "0a0103555344"),
@@ -268,7 +268,7 @@ fn old_versions_are_brought_up_step_by_step() {
     ]);
 }
 
-/// `Sent` had its price in another unit first. All that came later is a field more.
+/// Version 1 of `Sent` used a different unit for the price. Each later version only added a field.
 #[derive(Debug, PartialEq, Event)]
 enum Parcel {
     #[event(version = 4, upcast(1 = SentV1))]
@@ -305,7 +305,7 @@ impl Upcast for SentV1 {
 }
 
 #[test]
-fn old_versions_lack_the_fields_that_came_since() {
+fn old_versions_get_defaults_for_newer_fields() {
     let sent = |currency: &str, note| Parcel::Sent {
         to: "a".into(),
         currency: currency.into(),
@@ -331,7 +331,7 @@ fn old_versions_lack_the_fields_that_came_since() {
 }
 
 #[test]
-fn what_is_unknown_is_refused_by_name_and_version() {
+fn unknown_name_or_version_is_rejected() {
     let unknown = |version, newest| {
         let name = if newest == 3 { "deposited" } else { "Young" };
         CodecError::UnknownVersion { name: name.into(), version, newest }
@@ -344,7 +344,7 @@ fn what_is_unknown_is_refused_by_name_and_version() {
 }
 
 #[test]
-fn an_error_names_the_field() {
+fn decode_error_names_the_field() {
     let reason = |payload: &[u8]| match OrderEvent::decode("Paid", 1, payload) {
         Err(CodecError::Malformed { name, version: 1, reason }) if name == "Paid" => reason,
         other => panic!("{other:?}"),
@@ -363,20 +363,23 @@ struct Deep {
     nest: Nest,
 }
 
-/// Cause: nothing bounded how deeply a value may be nested. Consequence: some kilobytes on a link, or of a
-/// delivery, overflowed the stack of each node that read them, which ends the process. Fix: it is refused.
+/// Cause: nesting depth was unbounded. Consequence: a few kilobytes on a link or in a delivery
+/// overflowed the stack of every node that decoded them, aborting the process. Fix: excessive
+/// nesting is rejected.
 #[test]
-fn what_is_nested_too_deeply_is_refused() {
+fn excessive_nesting_is_rejected() {
     let read = |levels: usize| Deep::decode(1, &[vec![1_u8; levels], vec![0]].concat());
     assert!(read(100).is_ok());
-    let Err(CodecError::Malformed { reason, .. }) = read(1 << 20) else { panic!("it was read") };
+    let Err(CodecError::Malformed { reason, .. }) = read(1 << 20) else {
+        panic!("decoding should have failed")
+    };
     assert!(reason.contains("nested too deeply"), "{reason}");
 
     let nest = (0..1 << 17).fold(Nest(None), |nest, _| Nest(Some(Box::new(nest))));
-    // To drop it would take as many levels of the stack.
+    // Dropping the value would recurse just as deeply.
     let deep = ManuallyDrop::new(Deep { nest });
     let again = deep.encode().and_then(|bytes| Deep::decode(1, &bytes));
-    let Err(refused) = again else { panic!("it was written and read") };
+    let Err(refused) = again else { panic!("the round trip should have failed") };
     assert!(refused.to_string().contains("nested too deeply"), "{refused}");
 }
 
@@ -396,7 +399,7 @@ impl Serialize for Broken {
 }
 
 #[test]
-fn a_field_that_cannot_be_encoded_is_named() {
+fn encode_error_names_the_field() {
     let error = Unencodable { fine: 1, broken: Broken }.encode().expect_err("broken");
     assert!(matches!(&error, CodecError::Encode { name, .. } if name == "Unencodable"));
     assert!(error.to_string().contains("field `broken`"), "{error}");
@@ -404,7 +407,7 @@ fn a_field_that_cannot_be_encoded_is_named() {
 
 /// All events may be retired, and an entity may have none at all.
 #[test]
-fn an_enum_without_variants_is_an_event_type() {
+fn empty_enum_is_a_valid_event_type() {
     #[derive(Debug, PartialEq, Event)]
     #[event(retired(name = "Seen", 1 = Seen))]
     enum Never {}
@@ -422,9 +425,10 @@ fn an_enum_without_variants_is_an_event_type() {
     assert!(Never::decode("Never", 1, &[]).is_err());
 }
 
-/// A stack buffer takes small payloads and the heap the others: the seam must not show.
+/// Small payloads use a stack buffer and larger ones the heap. The switch must not affect the
+/// result.
 #[test]
-fn payloads_of_every_length_come_back() {
+fn payloads_of_every_length_round_trip() {
     for len in 0..1100 {
         let event = OrderEvent::Noted("x".repeat(len).into());
         let bytes = event.encode().expect("encodes");
@@ -516,7 +520,7 @@ impl From<AddV2> for Add {
 struct Reset;
 
 #[test]
-fn commands_come_back_from_every_version() {
+fn commands_decode_from_every_version() {
     duractor::golden_command(&[
         (&Add { by: 2, note: "x".into() }, 3, "017804"),
         (&Add { by: 2, note: "".into() }, 2, "04"),
@@ -529,9 +533,9 @@ fn commands_come_back_from_every_version() {
     );
 }
 
-/// Its version 3 has the fields of version 2: only the reply is another.
+/// Version 3 has the same fields as version 2; only the reply type differs.
 #[test]
-fn old_commands_lack_the_fields_that_came_since() {
+fn old_commands_get_defaults_for_newer_fields() {
     #[derive(Command)]
     #[command(reply = u32, version = 3, reply_version = 3)]
     struct Ship {
@@ -547,10 +551,10 @@ fn old_commands_lack_the_fields_that_came_since() {
     ]);
 }
 
-/// A request id that was used for one command and comes again with another one must not get the
-/// first reply's bytes read as its own.
+/// If a request ID is reused with a different command, the first reply's bytes must not be decoded
+/// as that command's reply.
 #[test]
-fn a_reply_is_only_read_as_what_it_is() {
+fn reply_decodes_only_as_its_own_type() {
     #[derive(Command)]
     #[command(name = "add", reply = i64, version = 3, oldest = 3, reply_version = 3)]
     struct OtherReply;
@@ -561,15 +565,18 @@ fn a_reply_is_only_read_as_what_it_is() {
     assert!(matches!(decode_reply::<OtherReply>(&bytes), Err(CodecError::OtherReply { .. })));
     let marked =
         |version| decode_reply::<Add>(&[&b"\x03add"[..], &[version], b"\x00\x0e"].concat());
-    assert!(matches!(marked(1), Err(CodecError::OtherReply { .. })), "its reply was another");
-    assert_eq!(marked(3), Ok(Ok(7)), "replies had no version of their own once");
-    assert!(matches!(marked(4), Err(CodecError::OtherReply { .. })), "nobody knows that one");
+    assert!(
+        matches!(marked(1), Err(CodecError::OtherReply { .. })),
+        "version 1 had a different reply type"
+    );
+    assert_eq!(marked(3), Ok(Ok(7)), "older replies are tagged with the command's version");
+    assert!(matches!(marked(4), Err(CodecError::OtherReply { .. })), "version 4 is unknown");
     let longer = [&bytes[..], &[0]].concat();
     assert!(matches!(decode_reply::<Add>(&longer), Err(CodecError::Malformed { .. })));
 }
 
 #[test]
-fn schemas_that_stand_beside_each_other_are_checked() {
+fn schema_sets_are_validated() {
     const LONG: &str = match std::str::from_utf8(&[b'x'; 256]) {
         Ok(text) => text,
         Err(_) => unreachable!(),

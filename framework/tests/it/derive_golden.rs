@@ -1,4 +1,5 @@
-//! What `golden` and its like say when what is stored and code no longer fit.
+//! Tests of the messages that `golden` and related checks produce when stored data no longer
+//! matches the code.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -33,11 +34,11 @@ const ADDED: Row<'_> = (&[Changed::Added { by: 2 }], "Added", 2, "04");
 const ADDED_V1: Row<'_> = (&[Changed::Added { by: 2 }], "Added", 1, "02");
 const RESET: Row<'_> = (&[Changed::Reset], "Reset", 1, "");
 
-/// The failure text, or nothing.
+/// Returns the panic message, or an empty string if the check passes.
 fn failure_of(check: impl FnOnce()) -> String {
     match catch_unwind(AssertUnwindSafe(check)) {
         Ok(()) => String::new(),
-        Err(panic) => *panic.downcast::<String>().expect("a text"),
+        Err(panic) => *panic.downcast::<String>().expect("the panic payload should be a string"),
     }
 }
 
@@ -46,12 +47,12 @@ fn failure(rows: &[Row<'_>]) -> String {
 }
 
 #[test]
-fn rows_that_hold_pass() {
+fn matching_rows_pass() {
     assert_eq!(failure(&[ADDED, ADDED_V1, RESET]), "");
 }
 
 #[test]
-fn other_bytes_ask_for_a_version() {
+fn changed_bytes_suggest_a_new_version() {
     let text = failure(&[(ADDED.0, "Added", 2, "06"), ADDED_V1, RESET]);
     assert!(text.contains("\"Added\" version 2: it is stored as \"04\" now, and was as \"06\""));
     assert!(text.contains("set `version = 3`, write `since = 3` on the fields"), "{text}");
@@ -59,7 +60,7 @@ fn other_bytes_ask_for_a_version() {
 }
 
 #[test]
-fn a_new_row_is_told_its_bytes() {
+fn new_row_reports_its_bytes() {
     let text = failure(&[(ADDED.0, "Added", 2, ""), ADDED_V1, RESET]);
     assert!(text.contains("its bytes are \"04\""), "{text}");
 }
@@ -73,14 +74,14 @@ fn each_version_must_have_a_row() {
 }
 
 #[test]
-fn an_upcast_that_says_something_else_is_found() {
+fn mismatching_upcast_is_detected() {
     let text = failure(&[ADDED, (&[Changed::Added { by: 3 }], "Added", 1, "02"), RESET]);
     assert!(text.contains("decode to [\"Added\" version 2: \"04\"]"), "{text}");
     assert!(text.contains("says [\"Added\" version 2: \"06\"]"), "{text}");
 }
 
 #[test]
-fn events_that_cannot_be_read_any_more_are_found() {
+fn undecodable_events_are_detected() {
     let text = failure(&[ADDED, ADDED_V1, RESET, (&[], "Removed", 1, "")]);
     assert!(text.contains("a removed one needs `retired(...)`"), "{text}");
     let text = failure(&[ADDED, ADDED_V1, RESET, (ADDED.0, "Added", 3, "04")]);
@@ -107,7 +108,7 @@ impl From<AddV2> for Add {
 }
 
 #[test]
-fn commands_are_checked_alike() {
+fn commands_are_checked_like_events() {
     let failure = |rows: &[(&Add, u16, &str)]| failure_of(|| golden_command(rows));
     let two = &Add { by: 2 };
     assert_eq!(failure(&[(two, 3, "04"), (two, 2, "02")]), "");
@@ -121,7 +122,7 @@ fn commands_are_checked_alike() {
 
 struct Account;
 
-/// Its first version was the total alone.
+/// Version 1 contained only the total.
 #[derive(Default, Serialize, Deserialize)]
 struct Balance {
     total: i64,
@@ -154,12 +155,12 @@ impl Handle<Add> for Account {
 }
 
 #[test]
-fn states_are_checked_alike() {
+fn states_are_checked_like_events() {
     let failure = |rows: &[(&Balance, u16, &str)]| failure_of(|| golden_state(&Account, rows));
     let (old, new) = (&Balance { total: 2, count: 0 }, &Balance { total: 2, count: 1 });
     assert_eq!(failure(&[(new, 2, "0401"), (old, 1, "04")]), "");
     assert!(failure(&[(old, 1, "04")]).contains("version 2: has no row"));
-    // As where the fields were in another order.
+    // Simulates reordered fields.
     let text = failure(&[(new, 2, "0104")]);
     assert!(text.contains("is stored as \"0401\" now, and was as \"0104\""), "{text}");
     assert!(text.contains("set `state_version(3)`"), "{text}");

@@ -1,6 +1,6 @@
-//! Entities that keep their newest state.
+//! Tests of durable-state entities, which keep only their latest state.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{future::IntoFuture, time::Duration};
 
@@ -21,7 +21,7 @@ struct Rename {
 #[command(reply = String)]
 struct Name;
 
-/// As a release has it with this version of its state.
+/// The entity as defined in a release with state version `V`.
 struct Profile<const V: u16 = 1>(EntitySettings);
 
 impl<const V: u16> DurableState for Profile<V> {
@@ -57,7 +57,7 @@ async fn start(world: &World) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newest_state_is_kept_and_older_ones_go() {
+async fn latest_state_is_kept_and_older_states_are_deleted() {
     let world = World::new();
     let node = start(&world).await;
     let one = node.entity::<Profile>("one").unwrap();
@@ -72,15 +72,15 @@ async fn the_newest_state_is_kept_and_older_ones_go() {
     let one = node.entity::<Profile>("one").unwrap();
     assert_eq!(one.ask(Name).await.unwrap(), "n7");
     let again = one.ask(Rename { to: "other".into() }).request_id(request("r2"));
-    assert_eq!(again.await.unwrap(), 2, "repeats are known though their record is gone");
+    assert_eq!(again.await.unwrap(), 2, "duplicates are detected although their record is deleted");
     assert_eq!(one.ask(Name).await.unwrap(), "n7");
     finish(node).await;
 }
 
-/// Cause: settings that say nothing of snapshots switched them off. Consequence: every old state was kept for
-/// ever. Fix: there are snapshots all the same.
+/// Cause: custom settings that did not mention snapshots disabled them. Consequence: every old
+/// state was kept forever. Fix: snapshots are taken regardless.
 #[tokio::test(start_paused = true)]
-async fn older_ones_go_whatever_else_is_set() {
+async fn older_states_are_deleted_with_custom_settings() {
     let world = World::new();
     let settings = EntitySettings::default().idle_timeout(Duration::from_secs(60));
     let node = world.builder().register(Profile::<1>(settings)).start().await.unwrap();
@@ -109,11 +109,12 @@ async fn one_of_two_writers_with_the_same_revision_wins() {
     finish(node).await;
 }
 
-/// Cause: a state of a newer release went to `upgrade`, which is for older ones and may find something in it.
-/// Consequence: an old node went on with a wrong state. Fix: it does not read it.
+/// Cause: a state from a newer release was passed to `upgrade`, which is meant for older states and
+/// may decode it by accident. Consequence: an old node continued with a wrong state. Fix: such a
+/// state is not read.
 #[tokio::test(start_paused = true)]
-async fn a_state_of_a_newer_release_is_not_read() {
-    // It is in the journal, or in a snapshot alone.
+async fn state_from_newer_release_is_not_read() {
+    // The state is either in the journal or only in a snapshot.
     for snapshot_every in [100, 1] {
         let world = World::new();
         let settings = EntitySettings::default().snapshot_every(snapshot_every).keep_snapshots(1);

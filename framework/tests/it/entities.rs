@@ -1,6 +1,6 @@
-//! The plain way: ask, persist, commit, reply, and recover.
+//! Tests of the basic command path: ask, persist, commit, reply and recover.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::future::IntoFuture;
 
@@ -10,7 +10,7 @@ use duractor_journal::{AppendBatch, NewEvent, Term, Timestamp};
 use crate::common::*;
 
 #[tokio::test(start_paused = true)]
-async fn commands_are_answered_and_events_recovered() {
+async fn commands_get_replies_and_events_are_recovered() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -30,7 +30,7 @@ async fn commands_are_answered_and_events_recovered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_asked_is_refused_typed() {
+async fn invalid_requests_fail_with_typed_errors() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -49,7 +49,7 @@ async fn what_cannot_be_asked_is_refused_typed() {
     assert!(matches!(none.entity::<Account>("one"), Err(AskError::NotRegistered { .. })));
 }
 
-/// However many are asked for at a time, and however many others there are.
+/// Listing works for any page size and any number of entities of other kinds.
 #[tokio::test(start_paused = true)]
 async fn all_entities_of_a_kind_are_listed() {
     let world = World::new();
@@ -91,7 +91,7 @@ async fn all_entities_of_a_kind_are_listed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_told_command_is_carried_out() {
+async fn tell_executes_the_command() {
     let node = World::new().start().await;
     let one = account(&node, "one");
     one.tell(Add { by: 4 }).unwrap();
@@ -100,7 +100,7 @@ async fn a_told_command_is_carried_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_expected_revision_is_checked() {
+async fn expected_revision_is_checked() {
     let node = World::new().start().await;
     let one = account(&node, "one");
     one.ask(Add { by: 4 }).expected_revision(seq(0)).await.unwrap();
@@ -130,7 +130,7 @@ async fn stashed_commands_wait_and_then_go_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn side_effects_and_messages_come_after_the_commit() {
+async fn side_effects_and_messages_run_after_commit() {
     let world = World::new();
     let node = world.start().await;
     let (one, two) = (account(&node, "one"), account(&node, "two"));
@@ -150,7 +150,7 @@ async fn side_effects_and_messages_come_after_the_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_side_effect_of_a_refused_command_does_not_run() {
+async fn side_effect_of_rejected_command_does_not_run() {
     let world = World::new();
     let node = world.start().await;
     let (one, two) = (account(&node, "one"), account(&node, "two"));
@@ -177,17 +177,17 @@ async fn timers_fire_are_replaced_and_cancelled() {
     one.ask(later("a", 3000, 2)).await.unwrap();
     let wait = |ms| tokio::time::sleep(std::time::Duration::from_millis(ms));
     wait(2000).await;
-    assert_eq!(one.ask(Get {}).await.unwrap(), 0, "one is cancelled, the other replaced");
+    assert_eq!(one.ask(Get {}).await.unwrap(), 0, "one timer was cancelled and the other replaced");
     wait(1001).await;
     assert_eq!(one.ask(Get {}).await.unwrap(), 2);
-    // Their names are free again.
+    // The timer names are free again.
     one.ask(later("b", 1, 0)).await.unwrap();
     one.ask(later("c", 1, 0)).await.unwrap();
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_large_an_event_is_refused_and_the_entity_goes_on() {
+async fn oversized_batch_is_rejected_and_entity_continues() {
     let limits = duractor_journal::Limits { max_batch_events: 3, ..Default::default() };
     let world = World {
         journal: duractor_journal::MemoryJournal::new(1, limits),
@@ -202,9 +202,9 @@ async fn too_large_an_event_is_refused_and_the_entity_goes_on() {
     finish(node).await;
 }
 
-/// The real log and the real snapshot store.
+/// Uses the real log and the real snapshot store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_keeps_everything() {
+async fn data_directory_survives_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let settings = EntitySettings::default().snapshot_every(10).delete_events(true);
     let start = || {
@@ -213,7 +213,7 @@ async fn a_folder_keeps_everything() {
     };
     for round in 0..3i64 {
         let node = start().await.unwrap();
-        assert!(start().await.is_err(), "one node at a time");
+        assert!(start().await.is_err(), "only one node can use the directory at a time");
         let mut asks = Vec::new();
         for key in 0..20 {
             let entity = account(&node, &format!("k{key}"));
@@ -223,7 +223,10 @@ async fn a_folder_keeps_everything() {
                 asks.push(tokio::spawn(entity.ask(Add { by: 1 }).request_id(id).into_future()));
             }
             let again = entity.ask(Add { by: 1 }).request_id(request("0-3")).await.unwrap();
-            assert_eq!(again, 4, "the first reply, whatever was deleted since");
+            assert_eq!(
+                again, 4,
+                "a duplicate gets the original reply, even after events were deleted"
+            );
         }
         for ask in asks {
             ask.await.unwrap().unwrap();
@@ -232,11 +235,11 @@ async fn a_folder_keeps_everything() {
     }
 }
 
-/// Cause: a node that brings its cluster along formed or joined it first, and looked at what was registered
-/// afterwards. Consequence: one that could never start had a place in a cluster, and its error said that nothing was
-/// written. Fix: what was registered is checked first.
+/// Cause: a node that starts its own cluster membership formed or joined the cluster before
+/// validating its registrations. Consequence: a node that could never start became a member, while
+/// its error claimed that nothing was written. Fix: registrations are validated first.
 #[tokio::test]
-async fn a_node_that_cannot_start_forms_no_cluster() {
+async fn node_that_cannot_start_forms_no_cluster() {
     let data = tempfile::tempdir().unwrap();
     let folder = data.path().join("node");
     let config = duractor::config::Loader::new()

@@ -1,6 +1,6 @@
-//! Commands with a request id take effect once.
+//! Tests that commands with a request ID take effect exactly once.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{future::IntoFuture, time::Duration};
 
@@ -13,7 +13,7 @@ use duractor_journal::JournalError;
 use crate::common::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_repeat_gets_the_first_reply_also_after_a_restart() {
+async fn duplicate_gets_original_reply_even_after_restart() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -21,19 +21,19 @@ async fn a_repeat_gets_the_first_reply_also_after_a_restart() {
         |one: &duractor::EntityRef<Account>, by, id| one.ask(Add { by }).request_id(request(id));
     assert_eq!(add(&one, 2, "a").await.unwrap(), 2);
     assert_eq!(add(&one, 3, "b").await.unwrap(), 5);
-    assert_eq!(add(&one, 2, "a").await.unwrap(), 2, "the first reply, not a new one");
+    assert_eq!(add(&one, 2, "a").await.unwrap(), 2, "a duplicate gets the original reply");
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2);
     node.kill().await;
 
     let node = world.start().await;
     let one = account(&node, "one");
     assert_eq!(add(&one, 2, "a").await.unwrap(), 2);
-    assert_eq!(add(&one, 99, "b").await.unwrap(), 5, "whatever the repeat says");
+    assert_eq!(add(&one, 99, "b").await.unwrap(), 5, "the duplicate's content is ignored");
     assert_eq!(one.ask(Get {}).await.unwrap(), 5);
     finish(node).await;
 }
 
-/// The account of the next release, whose `Add` has a field more.
+/// The account in the next release, whose `Add` has an extra field.
 struct Upgraded;
 
 #[derive(Command)]
@@ -71,11 +71,11 @@ impl Handle<AddNoted> for Upgraded {
     }
 }
 
-/// Cause: a kept reply was marked with the version of its command. Consequence: a request that was repeated
-/// after an upgrade, with a field more, was refused until its id was forgotten, and then carried out a second
-/// time. Fix: replies have a version of their own.
+/// Cause: a stored reply was tagged with its command's version. Consequence: a request retried
+/// after an upgrade that added a field was rejected until its ID expired, and was then executed a
+/// second time. Fix: replies have their own version.
 #[tokio::test(start_paused = true)]
-async fn a_repeat_after_an_upgrade_gets_the_first_reply() {
+async fn duplicate_after_upgrade_gets_original_reply() {
     let world = World::new();
     let node = world.start().await;
     let first = account(&node, "one").ask(Add { by: 2 }).request_id(request("a"));
@@ -84,13 +84,13 @@ async fn a_repeat_after_an_upgrade_gets_the_first_reply() {
     let node = world.builder().register(Upgraded).start().await.unwrap();
     let one = node.entity::<Upgraded>("one").unwrap();
     let add = |id| one.ask(AddNoted { by: 2, note: String::new() }).request_id(request(id));
-    assert_eq!(add("a").await.unwrap(), 2, "the first reply");
+    assert_eq!(add("a").await.unwrap(), 2, "a duplicate gets the original reply");
     assert_eq!(add("b").await.unwrap(), 4);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeat_while_the_first_is_under_way_waits_for_its_commit() {
+async fn duplicate_of_in_flight_command_waits_for_its_commit() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -113,7 +113,7 @@ async fn a_repeat_while_the_first_is_under_way_waits_for_its_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeat_of_a_refused_command_is_carried_out() {
+async fn retry_of_rejected_command_is_executed() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -126,7 +126,7 @@ async fn a_repeat_of_a_refused_command_is_carried_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_id_is_not_for_two_commands() {
+async fn request_id_cannot_be_reused_for_another_command() {
     let node = World::new().start().await;
     let one = account(&node, "one");
     one.ask(Add { by: 1 }).request_id(request("a")).await.unwrap();
@@ -138,19 +138,23 @@ async fn an_id_is_not_for_two_commands() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_wrote_nothing_is_not_remembered() {
+async fn request_that_wrote_nothing_is_not_remembered() {
     let node = World::new().start().await;
     let one = account(&node, "one");
     let none = || one.ask(AddMany { each: vec![] }).request_id(request("a"));
     assert!(none().await.unwrap().is_err());
     let some = one.ask(AddMany { each: vec![1] }).request_id(request("a"));
-    assert_eq!(some.await.unwrap(), Ok(1), "the first had no effect, so this is the first");
+    assert_eq!(
+        some.await.unwrap(),
+        Ok(1),
+        "the first request had no effect, so this one is not a duplicate"
+    );
     assert_eq!(none().await.unwrap(), Ok(1));
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_is_kept_in_snapshots_where_the_events_are_deleted() {
+async fn dedup_window_survives_event_deletion_in_snapshots() {
     let world = World::new();
     let settings = EntitySettings::default()
         .snapshot_every(5)
@@ -168,7 +172,7 @@ async fn the_window_is_kept_in_snapshots_where_the_events_are_deleted() {
         use duractor::Journal;
         world.journal.head(one.id()).await.unwrap()
     };
-    assert_eq!(head.deleted_to, seq(5), "the events are gone");
+    assert_eq!(head.deleted_to, seq(5), "the events are deleted");
 
     let node = world.start_with(settings).await;
     let one = account(&node, "one");
@@ -177,6 +181,6 @@ async fn the_window_is_kept_in_snapshots_where_the_events_are_deleted() {
         assert_eq!(again.await.unwrap(), n);
     }
     let dropped = one.ask(Add { by: 1 }).request_id(request("r1"));
-    assert_eq!(dropped.await.unwrap(), 6, "the window has four places");
+    assert_eq!(dropped.await.unwrap(), 6, "the window holds only four requests");
     finish(node).await;
 }

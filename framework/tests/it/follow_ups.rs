@@ -1,6 +1,6 @@
-//! What entities do without being called: deliveries, reminders, coming back.
+//! Tests of background work: deliveries, reminders and remembered entities.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     future::IntoFuture,
@@ -27,7 +27,7 @@ use crate::common::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A wall clock that goes with tokio's, and can be set.
+/// An adjustable wall clock that advances with Tokio's clock.
 struct Wall {
     start: Instant,
     ahead_ms: AtomicI64,
@@ -50,7 +50,7 @@ fn env(wall: &Arc<Wall>) -> Env {
     Env { clock: wall.clone(), ..Env::production() }
 }
 
-/// An entity that reminds itself, and says what it heard.
+/// An entity that sets reminders for itself and records the notes it receives.
 #[derive(Default, Clone)]
 struct Bell {
     settings: EntitySettings,
@@ -90,14 +90,15 @@ struct All {}
 #[command(reply = ())]
 struct Leave {}
 
-/// Delivers to so many entities of a kind that no node has.
+/// Delivers to `times` entities of a kind that no node has registered.
 #[derive(Command)]
 #[command(reply = ())]
 struct Misdeliver {
     times: u32,
 }
 
-/// Wants a command handled that bells handle and do not list: which one depends on how.
+/// Uses a command that `Bell` handles but does not list in `Commands`. `how` selects a delivery, an
+/// outcome or a reminder.
 #[derive(Command)]
 #[command(reply = ())]
 struct Mislead {
@@ -118,7 +119,7 @@ impl From<Outcome<Shout>> for Unheard {
     }
 }
 
-/// Delivers a note to another one.
+/// Delivers a note to another bell.
 #[derive(Command)]
 #[command(reply = ())]
 struct Tell {
@@ -126,7 +127,7 @@ struct Tell {
     note: String,
 }
 
-/// Delivers to itself.
+/// Delivers notes to the bell itself.
 #[derive(Command)]
 #[command(reply = ())]
 struct Echo {
@@ -172,7 +173,7 @@ impl Handle<Forget> for Bell {
 
 impl Handle<Ring> for Bell {
     fn handle(&self, heard: &Heard, ring: Ring, cx: &Context) -> Effect<Self, ()> {
-        assert_ne!(ring.note, "panic", "as told");
+        assert_ne!(ring.note, "panic", "injected panic");
         if ring.note == "many" {
             return Handle::<Echo>::handle(self, heard, Echo { notes: vec!["x".into(); 60] }, cx);
         }
@@ -247,7 +248,7 @@ impl Handle<Echo> for Bell {
     }
 }
 
-/// It is registered nowhere.
+/// An entity kind that no node registers.
 struct Quiet;
 
 #[derive(Command)]
@@ -269,7 +270,7 @@ impl Handle<Shout> for Quiet {
     }
 }
 
-/// A kind as an older release had it, which took none of today's commands.
+/// A kind as defined in an older release, which accepts none of the current commands.
 struct Older<E>(PhantomData<E>);
 
 impl<E: EventSourced> EventSourced for Older<E> {
@@ -328,7 +329,7 @@ async fn wallet(node: &Node) -> (i64, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_goes_through_and_what_cannot_be_is_made_good() {
+async fn saga_completes_or_compensates() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 100 }).await.unwrap();
@@ -342,7 +343,7 @@ async fn a_process_goes_through_and_what_cannot_be_is_made_good() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(stage(&node, "odd").await, Stage::Refused("it does not fit".into()));
     assert_eq!(wallet(&node).await, (40, 4));
-    // What the framework keeps is not in the history, and is part of the revision.
+    // Framework events are omitted from the history but count toward the revision.
     let order = node.entity::<Order>("one").unwrap();
     let history = order.history(common::seq(1), 100).await.unwrap();
     assert_eq!(history.len(), 3);
@@ -350,11 +351,11 @@ async fn a_process_goes_through_and_what_cannot_be_is_made_good() {
     finish(node).await;
 }
 
-/// Cause: a page of the history was counted with the framework's own events, which it leaves out.
-/// Consequence: where an entity had many of these in a row, a page was empty, as at the end, though newer
-/// events followed. Fix: what is returned is counted.
+/// Cause: the history's page limit counted framework events, which the history omits. Consequence:
+/// a long run of them produced an empty page, which looks like the end, although newer events
+/// followed. Fix: only returned events count.
 #[tokio::test(start_paused = true)]
-async fn the_history_goes_on_after_what_the_framework_keeps() {
+async fn history_continues_past_framework_events() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "one");
@@ -374,14 +375,15 @@ async fn the_history_goes_on_after_what_the_framework_keeps() {
         pages.push(page.into_iter().map(|recorded| note(recorded.event)).collect::<Vec<_>>());
     }
     assert_eq!(pages, [vec!["a", "b"], vec!["c"]]);
-    assert!(from.0 > 303, "the framework's events have numbers, too: {from}");
+    assert!(from.0 > 303, "framework events have sequence numbers too: {from}");
     finish(node).await;
 }
 
-/// Cause: a command's request is stored with its last event, which is the framework's where the command also
-/// sets a reminder or delivers. Consequence: the history left it out. Fix: the last event before it has it.
+/// Cause: a command's request ID is stored with its last event, which is a framework event if the
+/// command also sets a reminder or delivers. Consequence: the history omitted the ID. Fix: it is
+/// attached to the last preceding user event.
 #[tokio::test(start_paused = true)]
-async fn the_history_has_the_request_of_a_command_that_sets_a_reminder() {
+async fn history_has_request_id_of_command_that_sets_reminder() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "one");
@@ -396,17 +398,17 @@ async fn the_history_has_the_request_of_a_command_that_sets_a_reminder() {
     finish(node).await;
 }
 
-/// Cause: what waits for the log is written as one entry, so what the framework keeps may be of another
-/// command than the event before it. Consequence: the history gave that event the other one's request. Fix:
-/// an event that has a request keeps it.
+/// Cause: batches queued for the log are written as one entry, so a framework event may belong to a
+/// different command than the event before it. Consequence: the history gave that event the other
+/// command's request ID. Fix: an event that has a request ID keeps it.
 #[tokio::test]
-async fn the_history_tells_commands_apart_that_were_written_together() {
+async fn history_distinguishes_commands_written_together() {
     let (dir, wall) = (tempfile::tempdir().unwrap(), Wall::new());
     let builder = all_kinds(Node::builder(dir.path()), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
     let one = bell(&node, "one");
     one.ask(wait("x", 3_600_000)).await.unwrap();
-    // Both are in its mailbox before it looks.
+    // Both commands are in the mailbox before the entity runs.
     let ring = one.ask(Ring { note: "y".into() }).request_id(common::request("ring")).into_future();
     let forget = one.ask(Forget { name: "x".into() }).request_id(common::request("forget"));
     forget.await.unwrap();
@@ -416,8 +418,8 @@ async fn the_history_tells_commands_apart_that_were_written_together() {
     finish(node).await;
 }
 
-/// The node dies at any moment, and another one takes over, again and again: each order ends, and
-/// money moved once for each.
+/// The node is repeatedly killed at varying points and replaced. Every order must complete and be
+/// charged exactly once.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_crashes() {
     let (world, wall) = (World::new(), Wall::new());
@@ -425,7 +427,7 @@ async fn deliveries_take_effect_once_through_crashes() {
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 1000 }).await.unwrap();
     for n in 0..40_u32 {
         place(&node, &format!("o{n}"), 1).await;
-        // Any number of steps of the tasks under way.
+        // Let the running tasks advance by a varying number of steps.
         for _ in 0..n % 13 {
             tokio::task::yield_now().await;
         }
@@ -440,7 +442,7 @@ async fn deliveries_take_effect_once_through_crashes() {
     finish(node).await;
 }
 
-/// As above, on three nodes whose leader changes while deliveries are under way.
+/// Like the previous test, but on three nodes whose leader changes while deliveries are in flight.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_moves() {
     let (group, wires, wall) = (Group::new(), Wires::new(), Wall::new());
@@ -474,7 +476,8 @@ async fn deliveries_take_effect_once_through_moves() {
     }
 }
 
-/// An order's wallet is charged by a release that cannot tell the order, for so long.
+/// Runs for `how_long` a release that charges the order's wallet but cannot report the outcome to
+/// the order.
 async fn charge_untold(world: &World, wall: &Arc<Wall>, how_long: Duration) {
     let node = world.builder().env(env(wall)).register(Order).start().await.unwrap();
     place(&node, "one", 0).await;
@@ -482,15 +485,15 @@ async fn charge_untold(world: &World, wall: &Arc<Wall>, how_long: Duration) {
     let builder = world.builder().env(env(wall)).register(Older::<Order>(PhantomData));
     let node = builder.register(Wallet).start().await.unwrap();
     sleep(how_long).await;
-    assert_eq!(node.active::<Older<Order>>().unwrap(), 0, "it does not wait in memory");
+    assert_eq!(node.active::<Older<Order>>().unwrap(), 0, "the order should not wait in memory");
     node.kill().await;
 }
 
-/// Cause: where a release did not know the command that brings an outcome back, as after a rollback, that
-/// counted as refused. Consequence: the outcome was given up after some minutes, and the process stood still
-/// for ever. Fix: it is left for a release that knows the command.
+/// Cause: if a release did not know the command that reports an outcome, as after a rollback, the
+/// command counted as rejected. Consequence: the outcome was dead-lettered after a few minutes, and
+/// the process stalled forever. Fix: it is kept for a release that knows the command.
 #[tokio::test(start_paused = true)]
-async fn an_outcome_waits_for_a_release_that_knows_it() {
+async fn outcome_waits_for_release_that_knows_it() {
     let (world, wall) = (World::new(), Wall::new());
     charge_untold(&world, &wall, 300 * SECOND).await;
     let node = start(&world, &wall, EntitySettings::default()).await;
@@ -500,11 +503,11 @@ async fn an_outcome_waits_for_a_release_that_knows_it() {
     finish(node).await;
 }
 
-/// Cause: a command that the receiver's release could not read was refused before anybody looked whether it
-/// had been carried out. Consequence: after a rollback the sender heard that what it had paid for was given
-/// up. Fix: it hears what was answered.
+/// Cause: a command that the receiver's release could not decode was rejected before the duplicate
+/// check. Consequence: after a rollback, the sender was notified that a delivery had been
+/// dead-lettered although it had been charged. Fix: the sender gets the original reply.
 #[tokio::test(start_paused = true)]
-async fn a_release_that_cannot_read_a_delivery_knows_whether_it_was_carried_out() {
+async fn undecodable_delivery_is_still_deduplicated() {
     let (world, wall) = (World::new(), Wall::new());
     charge_untold(&world, &wall, 20 * SECOND).await;
     let builder = world.builder().env(env(&wall)).register(Order).register(Depot);
@@ -527,7 +530,7 @@ async fn deliveries_to_one_receiver_keep_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_delivered_is_given_up_and_does_not_block_others() {
+async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().delivery_attempts(3).outbox(4);
     let node = start(&world, &wall, settings).await;
@@ -537,7 +540,11 @@ async fn what_cannot_be_delivered_is_given_up_and_does_not_block_others() {
     sender.ask(Misdeliver { times: 1 }).await.unwrap();
     sender.ask(Echo { notes: vec!["x".into()] }).await.unwrap();
     sleep(Duration::from_millis(60)).await;
-    assert_eq!(sender.follow_ups().await.unwrap().deliveries.len(), 1, "the other one is through");
+    assert_eq!(
+        sender.follow_ups().await.unwrap().deliveries.len(),
+        1,
+        "the other delivery has completed"
+    );
     sleep(Duration::from_secs(10)).await;
     let left = sender.follow_ups().await.unwrap();
     assert_eq!((left.deliveries.len(), left.dead), (0, 1));
@@ -547,10 +554,11 @@ async fn what_cannot_be_delivered_is_given_up_and_does_not_block_others() {
     finish(node).await;
 }
 
-/// Cause: a command that is not in its receiver's set was kept for a delivery or a reminder. Consequence: the
-/// caller heard that all was well, and it was never carried out. Fix: what wants it is refused.
+/// Cause: a command outside its receiver's command set was accepted for a delivery or a reminder.
+/// Consequence: the caller got a successful reply, but the command was never executed. Fix: the
+/// originating command is rejected.
 #[tokio::test(start_paused = true)]
-async fn what_the_receiver_does_not_list_is_refused_at_once() {
+async fn command_not_listed_by_receiver_is_rejected_immediately() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let sender = bell(&node, "a");
@@ -562,10 +570,10 @@ async fn what_the_receiver_does_not_list_is_refused_at_once() {
     finish(node).await;
 }
 
-/// Cause: a delivery that waited for its next try counted as one of the 16 that go on at once. Consequence:
-/// 16 receivers that could not be reached held up all others. Fix: only tries count.
+/// Cause: a delivery waiting for a retry counted toward the limit of 16 concurrent deliveries.
+/// Consequence: 16 unreachable receivers blocked all others. Fix: only running attempts count.
 #[tokio::test(start_paused = true)]
-async fn many_that_cannot_be_delivered_do_not_block_others() {
+async fn many_undeliverable_commands_do_not_block_others() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let sender = bell(&node, "a");
@@ -578,10 +586,10 @@ async fn many_that_cannot_be_delivered_do_not_block_others() {
     finish(node).await;
 }
 
-/// Cause: a delivery of one sender more than its receiver tells apart counted as refused. Consequence: it was
-/// given up after some minutes, and lost. Fix: it waits for room.
+/// Cause: a delivery from a sender beyond the receiver's sender limit counted as rejected.
+/// Consequence: it was dead-lettered after a few minutes and lost. Fix: it waits for capacity.
 #[tokio::test(start_paused = true)]
-async fn deliveries_of_too_many_senders_wait_for_room() {
+async fn deliveries_beyond_sender_limit_wait_for_capacity() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().delivery_attempts(3).senders(2);
     let node = start(&world, &wall, settings.clone()).await;
@@ -598,11 +606,12 @@ async fn deliveries_of_too_many_senders_wait_for_room() {
     finish(node).await;
 }
 
-/// Cause: an entity stayed in memory for as long as it had a delivery under way, whatever became of that. Consequence:
-/// one receiver that took none kept all that sent to it there, until the node was out of memory, and then the next one.
-/// Fix: what has failed for some time waits on the agenda.
+/// Cause: an entity stayed in memory for as long as it had a pending delivery, even a failing one.
+/// Consequence: one receiver that accepted nothing kept all its senders in memory, until the node,
+/// and then the next one, ran out of memory. Fix: a delivery that has been failing for some time
+/// waits in the wakeup index.
 #[tokio::test(start_paused = true)]
-async fn who_sends_to_one_that_is_away_leaves_memory() {
+async fn sender_to_unavailable_receiver_is_passivated() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().senders(1).active_limit(5);
     let node = start(&world, &wall, settings.clone()).await;
@@ -615,7 +624,7 @@ async fn who_sends_to_one_that_is_away_leaves_memory() {
         sleep(SECOND / 2).await;
         least = least.min(node.active::<Bell>().unwrap());
     }
-    assert!(least < 20, "{least} at least");
+    assert!(least < 20, "at least {least} entities stayed active");
     node.kill().await;
     let node = start(&world, &wall, settings.senders(100)).await;
     sleep(30 * SECOND).await;
@@ -623,11 +632,12 @@ async fn who_sends_to_one_that_is_away_leaves_memory() {
     finish(node).await;
 }
 
-/// Cause: a receiver kept its senders for a day, and gave up most of what had waited when it forgot them.
-/// Consequence: an entity that each order delivers to stood still for a day, and then lost deliveries. Fix: a
-/// few hours are enough, and what was decided after all that is forgotten is new.
+/// Cause: a receiver remembered its senders for a day, and when it forgot them, most waiting
+/// deliveries were dead-lettered. Consequence: an entity that every order delivers to stalled for a
+/// day and then lost deliveries. Fix: senders are remembered for a few hours, and a delivery
+/// created after everything that was forgotten counts as new.
 #[tokio::test(start_paused = true)]
-async fn deliveries_that_waited_for_room_are_carried_out() {
+async fn deliveries_that_waited_for_capacity_are_executed() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default().senders(2)).await;
     for key in ["a", "b", "c", "d"] {
@@ -644,7 +654,7 @@ async fn deliveries_that_waited_for_room_are_carried_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reminder_comes_once_after_its_time_through_restarts() {
+async fn reminder_fires_once_when_due_across_restarts() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().idle_timeout(Duration::from_secs(2));
     let node = start(&world, &wall, settings.clone()).await;
@@ -654,9 +664,9 @@ async fn a_reminder_comes_once_after_its_time_through_restarts() {
     bell(&node, "a").ask(wait("never", 20_000)).await.unwrap();
     bell(&node, "a").ask(Forget { name: "never".into() }).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 0, "a reminder does not keep it in memory");
+    assert_eq!(node.active::<Bell>().unwrap(), 0, "a reminder does not keep the entity in memory");
     sleep(Duration::from_secs(6)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 1, "it came by itself");
+    assert_eq!(node.active::<Bell>().unwrap(), 1, "the reminder woke the entity");
     node.kill().await;
     let node = start(&world, &wall, settings.clone()).await;
     sleep(Duration::from_secs(60)).await;
@@ -666,18 +676,19 @@ async fn a_reminder_comes_once_after_its_time_through_restarts() {
     assert!((10_000..10_100).contains(&after[0]), "{after:?}");
     assert!((60_000..60_100).contains(&after[1]), "{after:?}");
     node.kill().await;
-    // Nothing is left to wake it for.
+    // No reminder is left to wake the entity.
     let node = start(&world, &wall, settings).await;
     sleep(Duration::from_secs(120)).await;
     assert_eq!(node.active::<Bell>().unwrap(), 0);
     finish(node).await;
 }
 
-/// Cause: a reminder began as soon as it was due, also where the batch that set it was not committed yet.
-/// Consequence: where that batch was refused, a command was under way under a number that another reminder
-/// was given then, and ended that one unheard. Fix: only what is committed begins.
+/// Cause: a reminder fired as soon as it was due, even if the batch that set it was not yet
+/// committed. Consequence: if that batch was rejected, the command was in flight under a number
+/// that was then reused for another reminder, and completed that reminder without firing it. Fix:
+/// only committed reminders fire.
 #[tokio::test(start_paused = true)]
-async fn a_reminder_does_not_begin_before_it_is_committed() {
+async fn reminder_does_not_fire_before_it_is_committed() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "a");
@@ -685,7 +696,11 @@ async fn a_reminder_does_not_begin_before_it_is_committed() {
     world.journal.hold();
     let second = tokio::spawn(one.ask(wait("second", 1_000)).into_future());
     sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(world.journal.held(), 2, "what sets the second one, and what the first one does");
+    assert_eq!(
+        world.journal.held(),
+        2,
+        "one batch sets the second reminder and one handles the first"
+    );
     world.journal.release();
     second.await.unwrap().unwrap();
     sleep(SECOND).await;
@@ -693,10 +708,10 @@ async fn a_reminder_does_not_begin_before_it_is_committed() {
     finish(node).await;
 }
 
-/// Cause: an entity whose write was refused took its last reminder for handled. Consequence: nobody woke it
-/// for half a minute. Fix: it comes back and looks.
+/// Cause: an entity whose write was rejected treated its last reminder as handled. Consequence: it
+/// was not woken for half a minute. Fix: it restarts and checks its reminders.
 #[tokio::test(start_paused = true)]
-async fn a_reminder_whose_write_was_refused_comes_again_soon() {
+async fn reminder_is_retried_soon_after_rejected_write() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     bell(&node, "a").ask(wait("x", 1_000)).await.unwrap();
@@ -706,8 +721,8 @@ async fn a_reminder_whose_write_was_refused_comes_again_soon() {
     finish(node).await;
 }
 
-/// A clock that was set back makes a reminder late and never early; one that was set forward makes it
-/// come, and not twice.
+/// Setting the clock back makes a reminder late, never early. Setting it forward fires the
+/// reminder, exactly once.
 #[tokio::test(start_paused = true)]
 async fn reminders_follow_the_wall_clock() {
     let (world, wall) = (World::new(), Wall::new());
@@ -726,7 +741,7 @@ async fn reminders_follow_the_wall_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
+async fn periodic_reminder_skips_missed_occurrences() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     bell(&node, "a").ask(Wait { name: "x".into(), after_ms: 10_000, every: true }).await.unwrap();
@@ -739,7 +754,7 @@ async fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
     assert_eq!(
         bell(&node, "a").ask(All {}).await.unwrap().len(),
         4,
-        "once for all that was missed"
+        "it fires once for all missed occurrences"
     );
     sleep(Duration::from_secs(10)).await;
     assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 5);
@@ -747,7 +762,7 @@ async fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reminder_whose_handler_fails_is_given_up() {
+async fn reminder_with_failing_handler_is_abandoned() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().delivery_attempts(3);
     let node = start(&world, &wall, settings).await;
@@ -759,11 +774,12 @@ async fn a_reminder_whose_handler_fails_is_given_up() {
     finish(node).await;
 }
 
-/// Cause: what an entity delivers did not count where a batch's size was checked, and nobody counted how often the
-/// journal refused one. Consequence: the entity began anew, others' commands were lost with it, and a reminder did
-/// that for ever. Fix: such a command is refused by itself, and given up as others that fail.
+/// Cause: the batch size check ignored deliveries, and journal rejections were not counted as
+/// attempts. Consequence: the entity restarted, other callers' commands were lost with it, and a
+/// reminder repeated this forever. Fix: only the oversized command is rejected, and it is abandoned
+/// like any other failing command.
 #[tokio::test(start_paused = true)]
-async fn what_never_fits_into_a_batch_is_refused_alone_and_given_up() {
+async fn oversized_command_is_rejected_alone_and_abandoned() {
     let limits = Limits { max_batch_bytes: 4096, ..Limits::default() };
     let world = World { journal: MemoryJournal::new(4, limits), ..World::new() };
     let wall = Wall::new();
@@ -773,7 +789,7 @@ async fn what_never_fits_into_a_batch_is_refused_alone_and_given_up() {
     let error = large.await.unwrap().unwrap_err();
     assert!(matches!(error, AskError::Journal(JournalError::TooLarge { .. })), "{error}");
     assert!(other.await.unwrap().unwrap().is_empty());
-    // Sixty payloads fit, and with what the journal adds to each they do not.
+    // Sixty payloads fit in a batch, but not with the journal's per-event overhead.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
     sleep(60 * SECOND).await;
     assert!(bell(&node, "a").follow_ups().await.unwrap().reminders.is_empty());
@@ -781,11 +797,11 @@ async fn what_never_fits_into_a_batch_is_refused_alone_and_given_up() {
     finish(node).await;
 }
 
-/// Cause: where a node had as many commands as it may, an entity of such a command could not be put on the
-/// agenda. Consequence: the command was refused after it had been taken, and its entity began anew. Fix: the
-/// framework's own entities do not count the node's commands.
+/// Cause: when a node was at its limit of pending commands, the entity handling one of them could
+/// not be added to the wakeup index. Consequence: the command was rejected after it had been
+/// accepted, and its entity restarted. Fix: framework entities are exempt from the limit.
 #[tokio::test(start_paused = true)]
-async fn what_a_full_node_has_taken_may_set_a_reminder() {
+async fn command_accepted_by_full_node_can_set_reminder() {
     let (world, wall) = (World::new(), Wall::new());
     let builder = all_kinds(world.builder().max_open(1), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
@@ -795,9 +811,9 @@ async fn what_a_full_node_has_taken_may_set_a_reminder() {
     finish(node).await;
 }
 
-/// Each step is the only one that the entity may have under way.
+/// The entity may have only one pending reminder, and each reminder sets the next.
 #[tokio::test(start_paused = true)]
-async fn a_reminder_may_set_the_next_one_at_the_limit() {
+async fn reminder_can_set_next_reminder_at_the_limit() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default().reminders(1)).await;
     bell(&node, "a").ask(wait("then then x", 1_000)).await.unwrap();
@@ -807,10 +823,11 @@ async fn a_reminder_may_set_the_next_one_at_the_limit() {
     finish(node).await;
 }
 
-/// Cause: a limit that was lowered held for what an entity had already. Consequence: none of its reminders
-/// could set the next one, and they were given up after some minutes. Fix: it may have as many as it has.
+/// Cause: a lowered limit also applied to the reminders that an entity already had. Consequence:
+/// none of them could set its successor, and they were abandoned after a few minutes. Fix: an
+/// entity may keep as many reminders as it has.
 #[tokio::test(start_paused = true)]
-async fn reminders_go_on_where_fewer_are_allowed_by_now() {
+async fn reminders_continue_after_limit_is_lowered() {
     let (world, wall) = (World::new(), Wall::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     for name in ["then a", "then b", "then c"] {
@@ -823,19 +840,20 @@ async fn reminders_go_on_where_fewer_are_allowed_by_now() {
     finish(node).await;
 }
 
-/// Cause: a reminder that delivers counted as refused where the outbox was full. Consequence: where a
-/// receiver was away for some minutes, it was given up for good. Fix: it waits for room.
+/// Cause: a reminder that delivers commands counted as rejected if the outbox was full.
+/// Consequence: if a receiver was unavailable for a few minutes, the reminder was abandoned
+/// permanently. Fix: it waits for outbox capacity.
 #[tokio::test(start_paused = true)]
-async fn a_reminder_waits_for_room_in_the_outbox() {
+async fn reminder_waits_for_outbox_capacity() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().delivery_attempts(3).senders(1).outbox(60);
     let node = start(&world, &wall, settings.clone()).await;
-    // The second one waits, as its receiver knows no more senders.
+    // The second delivery waits, because the receiver is at its sender limit.
     for key in ["x", "a"] {
         bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
         sleep(SECOND).await;
     }
-    // It delivers sixty.
+    // This reminder delivers sixty commands.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
     sleep(60 * SECOND).await;
     assert!(bell(&node, "a").ask(All {}).await.unwrap().is_empty());
@@ -847,7 +865,7 @@ async fn a_reminder_waits_for_room_in_the_outbox() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn remembered_entities_come_back_until_they_are_told_to_stay_away() {
+async fn remembered_entities_restart_until_explicitly_passivated() {
     let (world, wall) = (World::new(), Wall::new());
     let settings = EntitySettings::default().remember(true).idle_timeout(Duration::from_secs(2));
     let node = start(&world, &wall, settings.clone()).await;
@@ -855,7 +873,11 @@ async fn remembered_entities_come_back_until_they_are_told_to_stay_away() {
         bell(&node, key).ask(All {}).await.unwrap();
     }
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 3, "they are not idle");
+    assert_eq!(
+        node.active::<Bell>().unwrap(),
+        3,
+        "remembered entities are not passivated when idle"
+    );
     bell(&node, "b").ask(Leave {}).await.unwrap();
     sleep(Duration::from_millis(50)).await;
     node.kill().await;
@@ -887,8 +909,8 @@ impl Handle<Leave> for Greedy {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_frameworks_names_are_not_for_others() {
+async fn framework_event_names_are_reserved() {
     let started = World::new().builder().register(Greedy).start().await;
-    let Err(error) = started.map(drop) else { panic!("it started") };
+    let Err(error) = started.map(drop) else { panic!("the node should not have started") };
     assert!(matches!(error, NodeError::Schemas { what: "events", .. }), "{error}");
 }

@@ -1,6 +1,6 @@
-//! The cluster's leader: who it is, what it does, and how others have it done.
+//! Tests of the cluster leader: discovering it, running work on it, and forwarding calls to it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     future::pending,
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::common::group::{Group, SHARDS, View, Wires};
 
-/// Replies its number, the node that handled it, and the token.
+/// Replies with its number, the node that handled it, and the fencing token.
 #[derive(Command)]
 #[command(reply = (u32, u32, u64))]
 struct Which {
@@ -95,7 +95,7 @@ impl Three {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_run_on_the_leader_wherever_they_come_from() {
+async fn calls_from_any_node_run_on_the_leader() {
     let three = Three::start().await;
     let error = three.leader(0).call(Which { number: 1 }).await.unwrap_err();
     assert!(matches!(error, LeaderError::NotLeader { leader: None }), "{error}");
@@ -121,7 +121,7 @@ async fn calls_run_on_the_leader_wherever_they_come_from() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_ends_with_the_leadership() {
+async fn work_is_cancelled_when_leadership_ends() {
     let three = Three::start().await;
     three.elect(0).await;
     let here = tokio::spawn({
@@ -137,12 +137,12 @@ async fn work_ends_with_the_leadership() {
     let error = three.leader(1).run_if_leader(async |_| ()).await.unwrap_err();
     assert!(matches!(error, LeaderError::NotLeader { leader: Some(_) }), "{error}");
     three.elect(1).await;
-    assert_eq!(three.hanging.load(SeqCst), 0, "it was dropped");
+    assert_eq!(three.hanging.load(SeqCst), 0, "the handler was dropped");
     assert!(matches!(here.await.unwrap().unwrap_err(), LeaderError::LeadershipLost));
     let error = there.await.unwrap().unwrap_err();
     assert!(matches!(error, LeaderError::LeadershipLost), "{error}");
     assert_eq!(error.effect(), TookEffect::Unknown);
-    // An answer that gets lost: nobody may say that nothing happened.
+    // If the reply is lost, the error must not claim that nothing happened.
     let lost = tokio::spawn({
         let leader = three.leader(0);
         async move { leader.forward(Hang {}, SOON).await }
@@ -155,7 +155,7 @@ async fn work_ends_with_the_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_seen() {
+async fn leader_changes_are_streamed() {
     let three = Three::start().await;
     let mut changes = three.leader(0).changes().boxed();
     let mut next = async || changes.next().await.unwrap().map(|leader| leader.member.node.0);
@@ -168,18 +168,23 @@ async fn changes_are_seen() {
         seen = next().await;
     }
     three.finish().await;
-    assert_eq!(changes.next().now_or_never(), Some(None), "they end with the node");
+    assert_eq!(
+        changes.next().now_or_never(),
+        Some(None),
+        "the stream ends when the node shuts down"
+    );
 }
 
-/// Cause: while nobody led, whoever had answered for an entity of the leader's shard last was taken for the leader.
-/// Consequence: a node was named that had led long ago. Fix: a node that has a replica of the shard goes by that.
+/// Cause: while there was no leader, the last node to reply for an entity of the leader's shard was
+/// taken for the leader. Consequence: a long-deposed node was reported. Fix: a node that has a
+/// replica of the shard relies on that replica.
 #[tokio::test(start_paused = true)]
-async fn nobody_is_named_while_nobody_leads() {
+async fn no_leader_is_reported_while_there_is_none() {
     let three = Three::start().await;
     three.elect(2).await;
     let lock = |n: u32| EntityId::new("duractor.lock", &n.to_string()).unwrap();
     let lock = (0..).map(lock).find(|lock| lock.shard(SHARDS) == ShardId(0)).unwrap();
-    // Node 3 answers.
+    // Node 3 replies.
     assert_eq!(three.nodes[0].lock(lock.key()).unwrap().holder().await.unwrap(), None);
     three.elect(1).await;
     assert_eq!(three.leader(0).current().unwrap().member, Member::new(2, 1));
@@ -189,7 +194,7 @@ async fn nobody_is_named_while_nobody_leads() {
     three.finish().await;
 }
 
-/// Gives calls to another node of this process, as an application's own way may do.
+/// An application-defined forwarder that passes calls to another node in this process.
 struct Own(Leader);
 
 impl Forward for Own {
@@ -208,7 +213,7 @@ impl Forward for Own {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_application_may_have_its_own_way_to_the_leader() {
+async fn application_can_supply_its_own_forwarder() {
     let three = Three::start().await;
     three.elect(0).await;
     let view = View::new(&three.group, 4);
@@ -223,7 +228,7 @@ async fn an_application_may_have_its_own_way_to_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_goes_wrong_is_typed() {
+async fn failures_have_typed_errors() {
     #[derive(Command)]
     #[command(reply = ())]
     struct Unknown {}
@@ -232,29 +237,29 @@ async fn what_goes_wrong_is_typed() {
     struct Panics {}
     let view = View::new(&Group::new(), 1);
     view.group.elect(Some(&view), &[&view]);
-    let handler = |_: Leadership, _: Panics| async { panic!("as asked for") };
+    let handler = |_: Leadership, _: Panics| async { panic!("injected panic") };
     let twice = view.builder().leader_handler(handler).leader_handler(handler).start().await;
     assert!(matches!(twice.err().unwrap(), NodeError::DuplicateHandler { name: "Panics" }));
     let node = view.builder().leader_handler(handler).start().await.unwrap();
     let error = node.leader().forward(Unknown {}, SOON).await.unwrap_err();
     assert!(matches!(error, LeaderError::UnknownHandler { .. }), "{error}");
     let error = node.leader().call(Panics {}).await.unwrap_err();
-    assert!(error.to_string().contains("as asked for"), "{error}");
+    assert!(error.to_string().contains("injected panic"), "{error}");
     node.shutdown().await;
     let error = node.leader().forward(Panics {}, SOON).await.unwrap_err();
     assert!(matches!(error, LeaderError::ShuttingDown), "{error}");
 }
 
-/// Cause: a reply that does not encode was told as an error that says that nothing was done. Consequence: the
-/// call was made again and again, and the handler ran each time. Fix: an error of its own, whose effect is not
-/// known.
+/// Cause: a reply that failed to encode was reported as an error with no effect. Consequence: the
+/// call was retried repeatedly, and the handler ran each time. Fix: a dedicated error whose effect
+/// is unknown.
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_is_lost_does_not_mean_that_nothing_was_done() {
+async fn unencodable_reply_has_unknown_effect() {
     #[derive(Debug, serde::Deserialize)]
     struct Unspeakable;
     impl serde::Serialize for Unspeakable {
         fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-            Err(serde::ser::Error::custom("there are no words"))
+            Err(serde::ser::Error::custom("injected encoding failure"))
         }
     }
     #[derive(Command)]

@@ -1,6 +1,6 @@
-//! Leaving memory, restarting, quarantine and shutdown: no command is lost on the way.
+//! Tests that no command is lost through passivation, restarts, quarantine or shutdown.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ async fn settle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_entities_leave_memory_and_come_back() {
+async fn idle_entities_are_passivated_and_recover() {
     let world = World::new();
     let settings = EntitySettings::default().idle_timeout(Duration::from_secs(10));
     let node = world.start_with(settings).await;
@@ -35,7 +35,7 @@ async fn idle_entities_leave_memory_and_come_back() {
     wait(7_000).await;
     two.ask(Get {}).await.unwrap();
     wait(5_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 1, "two was used in between");
+    assert_eq!(node.active::<Account>().unwrap(), 1, "entity two was used in between");
     wait(20_000).await;
     assert_eq!(node.active::<Account>().unwrap(), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 1);
@@ -59,12 +59,12 @@ async fn entities_with_timers_or_stashed_commands_are_not_idle() {
     assert_eq!(stashed.await.unwrap().unwrap(), 1);
     wait(15_000).await;
     assert_eq!(node.active::<Account>().unwrap(), 0);
-    assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer fired before it left");
+    assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer fired before passivation");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn entities_with_work_under_way_are_not_idle() {
+async fn entities_with_work_in_flight_are_not_idle() {
     let world = World::new();
     let settings = EntitySettings::default()
         .idle_timeout(Duration::from_secs(1))
@@ -74,15 +74,15 @@ async fn entities_with_work_under_way_are_not_idle() {
     world.journal.hold();
     let forward = tokio::spawn(one.ask(Forward { key: "two".into(), by: 5 }).into_future());
     wait(10_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 1, "its commit is under way");
+    assert_eq!(node.active::<Account>().unwrap(), 1, "its commit is in flight");
     assert!(!forward.is_finished());
-    // The first commit comes through; what its side effect asks for does not.
+    // Let the first commit through, but hold the one that its side effect causes.
     world.journal.release();
     world.journal.hold();
     forward.await.unwrap().unwrap();
     wait(10_000).await;
     assert_eq!(world.journal.held(), 1);
-    assert_eq!(node.active::<Account>().unwrap(), 2, "its side effect is under way");
+    assert_eq!(node.active::<Account>().unwrap(), 2, "its side effect is in flight");
     world.journal.release();
     wait(10_000).await;
     assert_eq!(node.active::<Account>().unwrap(), 0);
@@ -91,7 +91,7 @@ async fn entities_with_work_under_way_are_not_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_active_limit_throws_out_the_longest_idle() {
+async fn active_limit_evicts_longest_idle_entity() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().active_limit(3)).await;
     for key in ["a", "b", "c"] {
@@ -103,14 +103,15 @@ async fn the_active_limit_throws_out_the_longest_idle() {
     let recovered = |key: &'static str| {
         let node = node.clone();
         async move {
-            // A stashed command would keep it; a revision tells nothing; so look at the count.
+            // Check the active count: a stashed command would keep the entity in memory, and the
+            // revision does not reveal an eviction.
             let before = node.active::<Account>().unwrap();
             account(&node, key).ask(Get {}).await.unwrap();
             settle().await;
             (before, node.active::<Account>().unwrap())
         }
     };
-    assert_eq!(recovered("d").await, (3, 3), "one came, one left");
+    assert_eq!(recovered("d").await, (3, 3), "one entity was activated and one evicted");
     assert_eq!(recovered("a").await, (3, 3));
     for n in 0..100 {
         account(&node, &format!("k{n}")).ask(Add { by: 1 }).await.unwrap();
@@ -121,12 +122,11 @@ async fn the_active_limit_throws_out_the_longest_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_least_recently_used_leaves_first() {
+async fn least_recently_used_entity_is_evicted_first() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().active_limit(2)).await;
     let (a, b, c) = (account(&node, "a"), account(&node, "b"), account(&node, "c"));
-    // Timers are forgotten when an entity leaves: that shows who did. They are long over an idle
-    // entity's time, so they are started by those that stay.
+    // Use `a` again after `b`, so that `b` is the least recently used when `c` is activated.
     a.ask(Get {}).await.unwrap();
     wait(10).await;
     b.ask(Get {}).await.unwrap();
@@ -136,7 +136,7 @@ async fn the_least_recently_used_leaves_first() {
     world.journal.fail_reads(0, JournalError::Closed);
     c.ask(Get {}).await.unwrap();
     settle().await;
-    // `a` is still in memory: it needs no read to answer. `b` does.
+    // `a` is still in memory and replies without a journal read. `b` needs one.
     world.journal.fail_reads(
         1,
         JournalError::Corrupt(duractor_journal::Corruption {
@@ -151,7 +151,7 @@ async fn the_least_recently_used_leaves_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_frequency_a_rush_of_new_entities_does_not_drive_out_one_that_is_used_much() {
+async fn lfu_keeps_hot_entity_during_burst_of_new_entities() {
     for (eviction, stays) in
         [(Eviction::LeastFrequentlyUsed, true), (Eviction::LeastRecentlyUsed, false)]
     {
@@ -167,7 +167,7 @@ async fn by_frequency_a_rush_of_new_entities_does_not_drive_out_one_that_is_used
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_explicit_passivation_loses_no_command() {
+async fn explicit_passivation_loses_no_command() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -184,7 +184,7 @@ async fn an_explicit_passivation_loses_no_command() {
         }
     }
     for (n, ask) in (1..).zip(asks) {
-        assert_eq!(ask.await.unwrap().unwrap(), n, "in order, through all incarnations");
+        assert_eq!(ask.await.unwrap().unwrap(), n, "commands run in order across incarnations");
     }
     assert_eq!(one.ask(Revision {}).await.unwrap(), 500);
     one.ask(Leave {}).await.unwrap();
@@ -193,7 +193,7 @@ async fn an_explicit_passivation_loses_no_command() {
     finish(node).await;
 }
 
-/// Real threads: commands arrive at every moment of leaving and coming back.
+/// Uses real threads, so that commands arrive at every point of passivation and recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn commands_that_race_with_passivation_are_not_lost() {
     let world = World::new();
@@ -226,7 +226,7 @@ async fn commands_that_race_with_passivation_are_not_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_fails_one_command_and_the_rest_goes_on() {
+async fn panic_fails_only_one_command() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -237,7 +237,9 @@ async fn a_panic_fails_one_command_and_the_rest_goes_on() {
             asks.push(tokio::spawn(async { Ok(0) }));
             let error = one.ask(Panic {}).into_future();
             let error = tokio::spawn(error).await.unwrap().unwrap_err();
-            assert!(matches!(&error, AskError::Crashed { reason, .. } if reason == "as told"));
+            assert!(
+                matches!(&error, AskError::Crashed { reason, .. } if reason == "injected panic")
+            );
             assert_eq!(error.effect(), TookEffect::None);
         } else {
             asks.push(tokio::spawn(one.ask(Add { by: 1 }).into_future()));
@@ -253,7 +255,7 @@ async fn a_panic_fails_one_command_and_the_rest_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_apply_writes_nothing() {
+async fn panic_in_apply_writes_nothing() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -262,11 +264,11 @@ async fn a_panic_in_apply_writes_nothing() {
     let crash = tokio::spawn(one.ask(PanicInApply {}).into_future());
     let after = tokio::spawn(one.ask(Add { by: 1 }).into_future());
     settle().await;
-    assert!(!before.is_finished(), "it is not committed");
+    assert!(!before.is_finished(), "the first command is not committed yet");
     assert!(matches!(crash.await.unwrap(), Err(AskError::Crashed { .. })));
     world.journal.release();
-    assert_eq!(before.await.unwrap().unwrap(), 1, "what was under way is finished first");
-    assert_eq!(after.await.unwrap().unwrap(), 2, "and what waited goes to the next incarnation");
+    assert_eq!(before.await.unwrap().unwrap(), 1, "in-flight commands finish first");
+    assert_eq!(after.await.unwrap().unwrap(), 2, "queued commands go to the next incarnation");
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2);
     finish(node).await;
 }
@@ -282,15 +284,20 @@ async fn restarts_back_off() {
     let failure = JournalError::Read { path: "x".into(), message: "planted".into() };
     world.journal.fail_reads(6, failure);
     let begun = tokio::time::Instant::now();
-    assert_eq!(one.ask(Get {}).await.unwrap(), 0, "it waits in the mailbox meanwhile");
+    assert_eq!(
+        one.ask(Get {}).await.unwrap(),
+        0,
+        "the command waits in the mailbox during the restarts"
+    );
     let took = begun.elapsed().as_millis();
-    // Six delays of 1, 2, 4, 8, 8 and 8 seconds, each half to one and a half of that, at most 8.
+    // Six delays of 1, 2, 4, 8, 8 and 8 seconds, each jittered by a factor of 0.5 to 1.5 and capped
+    // at 8 seconds.
     assert!((15_500..=34_600).contains(&took), "{took}");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_through_a_loop_of_crashes_are_not_lost() {
+async fn commands_are_not_lost_in_crash_loop() {
     let world = World::new();
     let settings = EntitySettings::default()
         .restart_backoff(Duration::from_millis(10), Duration::from_millis(50))
@@ -320,14 +327,18 @@ async fn commands_through_a_loop_of_crashes_are_not_lost() {
             }
         }
     }
-    assert!(refused > 0, "the faults were met");
-    assert_eq!(one.ask(Get {}).await.unwrap(), done, "answered with success and carried out");
+    assert!(refused > 0, "some commands hit the injected faults");
+    assert_eq!(
+        one.ask(Get {}).await.unwrap(),
+        done,
+        "exactly the acknowledged commands were executed"
+    );
     assert_eq!(done + refused, 300);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_mailbox_is_busy_and_late_commands_expire() {
+async fn full_mailbox_returns_busy_and_late_commands_expire() {
     let world = World::new();
     let settings = EntitySettings::default().mailbox(10).max_in_flight(1);
     let node = world.start_with(settings).await;
@@ -350,7 +361,7 @@ async fn a_full_mailbox_is_busy_and_late_commands_expire() {
         assert!(matches!(error, AskError::Timeout { .. }), "{error}");
         assert_eq!(error.effect(), TookEffect::Unknown);
     }
-    assert_eq!(one.ask(Get {}).await.unwrap(), 1, "the one that was under way, and no other");
+    assert_eq!(one.ask(Get {}).await.unwrap(), 1, "only the in-flight command was executed");
     finish(node).await;
 }
 
@@ -373,7 +384,7 @@ async fn plant(world: &World, key: &str, name: &str) -> EntityId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_event_quarantines_its_entity_alone() {
+async fn unknown_event_quarantines_only_its_entity() {
     let world = World::new();
     plant(&world, "bad", "from-the-future").await;
     plant(&world, "poisoned", "Poison").await;
@@ -386,16 +397,19 @@ async fn an_unknown_event_quarantines_its_entity_alone() {
         assert!(reason.contains("from-the-future"), "{reason}");
         assert_eq!(error.effect(), TookEffect::None);
     }
-    assert!(matches!(bad.ask(Get {}).await, Err(AskError::Quarantined { .. })), "it stays so");
+    assert!(
+        matches!(bad.ask(Get {}).await, Err(AskError::Quarantined { .. })),
+        "the entity stays quarantined"
+    );
     assert_eq!(account(&node, "good").ask(Add { by: 1 }).await.unwrap(), 1);
-    assert_eq!(node.active::<Account>().unwrap(), 1, "no actor is kept for it");
+    assert_eq!(node.active::<Account>().unwrap(), 1, "a quarantined entity has no actor");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_replay_and_missing_events_quarantine_too() {
+async fn replay_panic_and_missing_events_cause_quarantine() {
     let world = World::new();
-    // A payload that decodes as the variant without fields, and so does `apply` get it.
+    // An empty payload decodes as the unit variant, so it reaches `apply`.
     let entity = EntityId::new("account", "poisoned").unwrap();
     let epoch = world.journal.claim(entity.shard(4)).await.unwrap();
     let batch = AppendBatch {
@@ -426,7 +440,7 @@ async fn a_panic_in_replay_and_missing_events_quarantine_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quarantine_ends_when_it_is_released() {
+async fn quarantine_can_be_cleared() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -442,7 +456,7 @@ async fn a_quarantine_ends_when_it_is_released() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_finishes_what_was_accepted() {
+async fn shutdown_finishes_accepted_commands() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -456,7 +470,7 @@ async fn shutdown_finishes_what_was_accepted() {
         async move { node.shutdown().await }
     });
     settle().await;
-    assert!(!shutdown.is_finished(), "it waits for the commits");
+    assert!(!shutdown.is_finished(), "shutdown waits for the commits");
     let late = one.ask(Add { by: 1 }).await.unwrap_err();
     assert!(matches!(late, AskError::ShuttingDown), "{late}");
     world.journal.release();
@@ -470,7 +484,7 @@ async fn shutdown_finishes_what_was_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_that_takes_too_long_refuses_the_rest() {
+async fn shutdown_timeout_rejects_remaining_commands() {
     let world = World::new();
     let node = world
         .builder()
@@ -493,7 +507,7 @@ async fn a_shutdown_that_takes_too_long_refuses_the_rest() {
     finish(node).await;
     drop(one);
     wait(1000).await;
-    assert_eq!(Arc::strong_count(&world.snapshots), 1, "nothing is left of the node");
+    assert_eq!(Arc::strong_count(&world.snapshots), 1, "the node was fully dropped");
 }
 
 #[tokio::test(start_paused = true)]
@@ -501,14 +515,14 @@ async fn shutdown_waits_for_side_effects() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
-    // The side effect asks an entity that cannot answer until the journal goes on, and then finds
-    // the node closing: it ends all the same, and is waited for.
+    // The side effect asks another entity and may find the node shutting down. It still ends, and
+    // shutdown waits for it.
     one.ask(Forward { key: "two".into(), by: 1 }).await.unwrap();
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn recoveries_at_once_are_limited() {
+async fn concurrent_recoveries_are_limited() {
     let world = World::new();
     let node = world.builder().register(Account::default()).recoveries(1).start().await.unwrap();
     let asks: Vec<_> = (0..100)
@@ -520,7 +534,7 @@ async fn recoveries_at_once_are_limited() {
     finish(node).await;
 }
 
-/// It takes a second to read an account.
+/// A snapshot store that takes one second to load an account.
 struct Slow(Arc<MemorySnapshots>);
 
 impl SnapshotStore for Slow {
@@ -559,17 +573,18 @@ impl SnapshotStore for Slow {
     }
 }
 
-/// A node on which one account recovers a second.
+/// Starts a node that recovers one account per second.
 async fn start_slow(world: &World, settings: EntitySettings) -> Node {
     let builder = world.builder().snapshots(Arc::new(Slow(world.snapshots.clone())));
     builder.register(Account { settings }).recoveries(1).start().await.unwrap()
 }
 
-/// Cause: an entity waited for its turn to recover for as long as it took, also where its callers had gone.
-/// Consequence: after a rush for more entities than could be read, others were not read for minutes, and once
-/// too many commands waited the node refused all. Fix: who had no turn in time refuses what waits.
+/// Cause: an entity waited indefinitely for a recovery permit, even after its callers had timed
+/// out. Consequence: after a burst for more entities than could be loaded, others were not loaded
+/// for minutes, and once too many commands were pending the node rejected all of them. Fix: an
+/// entity that gets no permit in time rejects its queued commands.
 #[tokio::test(start_paused = true)]
-async fn a_rush_that_is_over_holds_nobody_up() {
+async fn past_recovery_burst_does_not_delay_new_commands() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
     let rush: Vec<_> = (0..100)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
@@ -583,10 +598,11 @@ async fn a_rush_that_is_over_holds_nobody_up() {
     finish(node).await;
 }
 
-/// Cause: who had no turn to recover within half of the kind's time was refused, also where its caller waits for
-/// longer. Consequence: on one node a command failed long before the time that was given to it.
+/// Cause: an entity that got no recovery permit within half of its kind's timeout rejected its
+/// commands, even if a caller had a longer timeout. Consequence: on a single node, a command failed
+/// long before its deadline.
 #[tokio::test(start_paused = true)]
-async fn a_caller_who_waits_for_longer_is_answered_after_a_rush() {
+async fn caller_with_long_timeout_gets_reply_after_recovery_burst() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
     let patient = |n: u32| {
         let ask = account(&node, &format!("k{n}")).ask(Get {});
@@ -598,11 +614,11 @@ async fn a_caller_who_waits_for_longer_is_answered_after_a_rush() {
     finish(node).await;
 }
 
-/// Cause: who had no turn to recover in time left memory, also where it had been woken to do something.
-/// Consequence: whoever had woken it took it for awake, and looked again after half a minute. Fix: it is
-/// woken again at once.
+/// Cause: an entity that got no recovery permit in time was passivated, even if it had been woken
+/// for background work. Consequence: the waker assumed that it was active and checked again only
+/// after half a minute. Fix: it is woken again immediately.
 #[tokio::test(start_paused = true)]
-async fn who_was_woken_and_had_no_turn_is_woken_again() {
+async fn woken_entity_without_recovery_permit_is_woken_again() {
     let (world, settings) = (World::new(), EntitySettings::default().remember(true));
     let node = world.start_with(settings.clone()).await;
     for n in 0..20 {
@@ -615,10 +631,10 @@ async fn who_was_woken_and_had_no_turn_is_woken_again() {
     node.shutdown().await;
 }
 
-/// Cause: the framework's entities waited for their turn behind those of users. Consequence: under a rush
-/// locks were lost and transactions failed. Fix: they do not wait.
+/// Cause: framework entities queued for recovery permits behind user entities. Consequence: during
+/// a burst, locks were lost and transactions failed. Fix: framework entities do not queue.
 #[tokio::test(start_paused = true)]
-async fn a_lock_does_not_wait_for_users_entities() {
+async fn lock_does_not_wait_for_user_entity_recoveries() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
     let rush: Vec<_> = (0..20)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
@@ -632,7 +648,7 @@ async fn a_lock_does_not_wait_for_users_entities() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_commands_are_bounded_over_the_node() {
+async fn pending_commands_are_bounded_per_node() {
     let world = World::new();
     let node = world.builder().register(Account::default()).max_open(3).start().await.unwrap();
     world.journal.hold();
@@ -650,10 +666,11 @@ async fn open_commands_are_bounded_over_the_node() {
     finish(node).await;
 }
 
-/// Cause: commands whose callers had given up were looked at only when the entity took them. Consequence: entities
-/// that could not be read for long filled the node, and it refused everybody. Fix: they are dropped while they wait.
+/// Cause: commands whose callers had timed out were only checked when the entity dequeued them.
+/// Consequence: entities that could not be loaded for a long time filled the node, which then
+/// rejected every command. Fix: expired commands are dropped while queued.
 #[tokio::test(start_paused = true)]
-async fn callers_that_gave_up_do_not_fill_the_node() {
+async fn expired_commands_do_not_fill_the_node() {
     let world = World::new();
     let node = world.builder().register(Account::default()).max_open(3).start().await.unwrap();
     let well = account(&node, "well");
@@ -671,7 +688,7 @@ async fn callers_that_gave_up_do_not_fill_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stashed_commands_outlive_a_crash() {
+async fn stashed_commands_survive_a_crash() {
     let node = World::new().start().await;
     let one = account(&node, "one");
     let stashed = tokio::spawn(one.ask(WhenPositive {}).into_future());
@@ -682,10 +699,10 @@ async fn stashed_commands_outlive_a_crash() {
     finish(node).await;
 }
 
-/// Cause: the task that waits for the journal to fail did not end with its node. Consequence: it
-/// kept the stores of every node that was ever started. Fix: it ends with the node's actor.
+/// Cause: the task that watches for journal failure outlived its node. Consequence: it leaked the
+/// stores of every node ever started. Fix: it ends with the node's actor.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_shut_down_holds_on_to_nothing() {
+async fn shutdown_releases_the_stores() {
     let world = World::new();
     let before = Arc::strong_count(&world.journal);
     let node = world.start().await;
@@ -697,12 +714,12 @@ async fn a_node_that_is_shut_down_holds_on_to_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_ledger_and_what_is_in_memory_are_metrics() {
+async fn command_and_entity_counts_are_exported_as_metrics() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
     let recorder = DebuggingRecorder::new();
     let told = recorder.snapshotter();
     let _installed = metrics::set_default_local_recorder(&recorder);
-    // All that was told since the last look, as numbers.
+    // Returns the metric values recorded since the previous call.
     let look = || {
         let all = told.snapshot().into_vec().into_iter().map(|(key, _, _, value)| {
             let labels = key.key().labels().map(metrics::Label::value);
@@ -710,7 +727,7 @@ async fn the_ledger_and_what_is_in_memory_are_metrics() {
             let number = match value {
                 DebugValue::Counter(n) => n,
                 DebugValue::Gauge(n) => n.into_inner() as u64,
-                DebugValue::Histogram(_) => panic!("there is none"),
+                DebugValue::Histogram(_) => panic!("unexpected histogram"),
             };
             (name.join(" ").replace("duractor_", ""), number)
         });
@@ -744,10 +761,11 @@ async fn the_ledger_and_what_is_in_memory_are_metrics() {
     assert_eq!((seen["commands_open"], seen["entities_active account"]), (0, 0));
 }
 
-/// Cause: a stashed command stayed where its caller had given up. Consequence: after 256 of them nobody could
-/// wait, and neither the entity nor its commands ever left memory. Fix: those that nobody waits for are dropped.
+/// Cause: a stashed command was kept after its caller had timed out. Consequence: after 256 of them
+/// nothing more could be stashed, and neither the entity nor its commands were ever freed. Fix:
+/// stashed commands without a waiting caller are dropped.
 #[tokio::test(start_paused = true)]
-async fn stashed_commands_are_dropped_when_their_callers_gave_up() {
+async fn stashed_commands_are_dropped_after_caller_timeout() {
     let world = World::new();
     let settings = EntitySettings::default().stash(2).idle_timeout(Duration::from_secs(1));
     let node = world.start_with(settings).await;
@@ -761,10 +779,11 @@ async fn stashed_commands_are_dropped_when_their_callers_gave_up() {
     finish(node).await;
 }
 
-/// Cause: stashed commands count as being in the mailbox, and could fill it. Consequence: the command that would
-/// have ended their wait was refused as `Busy`. Fix: there is always room for one.
+/// Cause: stashed commands count toward the mailbox capacity and could fill it. Consequence: the
+/// command that would have unstashed them was rejected as `Busy`. Fix: capacity for one command is
+/// always kept free.
 #[tokio::test(start_paused = true)]
-async fn stashed_commands_leave_room_for_the_one_they_wait_for() {
+async fn stashed_commands_cannot_fill_the_mailbox() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().mailbox(2)).await;
     let one = account(&node, "one");
@@ -777,10 +796,10 @@ async fn stashed_commands_leave_room_for_the_one_they_wait_for() {
     finish(node).await;
 }
 
-/// Cause: a timer's command was offered once, and dropped where the mailbox was full. Consequence: an entity that
-/// sets its timer again when it fires stood still after a burst. Fix: it is offered again.
+/// Cause: a timer's command was offered once and dropped if the mailbox was full. Consequence: an
+/// entity that re-arms its timer when it fires stalled after a burst. Fix: the command is retried.
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_meets_a_full_mailbox_is_not_lost() {
+async fn timer_is_not_lost_when_mailbox_is_full() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().mailbox(10).max_in_flight(1)).await;
     let one = account(&node, "one");
@@ -798,10 +817,11 @@ async fn a_timer_that_meets_a_full_mailbox_is_not_lost() {
     finish(node).await;
 }
 
-/// Cause: a stashed delivery was dropped at its try's time limit, as a caller's command. Consequence: it lost its
-/// place, and on an entity that many wait for it was never carried out. Fix: it waits, as its sender does.
+/// Cause: a stashed delivery was dropped at the attempt's deadline, like a caller's command.
+/// Consequence: it lost its position, and on a heavily contended entity it was never executed. Fix:
+/// it keeps waiting, as its sender does.
 #[tokio::test(start_paused = true)]
-async fn a_stashed_delivery_keeps_its_place() {
+async fn stashed_delivery_keeps_its_position() {
     let world = World::new();
     let node = world.start().await;
     let (one, two) = (account(&node, "one"), account(&node, "two"));
@@ -809,16 +829,17 @@ async fn a_stashed_delivery_keeps_its_place() {
     wait(61_000).await;
     one.ask(Add { by: 1 }).await.unwrap();
     settle().await;
-    assert_eq!(one.ask(Revision {}).await.unwrap(), 2, "that it came is written down at once");
+    assert_eq!(one.ask(Revision {}).await.unwrap(), 2, "the receipt is persisted immediately");
     wait(11_000).await;
     assert!(two.follow_ups().await.unwrap().deliveries.is_empty());
     finish(node).await;
 }
 
-/// Cause: the reply of a command with a request id was to be kept although it was stashed and had none.
-/// Consequence: the entity crashed whenever such a command left a reminder. Fix: it is kept when there is one.
+/// Cause: the entity tried to store the reply of a command with a request ID even if the command
+/// was stashed and had no reply yet. Consequence: the entity crashed whenever such a command set a
+/// reminder. Fix: the reply is stored only once there is one.
 #[tokio::test(start_paused = true)]
-async fn a_stashed_command_with_a_request_id_may_leave_a_reminder() {
+async fn stashed_command_with_request_id_can_set_reminder() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -830,10 +851,10 @@ async fn a_stashed_command_with_a_request_id_may_leave_a_reminder() {
     finish(node).await;
 }
 
-/// Cause: that a delivery is too large was seen only after the state had changed. Consequence: the entity started
-/// again, without its timers. Fix: it is refused, and nothing happens.
+/// Cause: an oversized delivery was detected only after the state had changed. Consequence: the
+/// entity restarted and lost its timers. Fix: the command is rejected with no effect.
 #[tokio::test(start_paused = true)]
-async fn a_delivery_that_is_too_large_is_refused() {
+async fn oversized_delivery_is_rejected() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -845,11 +866,11 @@ async fn a_delivery_that_is_too_large_is_refused() {
     finish(node).await;
 }
 
-/// Cause: the entities of a node that was killed stayed in their kind's directory, and each holds its kind.
-/// Consequence: the node's memory was never given back, its journal's neither: 2 MB for each seed of a simulated
-/// cluster. Fix: they are forgotten.
+/// Cause: the entities of a killed node stayed in their kind's registry, and each holds a reference
+/// to that registry. Consequence: the memory of the node and its journal leaked, 2 MB per seed of a
+/// simulated cluster. Fix: they are removed.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_left_of_a_node_that_was_killed() {
+async fn killed_node_leaks_nothing() {
     let world = World::new();
     let node = world.start().await;
     account(&node, "a").ask(Add { by: 1 }).await.unwrap();

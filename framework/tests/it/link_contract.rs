@@ -1,5 +1,5 @@
-//! Links pass the suite of the transport port: over mutual TLS and without.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Runs the transport contract suite on links, with and without mutual TLS.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,8 @@ impl Nodes {
     }
 }
 
-/// A restarted node listens where it did: another process's connection may go out from that port just then.
+/// Starts links, retrying while the port is in use. A restarted node reuses its port, which another
+/// process may briefly hold for an outgoing connection.
 async fn listening(config: LinkConfig) -> Arc<Links> {
     loop {
         match Links::start(config.clone()).await {
@@ -43,7 +44,7 @@ async fn listening(config: LinkConfig) -> Arc<Links> {
 impl Provider for Nodes {
     async fn start(&self, node: u32) -> Arc<dyn Transport> {
         let mut config = self.site.config(node);
-        // Whoever is held is silent, and must not count as gone.
+        // A held node is silent, but must not be considered down.
         config.silence_ms = 60_000;
         let before = self.stopped.lock().unwrap().remove(&node);
         if let Some((address, _)) = &before {

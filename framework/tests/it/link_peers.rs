@@ -1,5 +1,6 @@
-//! Peers that come, go and come back: what supervisors and followers hear, and how soon.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Tests of peers connecting, disconnecting and reconnecting: which notifications supervisors and
+//! subscribers get, and how quickly.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +22,7 @@ async fn hears(links: &Links) -> Arc<Heard> {
     heard
 }
 
-/// An actor that tells of the ends that it hears of.
+/// An actor that forwards the terminations it is notified of.
 struct Supervisor(mpsc::UnboundedSender<ractor::ActorId>);
 
 struct Nothing;
@@ -52,7 +53,7 @@ impl Actor for Supervisor {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_supervisor_hears_of_the_loss_of_a_peer() {
+async fn supervisor_is_notified_of_peer_loss() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let (sender, mut ends) = mpsc::unbounded_channel();
@@ -63,7 +64,7 @@ async fn a_supervisor_hears_of_the_loss_of_a_peer() {
     let session = heard.up(two.me()).await;
 
     let gateway = one.monitor(two.me(), &supervisor.get_cell()).unwrap();
-    assert!(!gateway.get_id().is_local(), "it is the peer's");
+    assert!(!gateway.get_id().is_local(), "the gateway belongs to the peer");
     two.shutdown().await;
     assert_eq!(ends.recv().await, Some(gateway.get_id()));
     let down = Event::Down { peer: two.me(), session };
@@ -73,7 +74,7 @@ async fn a_supervisor_hears_of_the_loss_of_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_hear_who_comes_goes_and_comes_back() {
+async fn subscribers_see_peer_up_unreachable_and_back() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let (peer, address) = (two.me(), two.address());
@@ -94,35 +95,35 @@ async fn followers_hear_who_comes_goes_and_comes_back() {
     assert_eq!(membership.next().await, None);
 }
 
-/// A peer that is not gone, only silent: the connection stands, and nothing comes.
+/// The peer is silent, but its connections stay open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_peer_is_down_within_its_time() {
+async fn silent_peer_is_marked_down_within_timeout() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let heard = hears(&two).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
     let session = heard.up(one.me()).await;
-    // Longer than the limit: a link in use stays.
+    // Wait longer than the silence limit: a live link stays up.
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert_eq!(heard.events.lock().unwrap().len(), 1, "the link did not last");
+    assert_eq!(heard.events.lock().unwrap().len(), 1, "the link went down");
     proxy.hold(true);
     let begun = Instant::now();
     let down = Event::Down { peer: one.me(), session };
     heard.until(|events| events.contains(&down).then_some(())).await;
     let took = begun.elapsed();
-    println!("silence was noticed after {took:?}");
+    println!("silence was detected after {took:?}");
     assert!(took >= Duration::from_millis(300), "{took:?}");
     assert!(took < Duration::from_secs(3), "{took:?}");
     proxy.hold(false);
-    wait_until("it is back", || two.peers() == [one.me()]).await;
+    wait_until("the peer has reconnected", || two.peers() == [one.me()]).await;
     one.shutdown().await;
     two.shutdown().await;
 }
 
-/// Any of a link's connections that breaks ends the link, and it comes back by itself.
+/// A link goes down if any of its connections breaks, and reconnects automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_link_comes_back() {
+async fn broken_link_reconnects() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let heard = hears(&one).await;
@@ -143,10 +144,10 @@ async fn a_broken_link_comes_back() {
     two.shutdown().await;
 }
 
-/// A node that was started again while its peer still holds the old session replaces it at once, and
-/// does not wait until the peer has noticed.
+/// A node that restarts while its peer still holds the old session replaces that session
+/// immediately, without waiting for the peer to detect the failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_peer_replaces_its_stale_session() {
+async fn restarted_peer_replaces_its_stale_session() {
     let site = Site::tls();
     let mut config = site.config(1);
     config.silence_ms = 600_000;
@@ -156,7 +157,7 @@ async fn a_restarted_peer_replaces_its_stale_session() {
     let proxy = Proxy::start(one.address()).await;
     two.reach(&proxy.address.to_string());
     let stale = heard.up(two.me()).await;
-    // The old process is cut off without a word, and lives on: the connections never end.
+    // The old process is cut off silently and keeps running, so its connections never close.
     proxy.hold(true);
     let again = site.start(2).await;
     let begun = Instant::now();
@@ -179,13 +180,14 @@ async fn a_restarted_peer_replaces_its_stale_session() {
     }
 }
 
-/// Cause: a process with an empty disk that asks to be let in under the number of a member that is up took
-/// the place of that member's link. Consequence: the cluster saw the member down, and put the newcomer in
-/// its place for good, where it should have refused it. Fix: who asks has a link beside the member's.
+/// Cause: a process with an empty disk that tried to join under the number of a live member took
+/// over that member's link. Consequence: the cluster saw the member as down and permanently
+/// replaced it with the newcomer, which it should have rejected. Fix: a joining process gets its
+/// own link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_to_be_let_in_takes_no_members_link() {
+async fn joining_process_does_not_take_over_member_link() {
     let site = Site::tls();
-    // Nobody is down for being slow.
+    // Use long timeouts, so that no node is marked down for being slow.
     let patient =
         |node| LinkConfig { heartbeat_ms: 20_000, silence_ms: 600_000, ..site.config(node) };
     let one = Links::start(patient(1)).await.unwrap();
@@ -205,10 +207,11 @@ async fn who_asks_to_be_let_in_takes_no_members_link() {
     }
 }
 
-/// Cause: a node had one link, whatever its incarnation. Consequence: an old disk that turned up again took the link
-/// of the node that had replaced it, and that one took it back, again and again. Fix: each has its own.
+/// Cause: there was one link per node, regardless of incarnation. Consequence: an old disk that
+/// reappeared and the node that had replaced it kept taking the link from each other. Fix: each
+/// incarnation has its own link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_disk_takes_no_members_link() {
+async fn old_incarnation_does_not_take_over_member_link() {
     let site = Site::tls();
     let patient = |node, incarnation| LinkConfig {
         me: Member::new(node, incarnation),
@@ -232,21 +235,21 @@ async fn an_old_disk_takes_no_members_link() {
     }
 }
 
-/// A node with its own address among the seeds.
+/// The node's own address is among its seeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_reaches_itself_has_no_link() {
+async fn node_does_not_link_to_itself() {
     let one = Site::tls().start(1).await;
     one.reach(&one.address().to_string());
-    wait_until("it was refused", || !one.refusals().by_us.is_empty()).await;
+    wait_until("the connection was rejected", || !one.refusals().by_us.is_empty()).await;
     assert!(one.peers().is_empty());
     one.shutdown().await;
 }
 
-/// Cause: an address that once led to the node itself was never dialled again. Consequence: a node whose only
-/// seed was a name of all nodes could be alone for good, by chance. Fix: it is dialled again, after the longest
-/// pause.
+/// Cause: an address that once resolved to the node itself was never dialed again. Consequence: a
+/// node whose only seed was a name for all nodes could, by chance, stay isolated permanently. Fix:
+/// the address is dialed again after the maximum backoff.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_that_led_to_the_node_itself_is_dialled_again() {
+async fn address_that_resolved_to_self_is_redialed() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let heard = hears(&one).await;
@@ -257,18 +260,19 @@ async fn an_address_that_led_to_the_node_itself_is_dialled_again() {
     two.shutdown().await;
 }
 
-/// Cause: why a peer is not reached was in the log alone. Consequence: the status named the peer, and not
-/// whether it is down or its certificate has expired. Fix: the last reason is kept.
+/// Cause: the reason why a peer was unreachable appeared only in the log. Consequence: the status
+/// named the peer but did not say whether it was down or its certificate had expired. Fix: the last
+/// reason is kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn why_nobody_is_reached_is_known() {
+async fn reason_for_unreachable_peer_is_recorded() {
     let (one, stranger) = (Site::tls().start(1).await, Site::tls().start(2).await);
     let address = stranger.address().to_string();
     let says = |what: &str| one.unreached(&address).is_some_and(|why| why.contains(what));
     assert_eq!(one.unreached(&address), None);
     one.reach(&address);
-    wait_until("it is a stranger", || says("no certificate of our CA")).await;
+    wait_until("the foreign certificate is reported", || says("no certificate of our CA")).await;
     stranger.shutdown().await;
-    wait_until("nobody is there", || says("Connection refused")).await;
+    wait_until("the closed port is reported", || says("Connection refused")).await;
     one.shutdown().await;
 }
 
@@ -285,11 +289,11 @@ impl Actor for Newcomer {
     }
 }
 
-/// Cause: each link's session was told of each actor that starts or ends in the process. Consequence: an
-/// entity that came into memory or left it was an event for every link. Fix: a session hears of nobody once it
-/// has told of the gateway.
+/// Cause: every link's session was notified of every actor that started or stopped in the process.
+/// Consequence: each entity activation or passivation was an event for every link. Fix: a session
+/// unsubscribes once it has announced the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_do_not_hear_of_each_actor() {
+async fn links_are_not_notified_of_every_actor() {
     let site = Site::insecure();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let (heard_by_one, heard) = (hears(&one).await, hears(&two).await);
@@ -297,7 +301,7 @@ async fn links_do_not_hear_of_each_actor() {
     heard_by_one.up(two.me()).await;
     heard.up(one.me()).await;
     let (newcomer, _) = Actor::spawn(None, Newcomer, ()).await.unwrap();
-    // What the session says of the newcomer comes before this.
+    // Any announcement of the new actor would arrive before this frame.
     one.send(two.me(), Channel::Cluster, Class::Control, Bytes::new()).unwrap();
     let is_frame = |event: &Event| matches!(event, Event::Frame { .. });
     heard.until(|events| events.iter().any(is_frame).then_some(())).await;
@@ -309,25 +313,25 @@ async fn links_do_not_hear_of_each_actor() {
     two.shutdown().await;
 }
 
-/// Takes no frame.
+/// A receiver that panics on every frame.
 struct Faulty;
 
 impl Receiver for Faulty {
     fn event(&self, event: Event) {
-        assert!(!matches!(event, Event::Frame { .. }), "a planned panic");
+        assert!(!matches!(event, Event::Frame { .. }), "injected panic");
     }
 }
 
-/// A node that hears no Control frames any more must not count as up.
+/// A node that no longer receives Control frames must not count as up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_gateway_failed_is_down() {
+async fn node_with_failed_gateway_is_down() {
     let site = Site::insecure();
     let (one, two) = (site.start(1).await, site.start(2).await);
     let heard = hears(&one).await;
     two.listen(Channel::Leader, Arc::new(Faulty));
     one.reach(&two.address().to_string());
     let session = heard.up(two.me()).await;
-    wait_until("both know of the link", || two.peers() == [one.me()]).await;
+    wait_until("the link is up on both sides", || two.peers() == [one.me()]).await;
     one.send(two.me(), Channel::Leader, Class::Control, Bytes::new()).unwrap();
     let down = Event::Down { peer: two.me(), session };
     heard.until(|events| events.contains(&down).then_some(())).await;

@@ -1,6 +1,6 @@
-//! Locks and semaphores: who gets them, how long they are held, what a move of their shard does.
+//! Tests of locks and semaphores: acquisition order, lease duration, and the effect of shard moves.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +39,7 @@ async fn alone() -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_holds_and_the_next_gets_a_higher_token() {
+async fn lock_is_exclusive_and_tokens_increase() {
     let node = alone().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let first = take(&one, secs(1)).await.unwrap();
@@ -48,7 +48,7 @@ async fn one_holds_and_the_next_gets_a_higher_token() {
     let lock = two.lock("a").unwrap();
     let holder = lock.holder().await.unwrap().unwrap();
     assert_eq!((holder.session, &*holder.label, holder.token), (one.id(), "one", first.token()));
-    // For as long as its session lives.
+    // The lock is held for as long as its session lives.
     sleep(TTL * 5).await;
     assert!(first.is_held());
     let token = first.token();
@@ -60,7 +60,7 @@ async fn one_holds_and_the_next_gets_a_higher_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_gets_it_in_turn_and_who_gave_up_does_not() {
+async fn waiters_acquire_in_order_and_cancelled_waiters_are_skipped() {
     let node = alone().await;
     let sessions: Vec<_> = (0..4).map(|n| session(&node, &n.to_string())).collect();
     let held = take(&sessions[0], NOW).await.unwrap();
@@ -72,7 +72,7 @@ async fn who_waits_gets_it_in_turn_and_who_gave_up_does_not() {
     }
     let lock = sessions[0].lock("a").unwrap();
     assert_eq!(lock.waiting().await.unwrap(), 3);
-    // The first of them gives up.
+    // The first waiter is cancelled.
     waiting.remove(0).abort();
     sleep(Duration::from_millis(50)).await;
     assert_eq!(lock.waiting().await.unwrap(), 2);
@@ -87,9 +87,9 @@ async fn who_waits_gets_it_in_turn_and_who_gave_up_does_not() {
     node.shutdown().await;
 }
 
-/// Cause: who waits asks again every few seconds, and what was asked before was kept until the next look at
-/// the holder's lease, which may be long. Consequence: after some minutes no more could be kept, and waiting
-/// failed. Fix: a look every few seconds at least.
+/// Cause: waiters repeat their request every few seconds, and earlier requests were kept until the
+/// next check of the holder's lease, which may be far off. Consequence: after a few minutes no more
+/// requests could be kept, and waiting failed. Fix: the check runs at least every few seconds.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_long_lease_does_not_fail() {
     let node = alone().await;
@@ -111,7 +111,7 @@ async fn waiting_for_a_long_lease_does_not_fail() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_ends_holds_nothing() {
+async fn ended_session_releases_its_locks() {
     let node = alone().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let held = take(&one, NOW).await.unwrap();
@@ -125,18 +125,19 @@ async fn a_session_that_ends_holds_nothing() {
     assert!(!held.is_held());
     held.lost().await;
     let second = waiting.await.unwrap().unwrap();
-    assert!(ended.elapsed() < Duration::from_millis(500), "who waits need not look by itself");
+    assert!(ended.elapsed() < Duration::from_millis(500), "the waiter is notified without polling");
     assert!(second.token() > held.token());
     assert!(matches!(take(&one, NOW).await, Err(CoordinationError::SessionEnded)));
     assert!(matches!(held.release().await, Err(CoordinationError::Lost { .. })));
-    assert!(second.is_held(), "an old guard takes nothing away");
+    assert!(second.is_held(), "a stale guard cannot release the new holder's lock");
     node.shutdown().await;
 }
 
-/// Cause: a guard was given back by the runtime of the thread that dropped it. Consequence: where that had none, the
-/// lock stayed taken for a whole lease. Fix: by the node's own.
+/// Cause: a guard was released on the runtime of the thread that dropped it. Consequence: if that
+/// thread had no runtime, the lock stayed held for a full lease. Fix: it is released on the node's
+/// runtime.
 #[test]
-fn a_guard_that_is_dropped_outside_the_runtime_is_given_back() {
+fn guard_dropped_outside_runtime_is_released() {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let (node, held) = runtime.block_on(async {
         let node = alone().await;
@@ -151,11 +152,11 @@ fn a_guard_that_is_dropped_outside_the_runtime_is_given_back() {
     });
 }
 
-/// Cause: a session's lease in a shard was renewed on the runtime of whoever wanted something there first. Consequence:
-/// once that had ended nobody renewed it, and locks of the shard hung for as long as the process lived. Fix: on the
-/// node's own.
+/// Cause: a session's lease in a shard was renewed on the runtime of the first caller to use that
+/// shard. Consequence: once that runtime had shut down, the lease was not renewed, and the shard's
+/// locks hung for the life of the process. Fix: it is renewed on the node's runtime.
 #[test]
-fn locks_go_on_when_a_runtime_that_used_them_has_ended() {
+fn locks_work_after_caller_runtime_shuts_down() {
     let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let (own, other) = (runtime(), runtime());
     let (node, one) = own.block_on(async {
@@ -171,7 +172,7 @@ fn locks_go_on_when_a_runtime_that_used_them_has_ended() {
     });
 }
 
-/// The wall clock goes with the paused one.
+/// A wall clock that follows Tokio's paused clock.
 struct Paused(Instant);
 
 impl Clock for Paused {
@@ -180,7 +181,7 @@ impl Clock for Paused {
     }
 }
 
-/// Two nodes on one journal, with wires between them. The first one leads.
+/// Two connected nodes that share one journal. The first is the initial leader.
 struct Pair {
     group: Arc<Group>,
     wires: Arc<Wires>,
@@ -217,7 +218,7 @@ impl Pair {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_kept_when_its_shard_moves() {
+async fn lock_is_kept_when_its_shard_moves() {
     let pair = Pair::start().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = take(&two, NOW).await.unwrap();
@@ -233,10 +234,11 @@ async fn a_lock_is_kept_when_its_shard_moves() {
     pair.finish().await;
 }
 
-/// Cause: the new owner of a shard knew no lease of a session that ended before it renewed there.
-/// Consequence: what it held was taken for a full lease more. Fix: the owner notes that it has ended.
+/// Cause: a shard's new owner had no lease for a session that ended before renewing there.
+/// Consequence: the session's locks stayed held for another full lease. Fix: the owner records that
+/// the session has ended.
 #[tokio::test(start_paused = true)]
-async fn a_session_that_ends_right_after_a_move_holds_nothing() {
+async fn session_ending_right_after_move_releases_its_locks() {
     let pair = Pair::start().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
@@ -248,10 +250,11 @@ async fn a_session_that_ends_right_after_a_move_holds_nothing() {
     pair.finish().await;
 }
 
-/// Cause: who held a lock on a node that shut down heard of it when it was too late to give it back.
-/// Consequence: others waited for the end of its lease. Fix: it hears before, and is waited for.
+/// Cause: a lock holder on a node that was shutting down was notified too late to release the lock.
+/// Consequence: others waited for its lease to expire. Fix: the holder is notified earlier, and
+/// shutdown waits for it.
 #[tokio::test(start_paused = true)]
-async fn who_holds_a_lock_can_give_it_back_when_its_node_shuts_down() {
+async fn holder_can_release_during_node_shutdown() {
     let pair = Pair::start().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
@@ -266,10 +269,11 @@ async fn who_holds_a_lock_can_give_it_back_when_its_node_shuts_down() {
     pair.nodes[0].shutdown().await;
 }
 
-/// Cause: who waited on a node that shut down kept its place in the queue for some seconds. Consequence:
-/// others waited behind it, though the lock was free. Fix: it gives up in time.
+/// Cause: a waiter on a node that shut down kept its queue position for several seconds.
+/// Consequence: others waited behind it although the lock was free. Fix: it leaves the queue before
+/// the node stops.
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_lock_gives_up_its_place_when_its_node_shuts_down() {
+async fn waiter_leaves_queue_on_node_shutdown() {
     let pair = Pair::start().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = take(&one, NOW).await.unwrap();
@@ -282,10 +286,11 @@ async fn who_waits_for_a_lock_gives_up_its_place_when_its_node_shuts_down() {
     pair.nodes[0].shutdown().await;
 }
 
-/// Cause: a session that was opened while its node waited for what others held went on. Consequence: what it
-/// took then stayed taken for a whole lease. Fix: it takes nothing.
+/// Cause: a session opened while a node's shutdown was waiting for other holders remained usable.
+/// Consequence: its locks stayed held for a full lease. Fix: such a session cannot acquire
+/// anything.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_taken_any_more_on_a_node_that_shuts_down() {
+async fn nothing_is_acquired_during_node_shutdown() {
     let node = alone().await;
     let held = take(&session(&node, "one"), NOW).await.unwrap();
     let late = async {
@@ -298,11 +303,11 @@ async fn nothing_is_taken_any_more_on_a_node_that_shuts_down() {
     assert!(matches!(late, Err(CoordinationError::SessionEnded)), "{late:?}");
 }
 
-/// Cause: when a question to a lock ended while its shard had no owner, the error was that of a lock that cannot be
-/// had. Consequence: a failover threw out those who waited, however long they were ready to. Fix: they ask again,
-/// as after a question that was not answered in time.
+/// Cause: a lock request that ended while its shard had no owner was reported as the lock being
+/// unavailable. Consequence: a failover failed all waiters, regardless of their timeouts. Fix: they
+/// retry, as after a request that timed out.
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_lock_waits_on_while_nobody_leads() {
+async fn waiter_keeps_waiting_while_shard_has_no_leader() {
     let pair = Pair::start().await;
     let options = SessionOptions::default().ttl(secs(60));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
@@ -318,11 +323,11 @@ async fn who_waits_for_a_lock_waits_on_while_nobody_leads() {
     pair.finish().await;
 }
 
-/// Cause: a place in a lock's queue was kept for as long as its owner was ready to wait. Consequence: one that had died
-/// held up those behind it until its lease ended, though the lock was free. Fix: each question keeps it
-/// for some seconds.
+/// Cause: a position in a lock's queue was kept for the waiter's whole timeout. Consequence: a dead
+/// waiter blocked those behind it until its lease expired, although the lock was free. Fix: each
+/// request keeps the position for only a few seconds.
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_died_does_not_hold_up_the_others_for_long() {
+async fn dead_waiter_does_not_block_others_for_long() {
     let pair = Pair::start().await;
     let one = session(&pair.nodes[0], "one");
     let two = pair.nodes[1].open_session(SessionOptions::default().ttl(secs(60)));
@@ -338,10 +343,10 @@ async fn a_waiter_that_died_does_not_hold_up_the_others_for_long() {
     pair.finish().await;
 }
 
-/// Cause: nobody went on with a release whose caller did not wait for it. Consequence: where its first try did not
-/// get through, the lock stayed taken for a whole lease. Fix: a task of its own does it.
+/// Cause: a release was abandoned if its caller stopped waiting. Consequence: if the first attempt
+/// failed, the lock stayed held for a full lease. Fix: a separate task performs the release.
 #[tokio::test(start_paused = true)]
-async fn a_release_that_nobody_waits_for_goes_on() {
+async fn release_continues_after_caller_stops_waiting() {
     let pair = Pair::start().await;
     let one = session(&pair.nodes[0], "one");
     let two = pair.nodes[1].open_session(SessionOptions::default().ttl(secs(3_600)));
@@ -353,10 +358,10 @@ async fn a_release_that_nobody_waits_for_goes_on() {
     pair.finish().await;
 }
 
-/// A holder that is cut off hears nothing. It stops believing before anybody else gets the lock, and an
-/// answer that comes after that does not make it believe again.
+/// A partitioned holder receives no messages. It must consider the lock lost before another session
+/// acquires it, and a late reply must not reverse that.
 #[tokio::test(start_paused = true)]
-async fn who_is_cut_off_loses_the_lock_before_another_gets_it() {
+async fn partitioned_holder_loses_lock_before_another_acquires_it() {
     let pair = Pair::start().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = Arc::new(take(&two, NOW).await.unwrap());
@@ -380,10 +385,10 @@ async fn who_is_cut_off_loses_the_lock_before_another_gets_it() {
     pair.finish().await;
 }
 
-/// An owner that does not know that it was deposed takes in renewals. It must not acknowledge them: the
-/// new owner counts from when it began.
+/// An owner that does not know it was deposed still receives renewals. It must not acknowledge
+/// them, because the new owner counts leases from its own start.
 #[tokio::test(start_paused = true)]
-async fn a_deposed_owner_acknowledges_no_renewal() {
+async fn deposed_owner_acknowledges_no_renewal() {
     let pair = Pair::start().await;
     let one = session(&pair.nodes[0], "one");
     let held = take(&one, NOW).await.unwrap();
@@ -392,7 +397,7 @@ async fn a_deposed_owner_acknowledges_no_renewal() {
     pair.elect(1).await;
     let two = session(&pair.nodes[1], "two");
     let second = take(&two, TTL * 3).await.unwrap();
-    assert!(!held.is_held(), "its node still takes itself for the owner");
+    assert!(!held.is_held(), "the lock is lost although its node still believes it owns the shard");
     assert!(second.token() > held.token());
     pair.views[0].heal();
     pair.wires.heal();
@@ -400,7 +405,7 @@ async fn a_deposed_owner_acknowledges_no_renewal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn permits_are_given_in_turn_and_never_too_many() {
+async fn permits_are_granted_in_order_and_within_capacity() {
     let node = alone().await;
     let sessions: Vec<_> = (0..4).map(|n| session(&node, &n.to_string())).collect();
     let semaphore = |n: usize| sessions[n].semaphore("s", 3).unwrap();
@@ -411,7 +416,7 @@ async fn permits_are_given_in_turn_and_never_too_many() {
         async move { semaphore.try_acquire(3, secs(60)).await }
     });
     sleep(Duration::from_millis(50)).await;
-    // There is one, and yet whoever wants all three comes first.
+    // One permit is free, but the earlier request for all three goes first.
     let error = semaphore(2).try_acquire(1, NOW).await.unwrap_err();
     assert!(matches!(error, CoordinationError::Timeout { .. }), "{error}");
     drop(first);
@@ -430,7 +435,7 @@ async fn permits_are_given_in_turn_and_never_too_many() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn kinds_of_the_framework_are_reserved() {
+async fn framework_kinds_are_reserved() {
     struct Own;
     impl duractor::EventSourced for Own {
         const KIND: &'static str = "duractor.own";
@@ -455,7 +460,7 @@ async fn kinds_of_the_framework_are_reserved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parties_wait_for_each_other_also_across_a_move() {
+async fn barrier_parties_wait_for_each_other_across_a_move() {
     let pair = Pair::start().await;
     let parties = |n: usize| {
         let session = session(&pair.nodes[n % 2], &n.to_string());
@@ -474,18 +479,18 @@ async fn parties_wait_for_each_other_also_across_a_move() {
     pair.finish().await;
 }
 
-/// Cause: a party said once that it had come, and asked every half minute what had become of it. Consequence: one
-/// message that was lost held up all for that long, or for as long as they were ready to wait. Fix: both are asked
-/// again after some seconds.
+/// Cause: a party announced its arrival once and polled for the result every half minute.
+/// Consequence: one lost message blocked all parties for that long, or for their whole timeout.
+/// Fix: both messages are repeated after a few seconds.
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_lost_does_not_hold_up_a_barrier_for_long() {
+async fn lost_message_does_not_block_barrier_for_long() {
     let pair = Pair::start().await;
     let (near, far) = (session(&pair.nodes[0], "near"), session(&pair.nodes[1], "far"));
     let come = |session: &Session| {
         let barrier = session.barrier("b", 2).unwrap();
         tokio::spawn(async move { barrier.wait(secs(60)).await })
     };
-    // It has a lease from then on: the next that it says is that it has come.
+    // This establishes the session's lease, so its next message is the arrival.
     far.barrier("b", 1).unwrap().wait(secs(1)).await.unwrap();
     pair.wires.lose();
     let waiting = come(&far);
@@ -493,7 +498,7 @@ async fn a_message_that_is_lost_does_not_hold_up_a_barrier_for_long() {
     pair.wires.heal();
     assert_eq!(timeout(secs(10), come(&near)).await.unwrap().unwrap().unwrap(), 1);
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
-    // Now it is not told that the other one has come.
+    // This time, the notification of the other party's arrival is lost.
     let waiting = come(&far);
     sleep(secs(1)).await;
     pair.wires.lose();
@@ -503,11 +508,11 @@ async fn a_message_that_is_lost_does_not_hold_up_a_barrier_for_long() {
     pair.finish().await;
 }
 
-/// Cause: a party whose time was over took it for a no that the barrier did not answer. Consequence: it was told that
-/// nothing had happened, where it had been the last to come, and the others passed. Fix: it is told that this is not
-/// known.
+/// Cause: a party that timed out treated a missing reply from the barrier as a rejection.
+/// Consequence: its error claimed that nothing had happened, although it had arrived last and the
+/// others had passed. Fix: the error reports an unknown outcome.
 #[tokio::test(start_paused = true)]
-async fn a_party_is_not_told_that_it_was_late_where_nobody_knows() {
+async fn barrier_timeout_without_reply_has_unknown_outcome() {
     let pair = Pair::start().await;
     let come = |n: usize, wait| {
         let barrier = session(&pair.nodes[n], "party").barrier("b", 2).unwrap();
@@ -515,7 +520,7 @@ async fn a_party_is_not_told_that_it_was_late_where_nobody_knows() {
     };
     let first = come(1, secs(60));
     sleep(secs(1)).await;
-    // What the owner writes is written, and it never hears of it.
+    // The owner's writes commit, but it never gets the acknowledgements.
     pair.views[0].mute_writes();
     let error = come(0, secs(2)).await.unwrap().unwrap_err();
     assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
@@ -525,7 +530,7 @@ async fn a_party_is_not_told_that_it_was_late_where_nobody_knows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_party_that_is_late_gives_up_or_dies_breaks_the_barrier() {
+async fn late_cancelled_or_dead_party_breaks_the_barrier() {
     let node = alone().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let wait = |session: &Session, wait| {
@@ -540,12 +545,12 @@ async fn a_party_that_is_late_gives_up_or_dies_breaks_the_barrier() {
     let error = late.await.unwrap().unwrap_err();
     assert!(matches!(error, CoordinationError::Timeout { .. }), "{error}");
     broken(waits.await.unwrap().unwrap_err(), 0);
-    // One that is dropped.
+    // A party whose future is dropped.
     let (waits, dropped) = (wait(&one, secs(60)), wait(&two, secs(60)));
     sleep(secs(1)).await;
     dropped.abort();
     broken(waits.await.unwrap().unwrap_err(), 1);
-    // One whose session dies.
+    // A party whose session ends.
     let (waits, dying) = (wait(&one, secs(60)), wait(&two, secs(60)));
     sleep(secs(1)).await;
     two.end().await;
@@ -559,10 +564,11 @@ async fn a_party_that_is_late_gives_up_or_dies_breaks_the_barrier() {
     node.shutdown().await;
 }
 
-/// Cause: a party did not hear that its session had ended. Consequence: the others waited for it until they
-/// looked who lived, with long leases for minutes. Fix: it hears, and gives up.
+/// Cause: a party did not notice that its session had ended. Consequence: the others waited for it
+/// until their next liveness check, which takes minutes with long leases. Fix: the party notices
+/// and leaves.
 #[tokio::test(start_paused = true)]
-async fn a_session_that_ends_breaks_a_barrier_soon_also_with_a_long_lease() {
+async fn ended_session_breaks_barrier_promptly_with_long_lease() {
     let node = alone().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [(); 2].map(|()| node.open_session(options.clone()));
@@ -579,15 +585,15 @@ async fn a_session_that_ends_breaks_a_barrier_soon_also_with_a_long_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_those_who_wait_in_a_circle_the_last_one_gives_up() {
+async fn last_waiter_in_a_cycle_gets_deadlock_error() {
     the_last_one_gives_up(TTL).await;
 }
 
-/// Cause: with each question to the lock, one every five seconds, the search for a circle began anew, and it
-/// takes longer where leases are long. Consequence: no deadlock was found with leases of 12 s or more. Fix: one
-/// search for as long as the lock is waited for.
+/// Cause: deadlock detection restarted with each request to the lock, every five seconds, and it
+/// takes longer with long leases. Consequence: no deadlock was detected with leases of 12 s or
+/// more. Fix: one search runs for the whole wait.
 #[tokio::test(start_paused = true)]
-async fn a_circle_is_found_with_long_leases_too() {
+async fn deadlock_is_detected_with_long_leases() {
     the_last_one_gives_up(secs(30)).await;
 }
 
@@ -606,7 +612,7 @@ async fn the_last_one_gives_up(ttl: Duration) {
         let next = session.lock(names[(n + 1) % 3]).unwrap();
         waiting.push(tokio::spawn(async move { next.acquire().await }));
         sleep(secs(1)).await;
-        // Two who wait are no circle.
+        // Two waiters do not form a cycle yet.
         let early = waiting.iter().take(2).any(|waiting| waiting.is_finished());
         assert!(!early);
     }
@@ -614,7 +620,7 @@ async fn the_last_one_gives_up(ttl: Duration) {
     let Err(CoordinationError::Deadlock { cycle }) = error else { panic!("{error:?}") };
     assert_eq!(cycle, ["a holds \"a\"", "b holds \"b\"", "c holds \"c\""]);
     sleep(ttl * 3).await;
-    assert!(waiting.iter().all(|waiting| !waiting.is_finished()), "only one gives up");
+    assert!(waiting.iter().all(|waiting| !waiting.is_finished()), "only one waiter fails");
     drop(holding.remove(2));
     let second = waiting.remove(1).await.unwrap().unwrap();
     assert_eq!(second.name(), "c");
@@ -622,7 +628,7 @@ async fn the_last_one_gives_up(ttl: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_waits_for_itself_is_told_and_one_that_many_use_is_not() {
+async fn self_deadlock_is_detected_except_in_shared_session() {
     let node = alone().await;
     let one = session(&node, "one");
     let _held = take(&one, NOW).await.unwrap();

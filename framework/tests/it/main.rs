@@ -1,5 +1,5 @@
-//! All tests from outside of the crate, in one program: it is built once, and tests of all files run side by
-//! side.
+//! All integration tests in one binary, so that it is built once and the tests of all files run in
+//! parallel.
 
 mod clients;
 mod cluster_balance;

@@ -1,6 +1,6 @@
-//! Entities run where their shard is led: what becomes of commands when that changes.
+//! Tests of what happens to commands when shard leadership, and with it entity ownership, changes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     future::IntoFuture,
@@ -16,7 +16,7 @@ use crate::common::{
     *,
 };
 
-/// Two nodes on one journal. Nobody leads yet.
+/// Two nodes that share one journal, initially without a leader.
 struct Pair {
     group: Arc<Group>,
     views: [Arc<View>; 2],
@@ -31,7 +31,7 @@ impl Pair {
         Self { group, views, nodes }
     }
 
-    /// And the first leads.
+    /// Starts the pair and elects the first node.
     async fn led() -> Self {
         let pair = Self::start().await;
         pair.elect(0).await;
@@ -55,9 +55,9 @@ async fn start(view: &Arc<View>) -> Node {
     view.builder().register(Account::default()).start().await.unwrap()
 }
 
-/// Lets everything run that can run without time passing.
+/// Runs every task that can make progress, advancing time by only 2 ms.
 async fn settle() {
-    // Claims begin with a sleep of no length, which the clock rounds up.
+    // Claims start with a zero-length sleep, which the clock rounds up.
     tokio::time::sleep(Duration::from_millis(2)).await;
     for _ in 0..1000 {
         tokio::task::yield_now().await;
@@ -81,26 +81,34 @@ fn assert_not_owner(result: Result<i64, AskError>, of: Option<&View>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_are_refused_where_the_shard_is_not_led_and_taken_where_it_is() {
+async fn only_shard_leader_accepts_commands() {
     let pair = Pair::start().await;
     let [one, two] = &pair.nodes;
     assert_not_owner(get(one, "a").await.unwrap(), None);
     pair.elect(0).await;
     assert_eq!(add(one, "a", 5).await.unwrap().unwrap(), 5);
     assert_not_owner(add(two, "a", 1).await.unwrap(), Some(&pair.views[0]));
-    assert_eq!(two.active::<Account>().unwrap(), 0, "nothing is kept of what is refused");
+    assert_eq!(two.active::<Account>().unwrap(), 0, "a rejected command activates no entity");
     assert_eq!(two.ledger().accepted, 0);
     pair.elect(1).await;
-    assert_eq!(add(two, "a", 1).await.unwrap().unwrap(), 6, "from the same events");
+    assert_eq!(
+        add(two, "a", 1).await.unwrap().unwrap(),
+        6,
+        "the new owner recovers from the same events"
+    );
     assert_not_owner(add(one, "a", 1).await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(one.active::<Account>().unwrap(), 0, "its entities have left memory");
+    assert_eq!(one.active::<Account>().unwrap(), 0, "the old owner's entities were evicted");
     pair.elect(0).await;
-    assert_eq!(get(one, "a").await.unwrap().unwrap(), 6, "nothing is left of the first tenure");
+    assert_eq!(
+        get(one, "a").await.unwrap().unwrap(),
+        6,
+        "no state from the first ownership epoch remains"
+    );
     pair.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_repeated_at_the_next_owner_gets_the_first_reply() {
+async fn duplicate_at_next_owner_gets_original_reply() {
     let pair = Pair::led().await;
     let ask = |node: &Node| account(node, "a").ask(Add { by: 5 }).request_id(request("r"));
     assert_eq!(ask(&pair.nodes[0]).await.unwrap(), 5);
@@ -111,7 +119,7 @@ async fn a_request_that_is_repeated_at_the_next_owner_gets_the_first_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_not_begun_is_refused_and_what_is_in_flight_hears_its_outcome() {
+async fn ownership_loss_rejects_queued_commands_and_completes_in_flight_ones() {
     let pair = Pair::led().await;
     let node = pair.views[0].builder().register(few_in_flight()).start().await.unwrap();
     add(&node, "a", 1).await.unwrap().unwrap();
@@ -123,7 +131,10 @@ async fn what_was_not_begun_is_refused_and_what_is_in_flight_hears_its_outcome()
     pair.elect(1).await;
     assert_not_owner(queued.await.unwrap(), Some(&pair.views[1]));
     assert_not_owner(read.await.unwrap(), Some(&pair.views[1]));
-    assert!(!first.is_finished() && !second.is_finished(), "the journal has yet to say");
+    assert!(
+        !first.is_finished() && !second.is_finished(),
+        "the journal has not reported the outcome yet"
+    );
     pair.group.memory.release();
     assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (11, 31));
     settle().await;
@@ -138,7 +149,7 @@ fn few_in_flight() -> Account {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outcome_that_the_journal_does_not_know_is_said_to_be_unknown() {
+async fn unknown_journal_outcome_is_reported_as_unknown() {
     let pair = Pair::led().await;
     let node = &pair.nodes[0];
     add(node, "a", 1).await.unwrap().unwrap();
@@ -148,15 +159,15 @@ async fn an_outcome_that_the_journal_does_not_know_is_said_to_be_unknown() {
     let error = add(node, "a", 1).await.unwrap().unwrap_err();
     assert!(matches!(error, AskError::OutcomeUnknown { .. }), "{error}");
     assert_eq!(error.effect(), TookEffect::Unknown);
-    // The node stays the owner: the entity recovers and goes on.
+    // The node remains the owner, so the entity recovers and continues.
     pair.views[0].fail_writes(None);
     assert_eq!(add(node, "a", 1).await.unwrap().unwrap(), 2);
     pair.finish().await;
 }
 
-/// Without a bound, the entity of a deposed owner would wait for ever, and so would its callers.
+/// Without a time limit, a deposed owner's entity and its callers would wait forever.
 #[tokio::test(start_paused = true)]
-async fn an_outcome_that_the_journal_never_tells_is_unknown_after_a_while() {
+async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
     let pair = Pair::led().await;
     let node = &pair.nodes[0];
     add(node, "a", 1).await.unwrap().unwrap();
@@ -170,18 +181,18 @@ async fn an_outcome_that_the_journal_never_tells_is_unknown_after_a_while() {
     let error = one.await.unwrap().unwrap_err();
     assert!(matches!(error, AskError::OutcomeUnknown { .. }), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
-    assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 2, "and it did take effect");
+    assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 2, "the write did take effect");
     settle().await;
     assert_eq!(node.active::<Account>().unwrap(), 0);
     pair.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_the_journal_refuses_first_says_where_to_go() {
+async fn write_rejected_by_journal_names_new_leader() {
     let pair = Pair::led().await;
     let node = &pair.nodes[0];
     add(node, "a", 1).await.unwrap().unwrap();
-    // The journal knows of the new leader before the node does.
+    // The journal learns of the new leader before the node does.
     pair.views[0].cut();
     pair.elect(1).await;
     let (first, second) = (add(node, "a", 1), add(node, "a", 1));
@@ -204,12 +215,12 @@ async fn commands_wait_for_the_claim() {
     settle().await;
     assert!(!one.is_finished() && !two.is_finished());
     assert_eq!((one.await.unwrap().unwrap(), two.await.unwrap().unwrap()), (1, 0));
-    assert!(pair.views[0].claims.load(SeqCst) > 16, "each shard, and again");
+    assert!(pair.views[0].claims.load(SeqCst) > 16, "every shard was claimed, with retries");
     pair.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_wait_for_the_claim_only_so_long() {
+async fn wait_for_claim_is_bounded() {
     let pair = Pair::start().await;
     pair.views[0].fail_claims(usize::MAX);
     let node = &pair.nodes[0];
@@ -219,7 +230,7 @@ async fn commands_wait_for_the_claim_only_so_long() {
     assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
     assert_eq!(error.effect(), TookEffect::None);
     assert_eq!(begun.elapsed().as_secs(), 2);
-    // The leadership goes while others wait.
+    // Leadership is lost while a command is waiting.
     let waiting = get(node, "a");
     settle().await;
     pair.elect(1).await;
@@ -228,10 +239,10 @@ async fn commands_wait_for_the_claim_only_so_long() {
     pair.finish().await;
 }
 
-/// Cause: an owner that did not know of its successor answered from memory. Consequence: a read did
-/// not see an acknowledged write. Fix: such an answer waits for a confirmation.
+/// Cause: an owner that was unaware of its successor replied from memory. Consequence: a read
+/// missed an acknowledged write. Fix: such a reply waits for an ownership confirmation.
 #[tokio::test(start_paused = true)]
-async fn an_owner_that_is_cut_off_answers_no_reads() {
+async fn partitioned_owner_serves_no_reads() {
     let pair = Pair::led().await;
     let [old, new] = &pair.nodes;
     add(old, "a", 1).await.unwrap().unwrap();
@@ -243,11 +254,14 @@ async fn an_owner_that_is_cut_off_answers_no_reads() {
     let mismatch = account(old, "a").ask(Get {}).expected_revision(seq(7));
     let mismatch = tokio::spawn(mismatch.into_future());
     settle().await;
-    assert!(!stale.is_finished() && !mismatch.is_finished(), "it cannot know");
+    assert!(
+        !stale.is_finished() && !mismatch.is_finished(),
+        "the old owner cannot confirm its ownership"
+    );
     pair.views[0].confirm_now();
     assert_not_owner(stale.await.unwrap(), Some(&pair.views[1]));
     assert_not_owner(mismatch.await.unwrap(), Some(&pair.views[1]));
-    // Nor does it hand out its own entity's history as if it were all.
+    // Nor does it return its local history as if it were complete.
     pair.views[0].heal();
     settle().await;
     let error = account(old, "a").history(seq(1), 10).await.err().unwrap();
@@ -257,10 +271,10 @@ async fn an_owner_that_is_cut_off_answers_no_reads() {
     pair.finish().await;
 }
 
-/// The node leads again and has not noticed that it did not meanwhile: what it has in memory is from
-/// before.
+/// The node leads again without having noticed that it lost leadership, so its in-memory state is
+/// stale.
 #[tokio::test(start_paused = true)]
-async fn an_owner_that_lost_and_won_its_shard_unawares_answers_with_what_was_written_between() {
+async fn owner_that_unknowingly_regained_shard_sees_intervening_writes() {
     let pair = Pair::led().await;
     let [old, new] = &pair.nodes;
     add(old, "a", 1).await.unwrap().unwrap();
@@ -272,7 +286,7 @@ async fn an_owner_that_lost_and_won_its_shard_unawares_answers_with_what_was_wri
     settle().await;
     assert!(!read.is_finished());
     pair.views[0].confirm_now();
-    // Its epoch is not in force: refused, and the shard is claimed anew.
+    // Its epoch is stale, so the read is rejected and the shard is claimed again.
     assert_not_owner(read.await.unwrap(), None);
     tokio::time::sleep(Duration::from_millis(50)).await;
     let read = get(old, "a");
@@ -294,11 +308,15 @@ async fn reads_of_a_shard_share_their_confirmations() {
     for key in &keys {
         add(node, key, 1).await.unwrap().unwrap();
     }
-    assert_eq!(pair.views[0].confirms.load(SeqCst), 0, "writes need none");
+    assert_eq!(pair.views[0].confirms.load(SeqCst), 0, "writes need no confirmation");
     pair.views[0].cut();
     let reads: Vec<_> = (0..100).map(|n| get(node, &keys[n % keys.len()])).collect();
     settle().await;
-    assert_eq!(pair.views[0].confirms.load(SeqCst), 1, "the others wait for the next");
+    assert_eq!(
+        pair.views[0].confirms.load(SeqCst),
+        1,
+        "the other reads wait for the next confirmation"
+    );
     assert!(reads.iter().all(|read| !read.is_finished()));
     pair.views[0].heal();
     for read in reads {
@@ -308,9 +326,9 @@ async fn reads_of_a_shard_share_their_confirmations() {
     pair.finish().await;
 }
 
-/// A confirmation that began before the read came does not vouch for it.
+/// A confirmation that started before the read arrived does not cover it.
 #[tokio::test(start_paused = true)]
-async fn a_read_waits_for_a_confirmation_that_begins_after_it() {
+async fn read_waits_for_confirmation_started_after_it() {
     let pair = Pair::led().await;
     let node = &pair.nodes[0];
     add(node, "a", 1).await.unwrap().unwrap();
@@ -329,10 +347,11 @@ async fn a_read_waits_for_a_confirmation_that_begins_after_it() {
     pair.finish().await;
 }
 
-/// Cause: each read had the journal's engine asked, also where the journal knew that nobody else had written.
-/// Consequence: in a cluster most of a read's time was spent on that. Fix: the journal says at once what it knows.
+/// Cause: every read queried the journal's Raft engine, even if the journal already knew that no
+/// other node had written. Consequence: in a cluster, this took most of a read's time. Fix: the
+/// journal reports what it knows synchronously.
 #[tokio::test(start_paused = true)]
-async fn a_read_waits_for_no_confirmation_where_the_journal_is_sure() {
+async fn read_skips_confirmation_if_journal_has_confirmed_ownership() {
     let pair = Pair::led().await;
     let (node, view) = (&pair.nodes[0], &pair.views[0]);
     add(node, "a", 1).await.unwrap().unwrap();
@@ -342,15 +361,15 @@ async fn a_read_waits_for_no_confirmation_where_the_journal_is_sure() {
     assert!(!earlier.is_finished());
     view.sure.store(true, SeqCst);
     assert_eq!(get(node, "a").await.unwrap().unwrap(), 1);
-    assert_eq!(earlier.await.unwrap().unwrap(), 1, "it came before that, too");
+    assert_eq!(earlier.await.unwrap().unwrap(), 1, "the earlier read is covered too");
     assert_eq!(view.confirms.load(SeqCst), 1);
     view.heal();
     pair.finish().await;
 }
 
-/// On one node nothing is ever confirmed.
+/// A single node never needs a confirmation.
 #[tokio::test(start_paused = true)]
-async fn where_the_owner_never_changes_reads_are_free() {
+async fn reads_need_no_confirmation_if_owner_never_changes() {
     let group = Group::new();
     let view = View::new(&group, 1);
     view.own_for_ever();
@@ -362,9 +381,9 @@ async fn where_the_owner_never_changes_reads_are_free() {
     finish(node).await;
 }
 
-/// A quarantine ends with the tenure: another owner may have mended the cause.
+/// Stashed commands and timers end with the ownership epoch.
 #[tokio::test(start_paused = true)]
-async fn nothing_of_a_tenure_outlives_it() {
+async fn in_memory_state_does_not_outlive_ownership_epoch() {
     let pair = Pair::led().await;
     let node = &pair.nodes[0];
     account(node, "a").ask(PanicInApply {}).await.unwrap_err();
@@ -380,7 +399,7 @@ async fn nothing_of_a_tenure_outlives_it() {
     pair.finish().await;
 }
 
-/// Numbers that follow from a seed.
+/// A deterministic pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -391,15 +410,16 @@ impl Dice {
     }
 }
 
-/// What a client of one account knows: it has at most this, and at least that.
+/// A client's counts for one account, which give lower and upper bounds on its total.
 #[derive(Default)]
 struct Known {
     acknowledged: i64,
     unknown: i64,
 }
 
-/// Many callers, and elections, cuts and held commits among them: nothing that was acknowledged is
-/// lost, no read misses what was acknowledged before it, and every command is accounted for.
+/// Runs many callers through random elections, partitions and held commits. No acknowledged write
+/// may be lost, no read may miss a write acknowledged before it, and every command must be
+/// accounted for.
 #[tokio::test(start_paused = true)]
 async fn random_elections() {
     for seed in 0..300 {

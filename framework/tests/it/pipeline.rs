@@ -1,6 +1,7 @@
-//! The speculative pipeline: many commands under way at once, and what happens when one is refused.
+//! Tests of the speculative pipeline: many commands in flight at once, and the effect of a rejected
+//! batch.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{future::IntoFuture, time::Duration};
 
@@ -14,7 +15,7 @@ fn full() -> JournalError {
     JournalError::DiskFull { message: "planted".into() }
 }
 
-/// Lets everything run that can run without time passing.
+/// Runs every task that can make progress without advancing time.
 async fn settle() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
@@ -22,7 +23,7 @@ async fn settle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_callers_of_one_entity_share_the_wait() {
+async fn commands_to_one_entity_are_pipelined() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -36,17 +37,17 @@ async fn many_callers_of_one_entity_share_the_wait() {
         .collect();
     settle().await;
     assert_eq!(world.journal.held(), 256, "all are submitted before the first commit");
-    assert!(asks.iter().all(|ask| !ask.is_finished()), "and none is answered");
+    assert!(asks.iter().all(|ask| !ask.is_finished()), "no reply is sent before the commit");
     world.journal.release();
     for (n, ask) in (1..).zip(asks) {
-        assert_eq!(ask.await.unwrap().unwrap(), n, "each sees those before it");
+        assert_eq!(ask.await.unwrap().unwrap(), n, "each command sees the preceding ones");
     }
     assert_eq!(one.ask(Revision {}).await.unwrap(), 256);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_flight_is_bounded() {
+async fn in_flight_batches_are_bounded() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().max_in_flight(10)).await;
     let one = account(&node, "one");
@@ -65,7 +66,7 @@ async fn what_is_in_flight_is_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_of_uncommitted_state_waits_for_the_commit() {
+async fn read_of_uncommitted_state_waits_for_commit() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -81,7 +82,7 @@ async fn a_read_of_uncommitted_state_waits_for_the_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_append_takes_everything_uncommitted_with_it() {
+async fn rejected_append_aborts_all_uncommitted_commands() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().max_in_flight(3)).await;
     let one = account(&node, "one");
@@ -91,7 +92,7 @@ async fn a_refused_append_takes_everything_uncommitted_with_it() {
     let (first, second) = (add(1), add(2));
     let read = tokio::spawn(one.ask(Get {}).into_future());
     let third = add(3);
-    // The three batches above are all that may be under way: these wait in the mailbox.
+    // The three batches above reach the in-flight limit, so these commands wait in the mailbox.
     let (fourth, fifth) = (add(10), add(20));
     settle().await;
     assert_eq!(world.journal.held(), 3);
@@ -105,17 +106,22 @@ async fn a_refused_append_takes_everything_uncommitted_with_it() {
         assert!(matches!(&error, AskError::Aborted { .. }), "{error}");
         assert_eq!(error.effect(), TookEffect::None);
     }
-    assert_eq!(fourth.await.unwrap().unwrap(), 110, "the next incarnation goes on with the queue");
+    assert_eq!(
+        fourth.await.unwrap().unwrap(),
+        110,
+        "the next incarnation continues with the queue"
+    );
     assert_eq!(fifth.await.unwrap().unwrap(), 130);
     assert_eq!(one.ask(Revision {}).await.unwrap(), 3);
     finish(node).await;
 }
 
-/// Cause: each write on a full disk ended the entity's incarnation, and the next one came later each time. Consequence:
-/// of an entity that is written to, most reads came to nothing, and most writers heard that their time was over. Fix:
-/// such a write is refused before it changes anything, and the entity goes on.
+/// Cause: every write on a full disk ended the entity's incarnation, and the restart backoff grew
+/// each time. Consequence: on an entity that received writes, most reads failed and most writers
+/// got timeouts. Fix: such a write is rejected before it changes anything, and the entity keeps
+/// running.
 #[tokio::test(start_paused = true)]
-async fn on_a_full_disk_reads_go_on_and_writers_hear_why_not() {
+async fn full_disk_rejects_writes_but_serves_reads() {
     let world = World::new();
     let node = world.start().await;
     let one = account(&node, "one");
@@ -131,7 +137,7 @@ async fn on_a_full_disk_reads_go_on_and_writers_hear_why_not() {
             assert!(matches!(error, AskError::Journal(JournalError::DiskFull { .. })), "{error}");
         }
     }
-    assert!(begun.elapsed() < Duration::from_millis(50), "nobody waited for another incarnation");
+    assert!(begun.elapsed() < Duration::from_millis(50), "no command waited for a restart");
     world.journal.set_full(false);
     assert_eq!(one.ask(Add { by: 1 }).await.unwrap(), 2);
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2);
@@ -139,7 +145,7 @@ async fn on_a_full_disk_reads_go_on_and_writers_hear_why_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_fails_stops_the_node() {
+async fn log_failure_stops_the_node() {
     let world = World::new();
     let node = world.start().await;
     let (one, two) = (account(&node, "one"), account(&node, "two"));
@@ -153,13 +159,13 @@ async fn a_log_that_fails_stops_the_node() {
     assert_eq!(error.effect(), TookEffect::None);
     finish(node).await;
 
-    // What was written before the acknowledgement was lost is there.
+    // The write whose acknowledgement was lost is not still held by the journal.
     let counts = world.journal.held();
     assert_eq!(counts, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_owner_of_the_shard_fences_this_node() {
+async fn newer_shard_owner_fences_this_node() {
     let world = World::new();
     let old = world.start().await;
     account(&old, "one").ask(Add { by: 1 }).await.unwrap();

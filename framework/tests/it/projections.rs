@@ -1,6 +1,7 @@
-//! Projections: which events they are given, where they go on, and what is refused.
+//! Tests of projections: which events they receive, where they resume, and which configurations are
+//! rejected.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     collections::BTreeMap,
@@ -20,19 +21,20 @@ use crate::common::{
     *,
 };
 
-/// Less than a worker waits until it has on record how far it is, and more.
+/// Delays that are shorter and longer, respectively, than a worker waits before persisting its
+/// cursor.
 const SOON: Duration = Duration::from_millis(50);
 const LATER: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Model {
-    /// What it was given: whose, and how much.
+    /// The entity keys and amounts received.
     seen: Vec<(String, i64)>,
-    /// Where it keeps how far it is.
+    /// The cursors, if the read model stores them itself.
     positions: Option<BTreeMap<ShardId, Position>>,
-    /// It fails where it is given this amount, once.
+    /// Fails once on receiving this amount.
     fails_at: Option<i64>,
-    /// By a panic.
+    /// Whether that failure is a panic.
     panics: bool,
     chunks: usize,
 }
@@ -72,15 +74,15 @@ impl Projection for Added {
             if model.fails_at.take_if(|at| *at == by).is_some() {
                 let panics = model.panics;
                 drop(model);
-                assert!(!panics, "as it was told to");
-                return Err("the read model is away".into());
+                assert!(!panics, "injected panic");
+                return Err("the read model is unavailable".into());
             }
             seen.push((one.key, by));
         }
         if let Some(positions) = &mut model.positions {
             let stored = positions.entry(worker.shard()).or_default();
             if *stored != chunk.after {
-                return Err("these events do not follow those that are stored".into());
+                return Err("these events do not follow the stored position".into());
             }
             *stored = chunk.through;
         }
@@ -101,7 +103,7 @@ async fn add(node: &Node, key: &str, by: i64) {
     sleep(SOON).await;
 }
 
-/// Writes events while no node runs.
+/// Writes events while no node is running.
 async fn write(world: &World, kind: &str, key: &str, events: Vec<NewEvent>) {
     let entity = EntityId::new(kind, key).unwrap();
     let epoch = world.journal.claim(entity.shard(world.journal.shards())).await.unwrap();
@@ -112,7 +114,7 @@ async fn write(world: &World, kind: &str, key: &str, events: Vec<NewEvent>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_given_the_events_of_its_kind_in_order_from_the_first_on() {
+async fn projection_receives_all_events_of_its_kind_in_order() {
     let (world, added) = (World::new(), Added::default());
     let keys = ["a", "b", "c", "d", "e"];
     let before = world.start().await;
@@ -123,7 +125,7 @@ async fn it_is_given_the_events_of_its_kind_in_order_from_the_first_on() {
     write(&world, "other", "a", vec![NewEvent::new("unknown", 1, "?")]).await;
     let node = added.start(&world).await;
     for key in keys {
-        // The delivery is an event of the framework in the account's stream.
+        // The delivery is a framework event in the account's stream.
         account(&node, key).ask(DeliverWhen { key: "z".into() }).await.unwrap();
         add(&node, key, 3).await;
     }
@@ -132,7 +134,7 @@ async fn it_is_given_the_events_of_its_kind_in_order_from_the_first_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_crash_only_what_was_not_on_record_comes_again() {
+async fn only_events_after_persisted_cursor_are_redelivered_after_crash() {
     for (added, seen) in
         [(Added::default(), &[1, 2, 2, 3][..]), (Added::with_positions(), &[1, 2, 3])]
     {
@@ -150,7 +152,7 @@ async fn after_a_crash_only_what_was_not_on_record_comes_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_it_failed_at_comes_again_and_nothing_before() {
+async fn failed_chunk_is_retried_without_earlier_events() {
     for panics in [false, true] {
         let added = Added::default();
         *added.model() = Model { fails_at: Some(2), panics, ..Model::default() };
@@ -165,7 +167,7 @@ async fn what_it_failed_at_comes_again_and_nothing_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_model_that_was_emptied_is_built_anew() {
+async fn emptied_read_model_is_rebuilt() {
     let added = Added::with_positions();
     let node = added.start(&World::new()).await;
     add(&node, "a", 1).await;
@@ -178,7 +180,7 @@ async fn a_read_model_that_was_emptied_is_built_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_goes_on_at_the_next_owner() {
+async fn projection_resumes_on_next_owner() {
     let (group, added) = (Group::new(), [Added::default(), Added::default()]);
     let views = [View::new(&group, 1), View::new(&group, 2)];
     let mut nodes = Vec::new();
@@ -199,23 +201,23 @@ async fn it_goes_on_at_the_next_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_passes_events_of_other_kinds_and_comes_to_rest() {
+async fn projection_skips_other_kinds_and_becomes_idle() {
     let (world, added) = (World::new(), Added::default());
     for _ in 0..11 {
         write(&world, "other", "a", vec![NewEvent::new("unknown", 1, ""); 1000]).await;
     }
     let node = added.start(&world).await;
     sleep(30 * LATER).await;
-    assert_eq!(added.model().chunks, 1, "its own cursor's events do not move it");
+    assert_eq!(added.model().chunks, 1, "the cursor's own events do not trigger another chunk");
     node.kill().await;
     let node = added.start(&world).await;
     sleep(LATER).await;
-    assert_eq!(added.model().chunks, 1, "what it has passed is not read again");
+    assert_eq!(added.model().chunks, 1, "skipped events are not read again");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_it_cannot_read_is_never_passed() {
+async fn undecodable_event_is_never_skipped() {
     let (world, added) = (World::new(), Added::with_positions());
     write(&world, "account", "a", vec![NewEvent::new("OfANewerRelease", 1, "")]).await;
     write(&world, "account", "a", vec![NewEvent::new("Added", 1, vec![2])]).await;
@@ -226,7 +228,7 @@ async fn an_event_that_it_cannot_read_is_never_passed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_would_miss_events_is_refused() {
+async fn projection_that_would_miss_events_is_rejected() {
     let node = || World::new().builder().projection(Added::default());
     let alone = node().start().await.err();
     assert!(matches!(alone, Some(NodeError::ProjectionWithoutKind { kind: "account", .. })));

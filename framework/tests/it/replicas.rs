@@ -1,6 +1,6 @@
-//! Snapshots on several nodes, and which events may then be deleted.
+//! Tests of snapshot replication and the event deletion that depends on it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::common::{
     *,
 };
 
-/// Three nodes on one journal, of which the first leads.
+/// Three nodes that share one journal. The first is the leader.
 struct Three {
     group: Arc<Group>,
     wires: Arc<Wires>,
@@ -77,30 +77,35 @@ impl Three {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_follow_to_the_others() {
+async fn snapshots_replicate_to_other_nodes() {
     let three = Three::start().await;
     three.add(0, 12).await;
     for node in 0..3 {
         assert_eq!(three.newest(node).await, Some(10), "node {node}");
     }
-    assert_eq!(three.deleted_to().await, 5, "below the older of the two that are kept");
+    assert_eq!(
+        three.deleted_to().await,
+        5,
+        "events are deleted up to the older of the two kept snapshots"
+    );
     three.elect(1).await;
     three.add(1, 1).await;
     assert_eq!(account(&three.nodes[1], "a").ask(Get {}).await.unwrap(), 13);
     three.finish().await;
 }
 
-/// Cause: events were deleted when the snapshot was on this node alone. Consequence: the entity was
-/// lost with the node, though the others had its log. Fix: a quorum keeps the snapshot first.
+/// Cause: events were deleted while the snapshot existed on this node only. Consequence: the entity
+/// was lost with the node, although the others had its log. Fix: a quorum must store the snapshot
+/// first.
 #[tokio::test(start_paused = true)]
-async fn events_stay_until_a_quorum_has_the_snapshot() {
+async fn events_are_kept_until_quorum_has_snapshot() {
     let three = Three::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, two);
     three.wires.cut(one, third);
     three.add(0, 12).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(three.newest(0).await, Some(5), "no other is taken while one is under way");
+    assert_eq!(three.newest(0).await, Some(5), "no new snapshot is taken while one is replicating");
     assert_eq!((three.newest(1).await, three.deleted_to().await), (None, 0));
     three.wires.heal();
     three.add(0, 5).await;
@@ -109,10 +114,11 @@ async fn events_stay_until_a_quorum_has_the_snapshot() {
     three.finish().await;
 }
 
-/// Cause: a snapshot that came from another node was saved first, and read from there. Consequence: a node whose own
-/// store took nothing led shards and could not serve their entities. Fix: its state is taken as it comes.
+/// Cause: a snapshot fetched from another node was saved first and then read back. Consequence: a
+/// node whose own store rejected writes led shards but could not serve their entities. Fix: the
+/// fetched state is used directly.
 #[tokio::test(start_paused = true)]
-async fn an_owner_whose_store_has_failed_goes_on_with_another_ones_snapshot() {
+async fn owner_with_failed_store_recovers_from_peer_snapshot() {
     let three = Three::start().await;
     three.views[2].snapshots.shutdown().await;
     three.add(0, 12).await;
@@ -123,9 +129,9 @@ async fn an_owner_whose_store_has_failed_goes_on_with_another_ones_snapshot() {
     three.finish().await;
 }
 
-/// The quorum's word counts, not the number of its words.
+/// Deletion depends on which snapshots the quorum holds, not on how many acknowledgements arrive.
 #[tokio::test(start_paused = true)]
-async fn events_stay_that_an_older_snapshot_on_a_replica_needs() {
+async fn events_needed_by_older_replica_snapshot_are_kept() {
     let three = Three::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, third);
@@ -135,26 +141,27 @@ async fn events_stay_that_an_older_snapshot_on_a_replica_needs() {
     three.add(0, 5).await;
     assert_eq!(three.newest(0).await, Some(10));
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(three.deleted_to().await, 5, "as far as the first one allowed");
+    assert_eq!(three.deleted_to().await, 5, "events are deleted only up to the first snapshot");
     three.wires.heal();
     three.wires.cut(one, third);
     three.add(0, 5).await;
-    // Here 10 and 15 are kept, on the second node 5 and 15.
+    // This node keeps snapshots 10 and 15, and the second node keeps 5 and 15.
     assert_eq!((three.newest(0).await, three.newest(1).await), (Some(15), Some(15)));
     assert_eq!(three.deleted_to().await, 5);
     three.finish().await;
 }
 
-/// Cause: a voter that missed a snapshot became the owner when the events below it were deleted.
-/// Consequence: the entity was quarantined though two nodes had all of it. Fix: it asks them.
+/// Cause: a voter that had missed a snapshot became the owner after the events below it were
+/// deleted. Consequence: the entity was quarantined although two nodes had its full state. Fix: the
+/// owner fetches the snapshot from them.
 #[tokio::test(start_paused = true)]
-async fn an_owner_that_lacks_the_snapshot_gets_it_from_another() {
+async fn owner_fetches_missing_snapshot_from_peer() {
     let three = Three::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, third);
     three.add(0, 12).await;
     assert_eq!((three.newest(2).await, three.deleted_to().await), (None, 5));
-    // With nobody to ask it waits, for it cannot know.
+    // With no reachable peer it waits, because it cannot determine whether a snapshot exists.
     three.wires.cut(two, third);
     three.elect(2).await;
     let asked = account(&three.nodes[2], "a").ask(Get {}).timeout(Duration::from_secs(20)).await;
@@ -168,7 +175,7 @@ async fn an_owner_that_lacks_the_snapshot_gets_it_from_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_of_which_nobody_has_a_snapshot_is_quarantined() {
+async fn entity_without_snapshot_on_any_node_is_quarantined() {
     let three = Three::start().await;
     three.add(0, 12).await;
     let id = account(&three.nodes[0], "a").id().clone();
@@ -178,7 +185,7 @@ async fn an_entity_of_which_nobody_has_a_snapshot_is_quarantined() {
     three.elect(1).await;
     let error = account(&three.nodes[1], "a").ask(Get {}).await.unwrap_err();
     assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
-    // An older one does not help.
+    // A snapshot older than the deleted events does not help.
     let old = Snapshot {
         entity: id,
         seq: seq(3),

@@ -1,6 +1,6 @@
-//! Commands find their entity from any node of a cluster.
+//! Tests that commands are routed to their entity from any node of a cluster.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::common::{
     *,
 };
 
-/// Three nodes on one journal, with wires between them. Nobody leads yet.
+/// Three connected nodes that share one journal, initially without a leader.
 struct Three {
     group: Arc<Group>,
     wires: Arc<Wires>,
@@ -38,7 +38,7 @@ impl Three {
         Self { group, wires, views, nodes }
     }
 
-    /// And the first leads.
+    /// Starts the nodes and elects the first.
     async fn led() -> Self {
         let three = Self::start().await;
         three.elect(0).await;
@@ -62,13 +62,17 @@ impl Three {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_node_takes_commands_for_every_entity() {
+async fn every_node_accepts_commands_for_every_entity() {
     let three = Three::led().await;
     for (node, total) in [(0, 1), (1, 2), (2, 3)] {
         assert_eq!(three.add(node, 1).await.unwrap().unwrap(), total);
     }
     assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 3);
-    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 0, "it runs where its shard is led");
+    assert_eq!(
+        three.nodes[1].active::<Account>().unwrap(),
+        0,
+        "the entity runs on its shard's leader"
+    );
     account(&three.nodes[1], "a").tell(Add { by: 4 }).unwrap();
     tokio::time::sleep(Duration::from_millis(5)).await;
     assert_eq!(account(&three.nodes[0], "a").ask(Get {}).await.unwrap(), 7);
@@ -76,7 +80,7 @@ async fn every_node_takes_commands_for_every_entity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_come_back_as_they_are() {
+async fn remote_errors_are_returned_unchanged() {
     let three = Three::led().await;
     let away = account(&three.nodes[1], "a");
     let error = away.ask(Add { by: 1 }).expected_revision(seq(5)).await.unwrap_err();
@@ -106,9 +110,9 @@ async fn commands_follow_the_shard_when_it_moves() {
     three.finish().await;
 }
 
-/// A node that was cut off from the journal still believes in the old leader, and is put right by it.
+/// A node that was cut off from the journal still routes to the old leader, which redirects it.
 #[tokio::test(start_paused = true)]
-async fn a_node_with_an_old_belief_is_put_right() {
+async fn node_with_stale_leader_is_redirected() {
     let three = Three::led().await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
     three.views[2].cut();
@@ -119,13 +123,13 @@ async fn a_node_with_an_old_belief_is_put_right() {
     three.finish().await;
 }
 
-/// Cause: a node read a command before it looked whose shard it was for. Consequence: during an upgrade, who
-/// believed that an older node led the shard heard that nobody knows the command, and its owner was never
-/// asked. Fix: it looks first.
+/// Cause: a node decoded a command before checking who owns its shard. Consequence: during an
+/// upgrade, a sender that believed an older node led the shard got an unknown-command error, and
+/// the real owner was never tried. Fix: ownership is checked first.
 #[tokio::test(start_paused = true)]
-async fn an_older_node_with_another_ones_shard_says_whose_it_is() {
+async fn older_node_redirects_unknown_command_to_owner() {
     let three = Three::start().await;
-    // It knows no accounts yet.
+    // This node does not know the account kind yet.
     let older = View::new(&three.group, 4);
     let builder = older.builder().replicas(three.wires.end(older.me), |_| [].into());
     let node = builder.start().await.unwrap();
@@ -141,12 +145,12 @@ async fn an_older_node_with_another_ones_shard_says_whose_it_is() {
     three.finish().await;
 }
 
-/// Cause: who had failed to answer was believed in again after the next one was asked. Where a node
-/// believes in a leader that is gone, and so does the first of the others, these two were asked in turn
-/// for ever. Consequence: commands failed at this node, while one that knew the leader was never asked.
-/// Fix: nobody is asked twice before everybody was asked once.
+/// Cause: a node that had failed to respond was trusted again after the next one was tried. If a
+/// node and its first peer both believed in a dead leader, that leader and that peer were tried
+/// alternately forever. Consequence: commands failed on this node, and a node that knew the real
+/// leader was never tried. Fix: no node is tried twice before all have been tried once.
 #[tokio::test(start_paused = true)]
-async fn a_leader_is_found_past_those_that_believe_in_one_that_is_gone() {
+async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
     let three = Three::start().await;
     let gone = View::new(&three.group, 9);
     three.views.iter().for_each(|view| three.wires.cut(view.me, gone.me));
@@ -159,9 +163,10 @@ async fn a_leader_is_found_past_those_that_believe_in_one_that_is_gone() {
     three.finish().await;
 }
 
-/// On whichever node: from its own replica, without a word to the leader, and never more than a look.
+/// A stale read runs on any node, uses the local replica without contacting the leader, and must be
+/// read-only.
 #[tokio::test(start_paused = true)]
-async fn a_replica_answers_reads_that_may_be_stale() {
+async fn replica_serves_stale_reads() {
     let three = Three::led().await;
     assert_eq!(three.add(0, 2).await.unwrap().unwrap(), 2);
     let away = account(&three.nodes[1], "a");
@@ -174,12 +179,12 @@ async fn a_replica_answers_reads_that_may_be_stale() {
     assert_eq!(error.effect(), TookEffect::None);
     let error = away.ask(Panic {}).stale().await.unwrap_err();
     assert!(matches!(error, AskError::Crashed { .. }), "{error}");
-    // It follows the log: only what is new is read.
+    // The replica state follows the log, reading only new events.
     assert_eq!(three.add(0, 3).await.unwrap().unwrap(), 5);
     let Stale { reply, revision } = away.ask(Get {}).stale().await.unwrap();
     assert_eq!((reply, revision), (5, seq(2)));
-    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 0, "nothing runs here");
-    // And it is what the entity goes on from, where its shard comes here.
+    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 0, "no entity is active on this node");
+    // If the shard moves here, the entity continues from that state.
     three.views[1].heal();
     three.wires.heal();
     three.elect(1).await;
@@ -203,7 +208,7 @@ async fn lease_reads_need_no_confirmation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_wait_for_a_leader_within_their_time() {
+async fn commands_wait_for_leader_until_their_deadline() {
     let three = Three::start().await;
     let waiting = three.add(2, 1);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -222,11 +227,11 @@ async fn commands_wait_for_a_leader_within_their_time() {
     three.finish().await;
 }
 
-/// Cause: what became of an answer to another node was not known, and it counted as heard. Consequence: where
-/// callers gave up before they were answered, a cluster's counts showed it for one caller in three. Fix: a caller
-/// whose time is over is gone.
+/// Cause: the fate of a reply to another node was unknown, and it counted as delivered.
+/// Consequence: if callers timed out before their replies, the cluster's counters showed only one
+/// in three of them. Fix: a caller whose deadline has passed counts as no longer waiting.
 #[tokio::test(start_paused = true)]
-async fn answers_that_come_too_late_are_counted_wherever_the_caller_is() {
+async fn late_replies_are_counted_for_local_and_remote_callers() {
     let three = Three::led().await;
     let dead_lettered = || three.nodes[0].ledger().dead_lettered;
     let before = dead_lettered();
@@ -245,15 +250,15 @@ async fn answers_that_come_too_late_are_counted_wherever_the_caller_is() {
     three.finish().await;
 }
 
-/// Cause: some questions about an entity were answered only by the node that runs it, or that has a replica.
-/// Consequence: elsewhere a history failed after the caller's whole time, and the end of a quarantine said
-/// that there was none. Fix: they find their way as commands do.
+/// Cause: some queries about an entity were served only by the node that runs it or has a replica.
+/// Consequence: on other nodes, reading the history failed after the caller's full timeout, and
+/// clearing a quarantine reported that there was none. Fix: these queries are routed like commands.
 #[tokio::test(start_paused = true)]
-async fn what_operators_ask_of_an_entity_may_be_asked_of_any_node() {
+async fn operator_queries_work_from_any_node() {
     let three = Three::led().await;
     let (owner, away) = (account(&three.nodes[0], "a"), account(&three.nodes[2], "a"));
     three.views[2].leave();
-    // They are read in several pieces.
+    // Enough events that the history is read in several pages.
     let many = AddMany { each: vec![1; 600] };
     away.ask(many).request_id(request("r")).await.unwrap().unwrap();
     assert_eq!(away.ask(Add { by: 1 }).await.unwrap(), 601);
@@ -297,9 +302,9 @@ async fn any_node_lists_entities() {
     three.finish().await;
 }
 
-/// What was written and never answered is not written twice: the repeat carries the request id.
+/// A write whose reply was lost is not repeated, because the retry carries the request ID.
 #[tokio::test(start_paused = true)]
-async fn a_retry_with_a_request_id_takes_effect_once() {
+async fn retry_with_request_id_takes_effect_once() {
     let three = Three::led().await;
     three.views[0].mute_writes();
     let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
@@ -312,10 +317,11 @@ async fn a_retry_with_a_request_id_takes_effect_once() {
     three.finish().await;
 }
 
-/// Cause: a command that wrote no event was not remembered. Consequence: a repeat, as after an answer that
-/// was lost, had its side effects and timers again. Fix: its entity knows it as long as it is in memory.
+/// Cause: a command that wrote no events was not remembered. Consequence: a retry, for example
+/// after a lost reply, ran its side effects and timers again. Fix: the entity remembers it while it
+/// is in memory.
 #[tokio::test(start_paused = true)]
-async fn a_retry_of_what_writes_nothing_has_its_timers_once() {
+async fn retry_of_eventless_command_sets_timers_once() {
     let three = Three::led().await;
     let away = account(&three.nodes[2], "a");
     for _ in 0..2 {
@@ -328,7 +334,7 @@ async fn a_retry_of_what_writes_nothing_has_its_timers_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_request_id_the_caller_hears_that_it_is_not_known() {
+async fn lost_reply_without_request_id_has_unknown_outcome() {
     let three = Three::led().await;
     three.views[0].mute_writes();
     let ask = three.add(2, 5);
@@ -339,10 +345,11 @@ async fn without_a_request_id_the_caller_hears_that_it_is_not_known() {
     three.finish().await;
 }
 
-/// Cause: a request id alone made a command one that may be repeated. Consequence: where its entity remembers
-/// no requests, it was carried out twice after its answer was lost. Fix: then it is as one without an id.
+/// Cause: a request ID alone made a command retryable. Consequence: if the entity had deduplication
+/// disabled, the command ran twice after its reply was lost. Fix: in that case it is treated like a
+/// command without an ID.
 #[tokio::test(start_paused = true)]
-async fn a_request_id_is_of_no_use_where_none_is_remembered() {
+async fn request_id_does_not_enable_retries_without_deduplication() {
     let three = Three::start_with(EntitySettings::default().dedup_count(0)).await;
     three.elect(0).await;
     three.views[0].mute_writes();
@@ -356,11 +363,11 @@ async fn a_request_id_is_of_no_use_where_none_is_remembered() {
     three.finish().await;
 }
 
-/// Cause: a node that shut down told its callers so, whatever had become of their commands elsewhere.
-/// Consequence: they were told that nothing had happened, where a write may have been committed. Fix:
-/// what a try may have done is looked at first.
+/// Cause: a node that shut down reported only the shutdown to its callers, regardless of what had
+/// happened to their commands on other nodes. Consequence: the error claimed no effect although a
+/// write may have committed. Fix: the possible effect of earlier attempts is checked first.
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_does_not_hide_that_a_command_may_have_been_carried_out() {
+async fn shutdown_does_not_hide_unknown_outcome() {
     let three = Three::led().await;
     three.views[0].mute_writes();
     let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
@@ -375,11 +382,11 @@ async fn a_shutdown_does_not_hide_that_a_command_may_have_been_carried_out() {
     three.finish().await;
 }
 
-/// Cause: a command went to the leader and nowhere else, and a leader that the others reach stays.
-/// Consequence: where the line between two nodes was cut, one of them failed every command for what the other
-/// led, for as long as that lasted. Fix: a node that reaches both passes them on.
+/// Cause: a command was sent only to the leader, and a leader that the other nodes can reach stays
+/// in office. Consequence: while the link between two nodes was down, one of them failed every
+/// command for shards that the other led. Fix: a node that can reach both relays the commands.
 #[tokio::test(start_paused = true)]
-async fn a_third_node_passes_commands_on_where_a_wire_is_cut() {
+async fn third_node_relays_commands_around_broken_link() {
     let three = Three::led().await;
     three.wires.cut(three.views[0].me, three.views[2].me);
     let away = account(&three.nodes[2], "a");
@@ -389,14 +396,18 @@ async fn a_third_node_passes_commands_on_where_a_wire_is_cut() {
     }
     let error = away.ask(Add { by: 1 }).expected_revision(seq(7)).await.unwrap_err();
     assert!(matches!(error, AskError::RevisionMismatch { .. }), "{error}");
-    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 0, "it runs where its shard is led");
+    assert_eq!(
+        three.nodes[1].active::<Account>().unwrap(),
+        0,
+        "the entity runs on its shard's leader"
+    );
     three.wires.heal();
     three.finish().await;
 }
 
-/// A leader that nobody reaches is not the end: there may soon be another one.
+/// An unreachable leader is not a final error, because there may soon be a new one.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_is_waited_out() {
+async fn command_waits_while_leader_is_unreachable() {
     let three = Three::led().await;
     let [one, second, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, second);
@@ -410,7 +421,7 @@ async fn a_leader_that_is_cut_off_is_waited_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_is_waited_out() {
+async fn command_waits_for_successor_of_shut_down_leader() {
     let three = Three::led().await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
     three.nodes[0].shutdown().await;
@@ -421,11 +432,11 @@ async fn a_node_that_shuts_down_is_waited_out() {
     three.finish().await;
 }
 
-/// Cause: each command that nobody waits for was sent by a task of its own, and tokio runs the newest first.
-/// Consequence: commands that a node sent one after the other came to another node in the wrong order. Fix:
-/// they are sent where they are told.
+/// Cause: each fire-and-forget command was sent by its own task, and Tokio runs the newest task
+/// first. Consequence: commands sent in sequence arrived at another node out of order. Fix: they
+/// are sent directly from `tell`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn commands_that_nobody_waits_for_keep_their_order() {
+async fn fire_and_forget_commands_keep_their_order() {
     let three = Three::led().await;
     let one = account(&three.nodes[1], "a");
     let telling = async move { (1..=3).for_each(|by| one.tell(Add { by }).unwrap()) };
@@ -441,16 +452,17 @@ async fn commands_that_nobody_waits_for_keep_their_order() {
     three.finish().await;
 }
 
-/// Cause: a node listened for commands only once its snapshots were open, which takes seconds for each GB, though it
-/// could be the leader of shards by then. Consequence: commands that came before were lost, and their callers waited
-/// for their whole time. Fix: it listens first, and says that it runs nothing yet.
+/// Cause: a node listened for commands only after opening its snapshot store, which takes seconds
+/// per GB, although it could already be leading shards. Consequence: earlier commands were lost,
+/// and their callers waited for their full timeout. Fix: the node listens first and replies that it
+/// is not running entities yet.
 #[tokio::test(start_paused = true)]
-async fn a_node_listens_before_its_snapshots_are_open() {
+async fn node_listens_before_snapshot_store_is_open() {
     let (group, wires) = (Group::new(), Wires::new());
     let view = View::new(&group, 1);
     let file = tempfile::NamedTempFile::new().unwrap();
     let builder = Node::builder(file.path()).journal(view.clone());
     let started = builder.replicas(wires.end(view.me), |_| [].into()).start().await;
-    assert!(started.is_err(), "no snapshots can be opened in a file");
+    assert!(started.is_err(), "the snapshot store cannot be opened under a regular file");
     assert!(wires.hears(view.me, duractor_journal::transport::Channel::Entities));
 }

@@ -1,6 +1,6 @@
-//! Tasks that run at certain times: once for each time, whatever becomes of the nodes.
+//! Tests of scheduled tasks: each occurrence runs once, despite node failures.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     sync::{
@@ -19,12 +19,12 @@ use crate::common::{
     *,
 };
 
-/// 2001-09-09 01:46:40 UTC: 20 s before a minute begins.
+/// 2001-09-09 01:46:40 UTC, 20 s before the start of a minute.
 const START: u64 = 1_000_000_000_000;
 const FIRST: u64 = START + 20_000;
 const MINUTE: u64 = 60_000;
 
-/// A wall clock that goes with tokio's, and so many milliseconds ahead of it.
+/// A wall clock that follows Tokio's clock, plus an offset in milliseconds.
 struct Wall(Instant, AtomicU64);
 
 impl Clock for Wall {
@@ -33,11 +33,11 @@ impl Clock for Wall {
     }
 }
 
-/// What runs did.
+/// Record of the runs.
 #[derive(Default)]
 struct Seen {
     running: AtomicUsize,
-    /// Node, minute since the first one, token.
+    /// Node, minutes since the first occurrence, and fencing token of each started run.
     begun: Mutex<Vec<(u32, u64, u64)>>,
     done: Mutex<Vec<u64>>,
     fails: AtomicBool,
@@ -53,7 +53,7 @@ impl Drop for Running<'_> {
 
 impl Seen {
     async fn run(&self, node: u32, occurrence: Occurrence) -> Result<(), String> {
-        assert_eq!(self.running.fetch_add(1, SeqCst), 0, "two at once");
+        assert_eq!(self.running.fetch_add(1, SeqCst), 0, "two runs overlap");
         let _running = Running(self);
         let minute = (occurrence.at().0 - FIRST) / MINUTE;
         assert_eq!(occurrence.id(), format!("each-minute@{}", FIRST + minute * MINUTE));
@@ -70,7 +70,7 @@ impl Seen {
         self.begun.lock().unwrap().iter().map(|(node, minute, _)| (*node, *minute)).collect()
     }
 
-    /// Whether each run had a higher token than the one before.
+    /// Returns whether each run had a higher token than the previous one.
     fn tokens_rise(&self) -> bool {
         self.begun.lock().unwrap().windows(2).all(|two| two[0].2 < two[1].2)
     }
@@ -100,7 +100,7 @@ impl Test {
         builder.env(env).scheduled("each-minute", schedule, run).start().await.unwrap()
     }
 
-    /// Waits until so many seconds since the first minute.
+    /// Waits until `seconds` after the first occurrence.
     async fn until(&self, seconds: u64) {
         tokio::time::sleep_until(self.clock.0 + Duration::from_secs(20 + seconds)).await;
     }
@@ -111,7 +111,7 @@ fn each_minute() -> Schedule {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_loses_none_and_doubles_none() {
+async fn handoff_neither_loses_nor_duplicates_occurrences() {
     let (test, group) = (Test::new(), Group::new());
     let views = [View::new(&group, 1), View::new(&group, 2)];
     let mut nodes = Vec::new();
@@ -122,10 +122,11 @@ async fn a_hand_over_loses_none_and_doubles_none() {
     elect(0);
     test.until(75).await;
     assert_eq!(test.seen.begun(), [(1, 0), (1, 1)]);
-    // Between two.
+    // Move the shard between two occurrences.
     elect(1);
     test.until(125).await;
-    // In the middle of one, which is run again; and then nobody owns it when one is due.
+    // Move it during an occurrence, which is rerun. Then leave the shard without an owner when the
+    // next one is due.
     elect(0);
     test.until(170).await;
     group.elect(None, &[&views[0], &views[1]]);
@@ -143,7 +144,7 @@ async fn a_hand_over_loses_none_and_doubles_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_missed_while_all_were_down_is_run_once() {
+async fn occurrences_missed_during_outage_run_once() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(75).await;
@@ -152,7 +153,7 @@ async fn what_was_missed_while_all_were_down_is_run_once() {
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(60 * 61 + 15).await;
     assert_eq!(test.seen.done(), [0, 1, 60, 61]);
-    // In the middle of one: it is run again, though others are due.
+    // Kill the node during an occurrence. It is rerun, although later ones are due.
     test.until(60 * 62 + 5).await;
     node.kill().await;
     test.until(60 * 70).await;
@@ -160,20 +161,20 @@ async fn what_was_missed_while_all_were_down_is_run_once() {
     test.until(60 * 70 + 30).await;
     assert_eq!(test.seen.done(), [0, 1, 60, 61, 62, 70]);
     assert_eq!(test.seen.begun()[4..], [(1, 62), (1, 62), (1, 70)]);
-    // Done is on record, even where the node dies right after.
+    // Completion is durable, even if the node dies right afterwards.
     node.kill().await;
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(60 * 70 + 59).await;
     assert_eq!(test.seen.done().len(), 6);
-    assert!(test.seen.tokens_rise(), "over restarts");
+    assert!(test.seen.tokens_rise(), "tokens increase across restarts");
     finish(node).await;
 }
 
-/// Cause: a node that shut down took no more commands, also none of its own schedules. Consequence: an occurrence that
-/// came to its end meanwhile was not on record as done, and the next owner ran it again. Fix: it has time to finish
-/// while the node still serves.
+/// Cause: a node that was shutting down accepted no commands, not even from its own schedules.
+/// Consequence: an occurrence that finished meanwhile was not recorded as complete, and the next
+/// owner ran it again. Fix: it gets time to finish while the node is still serving.
 #[tokio::test(start_paused = true)]
-async fn one_that_ends_while_its_node_shuts_down_is_done() {
+async fn occurrence_finishing_during_shutdown_is_recorded() {
     let (test, group) = (Test::new(), Group::new());
     let views = [View::new(&group, 1), View::new(&group, 2)];
     let elect = |leader: usize| group.elect(Some(&views[leader]), &[&views[0], &views[1]]);
@@ -191,7 +192,7 @@ async fn one_that_ends_while_its_node_shuts_down_is_done() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn or_it_is_skipped() {
+async fn missed_occurrences_can_be_skipped() {
     let (test, world) = (Test::new(), World::new());
     let schedule = || each_minute().skip_missed(Duration::from_secs(15));
     let node = test.start(world.builder(), 1, schedule()).await;
@@ -208,16 +209,16 @@ async fn or_it_is_skipped() {
     finish(node).await;
 }
 
-/// Cause: an occurrence counted as missed where its node, which was there and waited for it, looked at the clock a
-/// little later than `skip_missed` allows. Consequence: with a short time, occurrences were left out at random. Fix:
-/// what was waited for was not missed.
+/// Cause: an occurrence counted as missed if its node, although running and waiting for it, read
+/// the clock slightly later than `skip_missed` allows. Consequence: with a short limit, occurrences
+/// were skipped at random. Fix: an occurrence that was being waited for does not count as missed.
 #[tokio::test(start_paused = true)]
-async fn what_was_waited_for_is_not_skipped() {
+async fn awaited_occurrence_is_not_skipped() {
     let (test, world) = (Test::new(), World::new());
     let schedule = each_minute().skip_missed(Duration::ZERO);
     let node = test.start(world.builder(), 1, schedule).await;
     test.until(58).await;
-    // The next one is past before the clock is looked at again.
+    // The next occurrence is already past when the clock is next read.
     test.clock.1.store(4_000, SeqCst);
     test.until(75).await;
     assert_eq!(test.seen.done(), [0, 1]);
@@ -225,14 +226,17 @@ async fn what_was_waited_for_is_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_fails_is_run_again_until_another_is_due() {
+async fn failed_occurrence_is_retried_until_next_is_due() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.seen.fails.store(true, SeqCst);
     test.until(65).await;
     let failed = test.seen.begun().iter().filter(|(_, minute)| *minute == 0).count();
     assert!(failed > 3, "{:?}", test.seen.begun());
-    assert!(test.seen.tokens_rise(), "also within one run of the schedule's singleton");
+    assert!(
+        test.seen.tokens_rise(),
+        "tokens also increase within one run of the schedule's singleton"
+    );
     test.seen.fails.store(false, SeqCst);
     test.until(135).await;
     assert_eq!(test.seen.done().last(), Some(&2));
@@ -240,9 +244,9 @@ async fn one_that_fails_is_run_again_until_another_is_due() {
     finish(node).await;
 }
 
-/// Another expression counts from when it is seen first: nothing of before is made up for.
+/// A changed expression applies from when it is first seen. Earlier occurrences are not caught up.
 #[tokio::test(start_paused = true)]
-async fn an_expression_that_changes_counts_from_then_on() {
+async fn changed_expression_applies_from_then_on() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, Schedule::cron("0 * * * *")).await;
     test.until(100).await;
@@ -256,7 +260,7 @@ async fn an_expression_that_changes_counts_from_then_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_schedule_is_refused() {
+async fn invalid_schedules_are_rejected() {
     let world = World::new();
     let idle = async |_: Occurrence| Ok(());
     let error = world.builder().scheduled("n", "0 25 * * *", idle).start().await.err().unwrap();
@@ -266,10 +270,11 @@ async fn what_is_no_schedule_is_refused() {
     assert!(matches!(error, NodeError::DuplicateSingleton { .. }), "{error}");
 }
 
-/// Cause: where the end of an occurrence could not be recorded, as on a full disk, its singleton was started again.
-/// Consequence: it ran the occurrence again, and again. Fix: it goes on trying to record the end.
+/// Cause: if an occurrence's completion could not be recorded, as on a full disk, its singleton was
+/// restarted. Consequence: it ran the occurrence again and again. Fix: it keeps retrying to record
+/// the completion.
 #[tokio::test(start_paused = true)]
-async fn one_that_is_done_is_not_run_again_for_a_full_disk() {
+async fn completed_occurrence_is_not_rerun_on_full_disk() {
     let (test, group) = (Test::new(), Group::new());
     let view = View::new(&group, 1);
     group.elect(Some(&view), &[&view]);
@@ -284,30 +289,32 @@ async fn one_that_is_done_is_not_run_again_for_a_full_disk() {
     node.shutdown().await;
 }
 
-/// Cause: an occurrence that was run while a clock was far ahead settled all up to its time. Consequence:
-/// after the clock was set right none was run until then, nothing told, and there was no way out. Fix: a line
-/// in the log, and a call that has the schedule count from now on.
+/// Cause: an occurrence that ran while a clock was far ahead marked all earlier occurrences as
+/// settled. Consequence: after the clock was corrected, nothing ran until that time, with no
+/// warning and no remedy. Fix: a log message, and a method that resets the schedule to the current
+/// time.
 #[tokio::test(start_paused = true)]
-async fn what_a_clock_far_ahead_holds_up_can_be_freed() {
+async fn schedule_blocked_by_clock_jump_can_be_reset() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
-    assert!(!node.schedule_anew("each-minute").await.unwrap(), "nothing is wrong");
+    assert!(!node.schedule_anew("each-minute").await.unwrap(), "no reset is needed yet");
     test.clock.1.store(60 * MINUTE, SeqCst);
     test.until(45).await;
     test.clock.1.store(0, SeqCst);
     test.until(135).await;
-    assert_eq!(test.seen.done(), [0, 60], "the second and the third are held up");
+    assert_eq!(test.seen.done(), [0, 60], "the second and third occurrences are blocked");
     assert!(node.schedule_anew("each-minute").await.unwrap());
     test.until(195).await;
     assert_eq!(test.seen.done(), [0, 60, 3]);
     finish(node).await;
 }
 
-/// Cause: an occurrence that a clock far ahead began, and that failed, was run again until the one after it was due.
-/// Consequence: the schedule could not be freed before that time. Fix: it is given up where others come before it.
+/// Cause: a failing occurrence that was started by a clock far ahead was retried until its
+/// successor was due. Consequence: the schedule could not be reset before that time. Fix: it is
+/// abandoned if other occurrences precede it.
 #[tokio::test(start_paused = true)]
-async fn what_fails_while_a_clock_is_far_ahead_can_be_freed_too() {
+async fn schedule_failing_during_clock_jump_can_be_reset() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;

@@ -1,6 +1,6 @@
-//! One of each in the whole cluster: where it runs, what moves it, what ends it.
+//! Tests of cluster singletons: where they run, and what moves or stops them.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{
     sync::{
@@ -20,13 +20,13 @@ use crate::common::{
     *,
 };
 
-/// What runs of a singleton did.
+/// Record of a singleton's runs.
 #[derive(Default)]
 struct Seen {
     running: AtomicUsize,
-    /// The most that ran at once.
+    /// The maximum number of concurrent runs.
     most: AtomicUsize,
-    /// On which node, and under which token.
+    /// Node and fencing token of each run.
     runs: Mutex<Vec<(u32, u64)>>,
 }
 
@@ -36,7 +36,7 @@ impl Seen {
     }
 }
 
-/// A run, from its start to whatever ends it.
+/// Guard that counts a run as active until it is dropped.
 struct Running(Arc<Seen>);
 
 impl Running {
@@ -62,7 +62,7 @@ async fn start(view: &Arc<View>, node: u32, seen: &Arc<Seen>) -> Node {
             let _running = Running::begin(&seen, node, &singleton);
             assert!(singleton.is_current());
             singleton.ending().await;
-            // What there is to finish takes a while.
+            // Simulate cleanup that takes a while.
             sleep(Duration::from_secs(1)).await;
             Ok(())
         }
@@ -93,25 +93,25 @@ impl Pair {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_runs_wherever_its_shard_is_owned() {
+async fn singleton_runs_on_its_shard_owner() {
     let pair = Pair::start().await;
     sleep(Duration::from_secs(1)).await;
-    assert!(pair.seen.runs().is_empty(), "nobody owns the shard yet");
+    assert!(pair.seen.runs().is_empty(), "the shard has no owner yet");
     for leader in [0, 1, 0, 1] {
         pair.elect(leader).await;
         assert_eq!(pair.seen.running.load(SeqCst), 1);
         assert_eq!(pair.seen.runs().last().unwrap().0, leader as u32 + 1);
     }
-    assert_eq!(pair.seen.most.load(SeqCst), 1, "never two at once");
+    assert_eq!(pair.seen.most.load(SeqCst), 1, "runs must not overlap");
     let tokens: Vec<u64> = pair.seen.runs().iter().map(|(_, token)| *token).collect();
-    assert!(tokens.windows(2).all(|two| two[0] < two[1]), "tokens grow: {tokens:?}");
+    assert!(tokens.windows(2).all(|two| two[0] < two[1]), "tokens must increase: {tokens:?}");
     for node in pair.nodes {
         finish(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_for_it_to_finish() {
+async fn shutdown_waits_for_singleton_to_finish() {
     let pair = Pair::start().await;
     pair.elect(0).await;
     let began = Instant::now();
@@ -125,7 +125,7 @@ async fn a_shutdown_waits_for_it_to_finish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_killed_drops_it() {
+async fn killed_node_drops_its_singleton() {
     let pair = Pair::start().await;
     pair.elect(0).await;
     pair.nodes[0].kill().await;
@@ -136,12 +136,13 @@ async fn a_node_that_is_killed_drops_it() {
     finish(pair.nodes[1].clone()).await;
 }
 
-/// One that fails, panics or returns is started again, ever more slowly.
+/// A singleton that fails, panics or returns is restarted with exponential backoff.
 ///
-/// Cause: all runs under one leadership had one token. Consequence: a late request of a run that had failed was
-/// taken beside those of the next one. Fix: each run has a higher token than the one before.
+/// Cause: all runs within one leadership shared a token. Consequence: a late request from a failed
+/// run was accepted alongside those of the next run. Fix: each run has a higher token than the
+/// previous one.
 #[tokio::test(start_paused = true)]
-async fn one_that_ends_is_started_again() {
+async fn finished_singleton_is_restarted() {
     let (group, seen) = (Group::new(), Arc::new(Seen::default()));
     let view = View::new(&group, 1);
     let (tries, runs) = (Arc::new(AtomicUsize::new(0)), seen.clone());
@@ -186,7 +187,7 @@ async fn names_are_checked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_one_node_it_runs() {
+async fn singleton_runs_on_single_node() {
     let (world, seen) = (World::new(), Arc::new(Seen::default()));
     let runs = seen.clone();
     let run = move |singleton: Singleton| {
@@ -206,7 +207,7 @@ async fn on_one_node_it_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn workers_run_in_different_shards_and_one_in_each() {
+async fn workers_spread_over_shards_and_shard_workers_run_once_per_shard() {
     type Running = Arc<Mutex<Vec<(String, usize, u16)>>>;
     type Ran = Result<(), Box<dyn std::error::Error + std::marker::Send + Sync>>;
     fn work(running: &Running) -> impl Fn(Singleton) -> BoxFuture<'static, Ran> + use<> {
@@ -243,11 +244,11 @@ async fn workers_run_in_different_shards_and_one_in_each() {
     node.shutdown().await;
 }
 
-/// Cause: a node whose log has failed believed for good that it owned its shards. Consequence: a singleton that
-/// did not look whether the node was ending went on beside the one that another node had started. Fix: it ends as
-/// where the shard is lost.
+/// Cause: a node whose log had failed permanently believed that it owned its shards. Consequence: a
+/// singleton that did not check for shutdown kept running alongside the one started by another
+/// node. Fix: it is stopped as if the shard had been lost.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_log_has_failed_runs_none() {
+async fn node_with_failed_log_runs_no_singleton() {
     let (group, seen) = (Group::new(), Arc::new(Seen::default()));
     let view = View::new(&group, 1);
     group.elect(Some(&view), &[&view]);

@@ -1,6 +1,6 @@
-//! Snapshots: taken, used, and never trusted more than the events.
+//! Tests that snapshots are taken and used, and are never trusted more than the events.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ async fn newest(world: &World, key: &str) -> Option<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_are_taken_after_the_commit_and_used() {
+async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
@@ -48,11 +48,15 @@ async fn they_are_taken_after_the_commit_and_used() {
     assert_eq!(newest(&world, "one").await, Some(5));
     one.ask(AddMany { each: vec![1; 7] }).await.unwrap().unwrap();
     wait().await;
-    assert_eq!(newest(&world, "one").await, Some(12), "at the end of the batch");
+    assert_eq!(
+        newest(&world, "one").await,
+        Some(12),
+        "the snapshot is taken at the end of the batch"
+    );
     one.ask(Add { by: 1 }).await.unwrap();
     node.kill().await;
 
-    // Only what comes after the snapshot is replayed: what is before may be gone.
+    // Only events after the snapshot are replayed, so earlier ones may be deleted.
     let id = one.id();
     let epoch = world.journal.claim(id.shard(4)).await.unwrap();
     world.journal.delete_to(id, seq(12), epoch).await.unwrap();
@@ -63,10 +67,11 @@ async fn they_are_taken_after_the_commit_and_used() {
     finish(node).await;
 }
 
-/// Cause: the snapshot of a refused batch was saved all the same. Consequence: the entity came back
-/// with a state that was never committed, or not at all. Fix: it goes with its batch.
+/// Cause: the snapshot of a rejected batch was saved anyway. Consequence: the entity recovered a
+/// state that was never committed, or failed to recover. Fix: the snapshot is discarded with its
+/// batch.
 #[tokio::test(start_paused = true)]
-async fn none_is_kept_of_what_was_refused() {
+async fn snapshot_of_rejected_batch_is_discarded() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
@@ -88,7 +93,7 @@ async fn none_is_kept_of_what_was_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_does_not_decode_gives_way_to_an_older_one() {
+async fn undecodable_snapshot_falls_back_to_older_one() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
@@ -114,12 +119,16 @@ async fn one_that_does_not_decode_gives_way_to_an_older_one() {
     node.kill().await;
     damage(seq(5), &[]).await.unwrap();
     let node = world.start_with(every_five()).await;
-    assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 11, "from the events alone");
+    assert_eq!(
+        account(&node, "one").ask(Get {}).await.unwrap(),
+        11,
+        "the entity recovers from the events alone"
+    );
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_are_deleted_below_the_oldest_kept_one() {
+async fn events_are_deleted_below_oldest_kept_snapshot() {
     let world = World::new();
     let settings = every_five().keep_snapshots(2).delete_events(true);
     let node = world.start_with(settings.clone()).await;
@@ -136,7 +145,7 @@ async fn events_are_deleted_below_the_oldest_kept_one() {
     assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 16);
     node.kill().await;
 
-    // All snapshots lost, and so are the first ten events: no state can be made of the rest.
+    // With all snapshots and the first ten events lost, the state cannot be rebuilt.
     world.snapshots.delete(one.id(), Criteria::ALL).await.unwrap();
     let node = world.start_with(settings).await;
     let error = account(&node, "one").ask(Get {}).await.unwrap_err();
@@ -145,7 +154,7 @@ async fn events_are_deleted_below_the_oldest_kept_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gap_right_after_the_snapshot_is_noticed() {
+async fn gap_right_after_snapshot_is_detected() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
@@ -164,7 +173,7 @@ async fn a_gap_right_after_the_snapshot_is_noticed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_event_is_deleted_where_the_snapshot_was_not_saved() {
+async fn no_event_is_deleted_if_snapshot_was_not_saved() {
     let world = World::new();
     let settings = every_five().keep_snapshots(1).delete_events(true);
     let node = world.start_with(settings).await;
@@ -184,7 +193,8 @@ async fn no_event_is_deleted_where_the_snapshot_was_not_saved() {
     finish(node).await;
 }
 
-/// Saves are done only while somebody reads: after the look at what is there, and before it is returned.
+/// A store whose saves complete only during a load, after the lookup and before its result is
+/// returned.
 struct Slow {
     store: Arc<MemorySnapshots>,
     read: Arc<Notify>,
@@ -229,11 +239,12 @@ impl SnapshotStore for Slow {
     }
 }
 
-/// Cause: an entity leaves memory while its snapshot is being saved. One that came back at once looked for a
-/// snapshot before that one was there, and for events after those up to it were deleted. Consequence: where no
-/// other node could be asked for one, the entity was quarantined, though nothing was missing. Fix: it looks again.
+/// Cause: an entity can be passivated while its snapshot is being saved. If it was reactivated
+/// immediately, it looked for a snapshot before the save, and for events after those covered by it
+/// were deleted. Consequence: if no other node could supply a snapshot, the entity was quarantined
+/// although nothing was missing. Fix: it looks for a snapshot again.
 #[tokio::test(start_paused = true)]
-async fn an_entity_may_come_back_while_its_snapshot_is_saved() {
+async fn entity_can_recover_while_its_snapshot_is_being_saved() {
     let world = World::new();
     let slow = Slow { store: world.snapshots.clone(), read: Arc::default() };
     let settings = EntitySettings::default().snapshot_every(1).keep_snapshots(1);
@@ -248,12 +259,12 @@ async fn an_entity_may_come_back_while_its_snapshot_is_saved() {
         assert_eq!(node.active::<Account>().unwrap(), 0);
         assert_eq!(deleted().await, before, "the snapshot is not saved yet");
         assert_eq!(one.ask(Get {}).await.unwrap(), total);
-        assert_eq!(deleted().await, before + 1, "it was while the entity was read");
+        assert_eq!(deleted().await, before + 1, "the snapshot was saved during recovery");
     }
     finish(node).await;
 }
 
-/// Wants a snapshot of each state that is empty.
+/// An entity that requests a snapshot whenever its state is empty.
 struct Session;
 
 #[derive(duractor::Command)]
@@ -279,11 +290,11 @@ impl Handle<Close> for Session {
     }
 }
 
-/// Cause: a snapshot that an entity wanted while another was being saved was never taken. Consequence: where no
-/// event followed, as at the end of a session, the old ones stayed for ever. Fix: it is taken after the other,
-/// or when the entity leaves memory.
+/// Cause: a snapshot requested while another was being saved was never taken. Consequence: if no
+/// event followed, as at the end of a session, the old events were kept forever. Fix: it is taken
+/// after the other save, or at passivation.
 #[tokio::test(start_paused = true)]
-async fn one_that_is_wanted_while_another_is_saved_is_taken_later() {
+async fn snapshot_requested_during_save_is_taken_later() {
     let world = World::new();
     let read = Arc::new(Notify::new());
     let slow = Slow { store: world.snapshots.clone(), read: read.clone() };
@@ -306,7 +317,7 @@ async fn one_that_is_wanted_while_another_is_saved_is_taken_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_version_of_the_state_is_not_decoded_as_this_one() {
+async fn snapshot_of_other_state_version_is_not_decoded_as_current() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
@@ -315,16 +326,17 @@ async fn another_version_of_the_state_is_not_decoded_as_this_one() {
     }
     wait().await;
     node.kill().await;
-    // `upgrade_state` takes nothing here, so the events must do.
+    // `upgrade_state` accepts nothing here, so the entity must recover from its events.
     let node = world.start_with(every_five().state_version(2)).await;
     assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 5);
     finish(node).await;
 }
 
-/// Cause: a replica that lagged behind a snapshot, which another node had sent, took the events in between for
-/// missing. Consequence: reads that need no quorum failed there. Fix: the snapshot is the newest that it has.
+/// Cause: a replica whose log lagged behind a snapshot sent by another node treated the events in
+/// between as missing. Consequence: stale reads failed on that node. Fix: the snapshot serves as
+/// its newest state.
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_lags_answers_from_the_snapshot() {
+async fn lagging_replica_serves_reads_from_snapshot() {
     let world = World::new();
     let node = world.start_with(every_five()).await;
     account(&node, "one").ask(AddMany { each: vec![1; 5] }).await.unwrap().unwrap();

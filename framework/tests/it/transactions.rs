@@ -1,6 +1,6 @@
-//! Transactions: commands on several entities, of which all are carried out or none is.
+//! Tests of transactions: commands on several entities that are executed atomically.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ impl World {
     }
 }
 
-/// Purses, on one shard or each on another.
+/// Returns `n` purses, all on one shard if `together`, otherwise each on a different shard.
 fn purses(node: &Node, together: bool, n: usize) -> Vec<EntityRef<Purse>> {
     let all = (0..).map(|key| node.entity::<Purse>(&format!("p{key}")).unwrap());
     let mut found: Vec<EntityRef<Purse>> = Vec::new();
@@ -73,7 +73,7 @@ fn transfer(
     transfer
 }
 
-/// Begins a transaction whose writes wait until the journal is released.
+/// Starts a transaction whose writes wait until the journal is released.
 async fn held_up(
     world: &World,
     transaction: Transaction,
@@ -91,7 +91,7 @@ async fn content(purse: &EntityRef<Purse>) -> i64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_are_carried_out_and_each_answers() {
+async fn all_commands_execute_and_each_replies() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -108,7 +108,7 @@ async fn all_are_carried_out_and_each_answers() {
         assert_eq!((content(a).await, content(b).await, content(c).await), (6, 4, 0));
         node.kill().await;
 
-        // What was committed is there, and the entities take commands.
+        // After a restart, the committed state is there and the entities accept commands.
         let node = world.start().await;
         let [a, b, c] = &purses(&node, together, 3)[..] else { panic!() };
         assert_eq!((content(a).await, content(b).await, content(c).await), (6, 4, 0));
@@ -119,14 +119,14 @@ async fn all_are_carried_out_and_each_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_entry_where_all_are_on_one_shard() {
+async fn single_shard_transaction_is_one_log_entry() {
     let world = World::new();
     let node = world.start().await;
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
     content(b).await;
     let running = held_up(&world, transfer(&node, a, b, 4)).await;
-    assert_eq!(world.journal.held(), 1, "one write for both");
+    assert_eq!(world.journal.held(), 1, "both entities share one write");
     world.journal.release();
     running.await.unwrap().unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
@@ -134,7 +134,7 @@ async fn one_entry_where_all_are_on_one_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_veto_stops_all_and_says_who_and_why() {
+async fn veto_aborts_all_and_reports_entity_and_reply() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -145,18 +145,18 @@ async fn a_veto_stops_all_and_says_who_and_why() {
         let TransactionError::Vetoed(veto) = error else { panic!("{error}") };
         assert_eq!(veto.entity(), b.id());
         assert_eq!(veto.reply::<Move>(), Some(Err(3)));
-        assert!(veto.reply::<Look>().is_none(), "the answer to another command");
+        assert!(veto.reply::<Look>().is_none(), "the reply belongs to a different command");
         assert_eq!((content(a).await, content(b).await), (0, 3));
-        // By itself the command is refused in the same way.
+        // Outside a transaction, the command gets the same reply.
         assert_eq!(b.ask(Move { by: -5 }).await.unwrap(), Err(3));
         common::finish(node).await;
     }
 }
 
-/// Nobody sees one purse before the transfer and the other after it: while it is not decided, reads and
-/// commands wait, and then they are carried out.
+/// No caller sees one purse before the transfer and the other after it. Reads and commands wait
+/// until the transaction is decided.
 #[tokio::test(start_paused = true)]
-async fn nobody_sees_a_part() {
+async fn partial_transaction_is_never_visible() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -181,7 +181,7 @@ async fn nobody_sees_a_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_that_meet_do_not_wait_for_each_other() {
+async fn conflicting_transactions_do_not_wait_for_each_other() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -204,10 +204,11 @@ async fn two_that_meet_do_not_wait_for_each_other() {
     }
 }
 
-/// Cause: an entity promised events that the journal refuses, for a tag that is too long. Consequence: the
-/// others committed, and this one stayed held for ever with its part undone. Fix: it looks before it promises.
+/// Cause: an entity prepared events that the journal rejects because a tag is too long.
+/// Consequence: the others committed, while this one stayed locked forever with its part unapplied.
+/// Fix: it validates the events before preparing.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_promised_that_cannot_be_written() {
+async fn unwritable_events_are_not_prepared() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -221,10 +222,11 @@ async fn nothing_is_promised_that_cannot_be_written() {
     }
 }
 
-/// Cause: an entity that an earlier try of the same transaction held was said to be held by another one.
-/// Consequence: the caller heard that nothing was carried out, and then the earlier try was. Fix: it says so.
+/// Cause: an entity locked by an earlier attempt of the same transaction was reported as locked by
+/// another transaction. Consequence: the error claimed that nothing was executed, and then the
+/// earlier attempt committed. Fix: the entity reports the earlier attempt.
 #[tokio::test(start_paused = true)]
-async fn a_retry_that_meets_the_first_try_does_not_say_that_nothing_happened() {
+async fn retry_that_meets_first_attempt_has_unknown_outcome() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -243,7 +245,7 @@ async fn a_retry_that_meets_the_first_try_does_not_say_that_nothing_happened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_time_limit_may_be_for_ever() {
+async fn timeout_can_be_unlimited() {
     let world = World::new();
     let node = world.start().await;
     let [a, b] = &purses(&node, false, 2)[..] else { panic!() };
@@ -254,7 +256,7 @@ async fn a_time_limit_may_be_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_at_once_lose_nothing() {
+async fn concurrent_transfers_preserve_the_total() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -272,7 +274,7 @@ async fn many_at_once_lose_nothing() {
             let tickets: Vec<_> = all.iter().map(|purse| looks.ask(purse, Look {})).collect();
             let done = looks.run().await.unwrap();
             let total: i64 = tickets.iter().map(|ticket| done.reply(ticket).unwrap()).sum();
-            assert_eq!(total, 300, "a part is seen");
+            assert_eq!(total, 300, "a partial transaction was visible");
         }
         for running in running {
             running.await.unwrap().unwrap();
@@ -287,7 +289,7 @@ async fn many_at_once_lose_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_finds_what_the_first_did() {
+async fn retry_returns_original_replies() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -303,11 +305,15 @@ async fn a_retry_finds_what_the_first_did() {
         };
         assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)));
         b.ask(Move { by: 1 }).await.unwrap().unwrap();
-        assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)), "the first replies");
+        assert_eq!(
+            run(&node, request("t")).await.unwrap(),
+            (Ok(1), Ok(4)),
+            "a duplicate gets the original replies"
+        );
         node.kill().await;
         let node = world.start().await;
         assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)));
-        // One that came to nothing may be tried again under its id.
+        // An aborted transaction can be retried with the same ID.
         let error = run(&node, request("u")).await.unwrap_err();
         assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
@@ -318,11 +324,11 @@ async fn a_retry_finds_what_the_first_did() {
     }
 }
 
-/// Cause: over several shards the request id alone told what had been carried out. Consequence: a
-/// transaction under an id that had been used for other entities was acknowledged, and nothing moved. Fix:
-/// it is another one.
+/// Cause: cross-shard transactions were deduplicated by request ID alone. Consequence: a
+/// transaction that reused an ID for other entities was acknowledged without moving anything. Fix:
+/// it counts as a different transaction.
 #[tokio::test(start_paused = true)]
-async fn an_id_is_free_for_other_entities() {
+async fn request_id_can_be_reused_for_other_entities() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -332,7 +338,8 @@ async fn an_id_is_free_for_other_entities() {
             transfer(&node, from, to, 4).request_id(request("t")).run().await.unwrap();
             assert_eq!((content(from).await, content(to).await), (1, 4));
         }
-        // In another order it is the same one, and each finds its own answer.
+        // With its commands in another order it is the same transaction, and each command gets its
+        // own reply.
         let mut again = node.transaction().request_id(request("t"));
         let of_b = again.ask(b, Move { by: 4 });
         let of_a = again.ask(a, Move { by: -4 });
@@ -343,10 +350,10 @@ async fn an_id_is_free_for_other_entities() {
     }
 }
 
-/// Cause: coordinators stayed in memory for as long as users' entities do. Consequence: each transaction over
-/// several shards left 12 KB there for two minutes. Fix: they leave after some seconds.
+/// Cause: coordinators stayed in memory as long as user entities. Consequence: every cross-shard
+/// transaction held 12 KB for two minutes. Fix: they are passivated after a few seconds.
 #[tokio::test(start_paused = true)]
-async fn coordinators_leave_memory_soon() {
+async fn coordinators_are_passivated_quickly() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
     let recorder = DebuggingRecorder::new();
     let told = recorder.snapshotter();
@@ -374,11 +381,11 @@ async fn coordinators_leave_memory_soon() {
     common::finish(node).await;
 }
 
-/// A transaction was carried out, its answer was lost, and the caller tried again with its id. Where an entity that
-/// had only looked said no by now, the caller heard that nothing was carried out, and would have paid twice. Whoever
-/// remembers the request decides.
+/// A transaction committed, its reply was lost, and the caller retried with the same ID. If a
+/// read-only participant vetoed the retry, the caller would conclude that nothing was executed and
+/// pay twice. An entity that remembers the request therefore takes precedence.
 #[tokio::test(start_paused = true)]
-async fn what_was_carried_out_is_not_refused_by_one_who_only_looked() {
+async fn read_only_participant_cannot_veto_committed_transaction() {
     let world = World::new();
     let node = world.start().await;
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
@@ -392,17 +399,18 @@ async fn what_was_carried_out_is_not_refused_by_one_who_only_looked() {
     };
     assert_eq!(run().await.unwrap(), (Ok(1), Some(true)));
     b.ask(Move { by: -5 }).await.unwrap().unwrap();
-    assert_eq!(run().await.unwrap(), (Ok(1), None), "carried out, and not refused");
+    assert_eq!(run().await.unwrap(), (Ok(1), None), "the retry succeeds despite the veto");
     assert_eq!(content(a).await, 1);
     common::finish(node).await;
 }
 
-/// Cause: on one shard each entity remembers the request for itself, and a busy one forgets it first.
-/// Consequence: a retry never found out, and once all had forgotten it, the next one paid again. Fix: one
-/// that remembers it vouches for all.
+/// Cause: on a single shard each entity remembers the request separately, and a busy one forgets it
+/// first. Consequence: a retry never learned the outcome, and once all had forgotten it, the next
+/// retry paid again. Fix: one entity that remembers it is enough.
 #[tokio::test(start_paused = true)]
-async fn one_entity_that_remembers_is_enough() {
-    // The one that pays would refuse by now, as it has too little; the other one would take it again.
+async fn one_entity_remembering_the_request_is_enough() {
+    // If it forgot the request, the payer would veto for lack of funds, and the payee would accept
+    // the money again.
     for payer_forgets in [true, false] {
         let world = World::new();
         let node = world.start_with(EntitySettings::default().dedup_count(2)).await;
@@ -430,7 +438,7 @@ async fn one_entity_that_remembers_is_enough() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_in_a_transaction_is_refused() {
+async fn invalid_transactions_are_rejected() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -452,7 +460,7 @@ async fn what_cannot_be_in_a_transaction_is_refused() {
         let error = twice.run().await.unwrap_err();
         assert!(matches!(error, TransactionError::Invalid { .. }), "{error}");
         assert_eq!((content(a).await, content(b).await), (0, 0));
-        // A panic is the user's own: it stops the transaction, and the entity goes on.
+        // A panic in a handler aborts the transaction, and the entity continues.
         let mut transaction = node.transaction();
         transaction.ask(a, Move { by: 1 });
         transaction.ask(b, Panic {});
@@ -463,11 +471,11 @@ async fn what_cannot_be_in_a_transaction_is_refused() {
     }
 }
 
-/// Cause: on one shard a command that its entity does not take was found out at the shard's owner, before
-/// anybody had looked for an earlier run. Consequence: with a request id it ended as if it might have been
-/// carried out, however often it was run. Fix: nobody is asked.
+/// Cause: on a single shard, a command that its entity does not accept was detected at the shard's
+/// owner, before the check for an earlier run. Consequence: with a request ID, every run ended with
+/// an unknown outcome. Fix: it is rejected before any entity is contacted.
 #[tokio::test(start_paused = true)]
-async fn a_command_that_its_entity_does_not_take_is_refused_at_once() {
+async fn unaccepted_command_is_rejected_immediately() {
     let world = common::World::new();
     let node = world.start().await;
     let mut transaction = node.transaction().request_id(request("t"));
@@ -478,10 +486,10 @@ async fn a_command_that_its_entity_does_not_take_is_refused_at_once() {
     common::finish(node).await;
 }
 
-/// An earlier batch of one entity is refused while the transaction is under way: nothing of it is
-/// written, or it is tried again on what is true.
+/// An earlier batch of one entity is rejected while the transaction is in progress. The transaction
+/// either writes nothing or is retried against the committed state.
 #[tokio::test(start_paused = true)]
-async fn a_refused_batch_before_it_takes_it_along() {
+async fn rejected_earlier_batch_aborts_the_attempt() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -495,7 +503,7 @@ async fn a_refused_batch_before_it_takes_it_along() {
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
-        // Only with the ten there is enough, and they are never committed.
+        // The transfer is covered only with the extra ten, which are never committed.
         let running = held_up(&world, transfer(&node, a, b, 5)).await;
         world.journal.release();
         assert_eq!(add.await.unwrap().unwrap_err().effect(), TookEffect::None);
@@ -506,18 +514,19 @@ async fn a_refused_batch_before_it_takes_it_along() {
     }
 }
 
-/// Cause: an entity that only looked had a batch that waited for its shard's agenda, and the journal checks
-/// nothing for one that writes nothing. Consequence: where the batch was refused, the others had written
-/// because of a state that never was. Fix: no part of a transaction is decided on such a state.
+/// Cause: a read-only participant had a batch waiting for its shard's wakeup index, and the journal
+/// checks nothing for a participant that writes nothing. Consequence: if that batch was rejected,
+/// the others had written based on a state that never existed. Fix: no command of a transaction is
+/// evaluated on such a state.
 #[tokio::test(start_paused = true)]
-async fn what_waits_for_the_agenda_is_not_looked_at() {
+async fn state_waiting_for_wakeup_index_is_not_read() {
     let world = World::new();
     let node = world.start().await;
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
     a.ask(Move { by: 3 }).await.unwrap().unwrap();
     content(b).await;
     world.journal.hold();
-    // The agenda's.
+    // This fails the write to the wakeup index.
     world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
     let add_a = a.clone();
     let add = tokio::spawn(async move { add_a.ask(MoveAndRemind { by: 10 }).await });
@@ -535,9 +544,9 @@ async fn what_waits_for_the_agenda_is_not_looked_at() {
     common::finish(node).await;
 }
 
-/// A transaction that there is no room for comes to nothing, and its entities go on.
+/// A transaction that lacks disk space is aborted, and its entities keep running.
 #[tokio::test(start_paused = true)]
-async fn on_a_full_disk_a_transaction_comes_to_nothing() {
+async fn transaction_aborts_on_full_disk() {
     for together in [true, false] {
         let world = World::new();
         let node = world.start().await;
@@ -549,7 +558,7 @@ async fn on_a_full_disk_a_transaction_comes_to_nothing() {
         let error = transfer(&node, a, b, 1).run().await.unwrap_err();
         assert!(matches!(error, TransactionError::Failed { .. }), "{error}");
         assert_eq!((content(a).await, content(b).await), (3, 0));
-        assert!(begun.elapsed() < SECOND / 20, "nobody waited for another incarnation");
+        assert!(begun.elapsed() < SECOND / 20, "no command waited for a restart");
         world.journal.set_full(false);
         transfer(&node, a, b, 1).run().await.unwrap();
         assert_eq!((content(a).await, content(b).await), (2, 1));
@@ -557,10 +566,10 @@ async fn on_a_full_disk_a_transaction_comes_to_nothing() {
     }
 }
 
-/// The node dies at each step of a transaction over two shards, and whatever came of it, it came to all
-/// of it or nothing, and nobody stays held.
+/// Kills the node at each step of a two-shard transaction. The result must be all or nothing, and
+/// no entity may stay locked.
 #[tokio::test(start_paused = true)]
-async fn a_crash_at_any_step_comes_to_all_or_nothing() {
+async fn crash_at_any_step_is_atomic() {
     let (mut done, mut undone) = (0, 0);
     for steps in 0..40 {
         for snapshots in [None, Some(1)] {
@@ -586,17 +595,20 @@ async fn a_crash_at_any_step_comes_to_all_or_nothing() {
             match found {
                 (6, 5) => done += 1,
                 (10, 1) if !sure => undone += 1,
-                found => panic!("a part, or lost: {found:?} after {steps}, {sure}"),
+                found => panic!(
+                    "partial or lost transaction: {found:?} after {steps} steps, acknowledged: \
+                     {sure}"
+                ),
             }
-            // They are free.
+            // The entities are unlocked.
             transfer(&node, a, b, 1).timeout(SECOND).run().await.unwrap();
             common::finish(node).await;
         }
     }
-    assert!(done > 0 && undone > 0, "both happen: {done}, {undone}");
+    assert!(done > 0 && undone > 0, "both outcomes should occur: {done}, {undone}");
 }
 
-/// Three nodes on one journal; which one leads the shards is for a test to say.
+/// Three nodes that share one journal. The test chooses the leader.
 struct Three {
     group: Arc<Group>,
     wires: Arc<Wires>,
@@ -645,11 +657,11 @@ async fn any_node_runs_a_transaction() {
     }
 }
 
-/// Cause: a prepared entity waited for the decision for as long as the whole transaction might take.
-/// Consequence: where the caller's node was gone, it answered nobody for that long: a minute, or for ever. Fix:
-/// each attempt has a few seconds.
+/// Cause: a prepared entity waited for the decision for the whole transaction's timeout.
+/// Consequence: if the caller's node died, the entity served no commands for that long, be it a
+/// minute or forever. Fix: each attempt is limited to a few seconds.
 #[tokio::test(start_paused = true)]
-async fn a_long_time_limit_holds_nobody_without_a_driver() {
+async fn long_timeout_does_not_keep_entities_locked_without_driver() {
     let three = Three::led().await;
     let driver = &three.nodes[2];
     let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
@@ -657,7 +669,7 @@ async fn a_long_time_limit_holds_nobody_without_a_driver() {
     three.group.memory.hold();
     let running = tokio::spawn(transfer(driver, a, b, 4).timeout(60 * SECOND).run());
     tokio::time::sleep(SECOND / 10).await;
-    // It asked them to prepare, and is not heard of any more.
+    // The driver has sent the prepare requests and is then cut off.
     for other in &three.views[..2] {
         three.wires.cut(three.views[2].me, other.me);
     }
@@ -668,17 +680,17 @@ async fn a_long_time_limit_holds_nobody_without_a_driver() {
     }
     three.wires.heal();
     running.await.unwrap().unwrap();
-    assert_eq!((content(a).await, content(b).await), (6, 4), "it was tried again");
+    assert_eq!((content(a).await, content(b).await), (6, 4), "the transaction was retried");
     for node in three.nodes {
         common::finish(node).await;
     }
 }
 
-/// Cause: on one shard an entity that was ready was held until the others were, for as long as the
-/// transaction might take. Consequence: where one of them waited to start again after a failure, the others
-/// answered nobody. Fix: each attempt has a few seconds.
+/// Cause: on a single shard, a ready entity stayed locked until the others were ready, for the
+/// whole transaction's timeout. Consequence: if one of them was waiting to restart after a failure,
+/// the others served no commands. Fix: each attempt is limited to a few seconds.
 #[tokio::test(start_paused = true)]
-async fn a_long_time_limit_holds_nobody_for_one_that_is_not_ready() {
+async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
     let (world, minute) = (World::new(), 60 * SECOND);
     let node = world.start_with(EntitySettings::default().restart_backoff(minute, minute)).await;
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
@@ -692,10 +704,11 @@ async fn a_long_time_limit_holds_nobody_for_one_that_is_not_ready() {
     common::finish(node).await;
 }
 
-/// Cause: a node that was shutting down told nobody what was decided. Consequence: the entities of other nodes
-/// answered nobody until they asked for it, seconds later. Fix: it tells each of them once.
+/// Cause: a node that was shutting down did not send the decision. Consequence: entities on other
+/// nodes served no commands until they queried it, seconds later. Fix: it sends the decision to
+/// each of them once.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_leaves_nobody_held() {
+async fn driver_shutdown_leaves_no_entity_locked() {
     let three = Three::led().await;
     let driver = &three.nodes[2];
     let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
@@ -716,11 +729,11 @@ async fn a_node_that_shuts_down_leaves_nobody_held() {
     }
 }
 
-/// Cause: where a retry was refused, whether an earlier try had been carried out meanwhile was asked for, and an
-/// error of that question was taken for a no. Consequence: a caller heard that nothing was carried out, and the
-/// money had moved. Fix: then it is not known.
+/// Cause: after a retry was rejected, the driver queried whether an earlier attempt had committed
+/// meanwhile, and treated a failed query as a no. Consequence: the error claimed that nothing was
+/// executed although the money had moved. Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_certain_only_where_no_earlier_try_was_carried_out() {
+async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
     let three = Three::led().await;
     let node = &three.nodes[0];
     let [a, b] = &purses(node, false, 2)[..] else { panic!() };
@@ -730,7 +743,7 @@ async fn a_refusal_is_certain_only_where_no_earlier_try_was_carried_out() {
     let run = transfer(node, b, a, 1).request_id(request("t")).once().timeout(SECOND).run();
     let running = tokio::spawn(run);
     tokio::time::sleep(SECOND / 10).await;
-    // One has said no. The other one is written now, and nothing can be read any more.
+    // One entity has vetoed. Let the other's write through, and block all reads.
     three.views[0].cut();
     three.group.memory.release();
     let error = running.await.unwrap().unwrap_err();
@@ -744,9 +757,10 @@ async fn a_refusal_is_certain_only_where_no_earlier_try_was_carried_out() {
     }
 }
 
-/// Leadership moves at every moment of a transaction. With a request id it is carried out once.
+/// Leadership moves at every point of a transaction. With a request ID, it is executed exactly
+/// once.
 #[tokio::test(start_paused = true)]
-async fn leadership_moves_in_the_middle() {
+async fn leadership_change_during_transaction() {
     for together in [true, false] {
         for moment in 0..20 {
             let three = Three::led().await;
@@ -772,11 +786,12 @@ async fn leadership_moves_in_the_middle() {
     }
 }
 
-/// Cause: an attempt whose outcome was not known was followed by another one, which found no leader; what
-/// that one came to was told. Consequence: a caller heard that nothing had happened, and the first attempt
-/// had been carried out. Found by the simulation of whole nodes (a transfer that was refused, and was there).
+/// Cause: an attempt with an unknown outcome was followed by one that found no leader, and only the
+/// latter's error was reported. Consequence: the error claimed that nothing had happened although
+/// the first attempt had committed. The cluster simulation found this as a rejected transfer that
+/// had taken effect.
 #[tokio::test(start_paused = true)]
-async fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
+async fn unknown_outcome_of_earlier_attempt_is_reported() {
     let three = Three::led().await;
     let node = &three.nodes[2];
     let [a, b] = &purses(node, true, 2)[..] else { panic!() };
@@ -794,11 +809,12 @@ async fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
     }
 }
 
-/// Cause: on one shard only the entities know whether a request was carried out, and a run that did not reach
-/// them told what became of itself. Consequence: a caller that had lost the answer and tried again under the
-/// same id heard that nothing had happened, and would have paid twice. Fix: it hears that it is not known.
+/// Cause: on a single shard only the entities know whether a request was executed, and a run that
+/// did not reach them reported only its own failure. Consequence: a caller that had lost the reply
+/// and retried with the same ID concluded that nothing had happened, and would have paid twice.
+/// Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
-async fn a_run_that_reaches_nobody_says_nothing_of_an_earlier_one() {
+async fn run_that_reaches_no_entity_has_unknown_outcome() {
     let three = Three::led().await;
     let node = &three.nodes[2];
     let [a, b] = &purses(node, true, 2)[..] else { panic!() };
@@ -816,9 +832,9 @@ async fn a_run_that_reaches_nobody_says_nothing_of_an_earlier_one() {
     }
 }
 
-/// As above, where the one that only looked says no, and the one that wrote is busy.
+/// Like the previous test, but the read-only participant vetoes while the writing one is busy.
 #[tokio::test(start_paused = true)]
-async fn a_no_is_none_where_another_one_may_remember_the_request() {
+async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
     let world = World::new();
     let node = world.start_with(EntitySettings::default().mailbox(1)).await;
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
@@ -843,11 +859,11 @@ async fn a_no_is_none_where_another_one_may_remember_the_request() {
     common::finish(node).await;
 }
 
-/// Cause: a request id alone made a transaction one that may be repeated. Consequence: where the entity that
-/// writes remembers no requests, it was carried out twice after its answer was lost. Fix: all must remember
-/// them, or it is not repeated.
+/// Cause: a request ID alone made a transaction retryable. Consequence: if the writing entity had
+/// deduplication disabled, the transaction ran twice after its reply was lost. Fix: it is retried
+/// only if all entities deduplicate.
 #[tokio::test(start_paused = true)]
-async fn what_not_all_remember_is_not_repeated() {
+async fn transaction_is_not_retried_unless_all_entities_deduplicate() {
     let world = common::World::new();
     let settings = EntitySettings::default().dedup_count(0);
     let builder = world.builder().register(Purse { settings });
@@ -867,11 +883,11 @@ async fn what_not_all_remember_is_not_repeated() {
     common::finish(node).await;
 }
 
-/// Cause: a transaction's work was done by the runtime of whoever ran it. Consequence: where that stood still after the
-/// caller had given up, entities of one shard were held for ever; where it had ended, they could miss what was
-/// committed. Fix: the node's own does it.
+/// Cause: a transaction ran on its caller's runtime. Consequence: if that runtime was paused after
+/// the caller had timed out, the entities of a single-shard transaction stayed locked forever; if
+/// it had shut down, they could miss the commit. Fix: it runs on the node's runtime.
 #[test]
-fn a_callers_runtime_that_stands_still_or_ends_holds_nobody() {
+fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
     use tokio::runtime::Builder;
     for ends in [false, true] {
         let own = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

@@ -1,6 +1,6 @@
-//! Types that encode, and do not decode from a format without names.
+//! Tests of types that encode but cannot be decoded from a format that is not self-describing.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ struct Note {
 #[command(reply = String)]
 struct Read {}
 
-/// Wants to be reminded by a command that does not decode.
+/// Sets a reminder whose command cannot be decoded.
 #[derive(Command)]
 #[command(reply = ())]
 struct Plan {}
@@ -87,11 +87,11 @@ impl Handle<Planned> for Book {
     }
 }
 
-/// Cause: what encodes was written, and events were deleted for snapshots that had only been encoded. Consequence: an
-/// entity with a `serde_json::Value` was lost when it was to recover. Fix: such an event is refused, and such a
-/// snapshot is not taken.
+/// Cause: anything that encoded was written, and events were deleted for snapshots that had never
+/// been test-decoded. Consequence: an entity containing a `serde_json::Value` was lost at recovery.
+/// Fix: such an event is rejected, and such a snapshot is not taken.
 #[tokio::test(start_paused = true)]
-async fn what_would_not_decode_is_not_stored() {
+async fn undecodable_values_are_not_stored() {
     let world = World::new();
     let node = world.builder().register(Book).start().await.unwrap();
     let book = node.entity::<Book>("one").unwrap();
@@ -100,7 +100,7 @@ async fn what_would_not_decode_is_not_stored() {
     for what in 1..=3 {
         book.ask(Note { what, typed: true }).await.unwrap();
     }
-    // A reminder, or a delivery, would wait for ever for somebody who can read it.
+    // A reminder or a delivery would wait forever for a release that can decode it.
     let refused = book.ask(Plan {}).await.unwrap_err();
     assert!(matches!(refused, AskError::Codec(CodecError::Encode { .. })), "{refused}");
     node.kill().await;

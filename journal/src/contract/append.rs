@@ -1,4 +1,4 @@
-//! Order, atomicity, expected sequence numbers, epochs.
+//! Cases for ordering, atomicity, expected sequence numbers and epochs.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,8 +15,8 @@ use crate::{
     record::{AppendBatch, NewEvent},
 };
 
-/// The first event has 1, and each batch goes on where the last one ended; what an append returns
-/// is the sequence number and the position of its last event.
+/// Sequence numbers start at 1 and continue across batches. An append returns the sequence number
+/// and position of its last event.
 pub async fn events_are_numbered_without_gaps<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -30,10 +30,10 @@ pub async fn events_are_numbered_without_gaps<P: Provider>(provider: &P) {
         assert_eq!(appended.last_seq, Seq(last));
         assert_eq!(appended.position, records[last as usize - 1].position);
     }
-    assert!(records[0].position > Position::ZERO, "nothing is at the position zero");
+    assert!(records[0].position > Position::ZERO, "position zero must be unused");
 }
 
-/// A batch that is refused for its last event leaves nothing of the others.
+/// If a batch is rejected because of its last event, none of its events is written.
 pub async fn a_batch_is_written_whole_or_not_at_all<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -50,7 +50,7 @@ pub async fn a_batch_is_written_whole_or_not_at_all<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 7).await;
 }
 
-/// While batches of four are written, every replay and every head ends with a whole batch.
+/// While batches of four are being written, every replay and head ends on a batch boundary.
 pub async fn readers_never_see_part_of_a_batch<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -59,8 +59,8 @@ pub async fn readers_never_see_part_of_a_batch<P: Provider>(provider: &P) {
     while !writes.is_finished() {
         let head = kit.head(&id).await.last_seq.0;
         let read = kit.read(&id, ReplayRange::ALL).await.len() as u64;
-        assert_eq!((head % 4, read % 4), (0, 0), "part of a batch is seen");
-        assert!(head <= read, "a later read sees less");
+        assert_eq!((head % 4, read % 4), (0, 0), "a partial batch is visible");
+        assert!(head <= read, "a later read saw fewer events");
         tokio::task::yield_now().await;
     }
     for result in writes.await.expect("the writers run") {
@@ -69,8 +69,8 @@ pub async fn readers_never_see_part_of_a_batch<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 240).await;
 }
 
-/// Too low, too high, for an entity without events: refused, with the number in force, and nothing
-/// is written.
+/// An expected sequence number that is too low, too high, or nonzero for an entity without events
+/// is rejected. The error reports the actual number, and nothing is written.
 pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (id, unknown) = (entity("a"), entity("unknown"));
@@ -79,7 +79,7 @@ pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
         let error = refused(kit.journal().append(kit.numbered(id, wrong, 2)).await);
         assert_eq!(error.effect(), Effect::None, "{error}");
         let JournalError::WrongExpectedSeq { entity, expected, actual } = error else {
-            panic!("another error than expected: {error:?}");
+            panic!("unexpected error: {error:?}");
         };
         assert_eq!((&entity, expected, actual), (id, Seq(wrong), Seq(right)));
         assert_eq!(kit.head(id).await.last_seq, Seq(right));
@@ -95,7 +95,7 @@ pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 4).await;
 }
 
-/// An entity's next batch is taken before the one before it is acknowledged.
+/// An entity's next batch is accepted before the previous one is acknowledged.
 pub async fn batches_of_one_entity_are_pipelined<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -105,13 +105,13 @@ pub async fn batches_of_one_entity_are_pipelined<P: Provider>(provider: &P) {
     for (n, result) in join_all(pending).await.into_iter().enumerate() {
         let appended = result.unwrap_or_else(|error| panic!("batch {n}: {error}"));
         assert_eq!(appended.last_seq, Seq(2 * n as u64 + 2));
-        assert!(appended.position > before, "positions must grow");
+        assert!(appended.position > before, "positions must increase");
         before = appended.position;
     }
     kit.assert_numbered(&id, 1, 400).await;
 }
 
-/// An append takes effect in the order of the calls, whether its future is polled or not.
+/// Appends take effect in call order, whether or not their futures are polled.
 pub async fn an_append_is_taken_up_by_the_call<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -124,8 +124,7 @@ pub async fn an_append_is_taken_up_by_the_call<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 3).await;
 }
 
-/// Completions of a shard's batches are called once each, in the order of their positions, which
-/// is the order of the calls.
+/// Each completion callback of a shard is called once, in position order, which is also call order.
 pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 5);
@@ -140,7 +139,7 @@ pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
         let done = move |result: Result<crate::Appended, JournalError>| {
             let position = result.map(|appended| appended.position);
             heard.lock().expect("not poisoned").push((n, position));
-            // Dropped unsent where it is another's completion.
+            // Only the last completion has the sender.
             finished.map(|finished| finished.send(()));
         };
         kit.journal().submit(batch, Box::new(done));
@@ -157,7 +156,7 @@ pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
     }
 }
 
-/// What was pipelined after a refused batch fails as well, and what was before it is written.
+/// Batches that were pipelined after a rejected batch also fail, and earlier ones are written.
 pub async fn a_refused_batch_takes_those_after_it_along<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (id, other) = (entity("a"), entity("b"));
@@ -182,7 +181,7 @@ pub async fn a_refused_batch_takes_those_after_it_along<P: Provider>(provider: &
     kit.assert_numbered(&id, 1, 3).await;
 }
 
-/// After a claim returned, a writer under the term before it is refused, in that shard alone.
+/// Once a claim has returned, writers that use the previous term are rejected, in that shard only.
 pub async fn a_stale_epoch_cannot_append<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let id = entity("a");
@@ -195,7 +194,7 @@ pub async fn a_stale_epoch_cannot_append<P: Provider>(provider: &P) {
         let error = refused(kit.journal().append(batch).await);
         assert_eq!(error.effect(), Effect::None, "{error}");
         let JournalError::StaleEpoch { shard: at, stale, current } = error else {
-            panic!("another error than expected: {error:?}");
+            panic!("unexpected error: {error:?}");
         };
         assert_eq!((at, stale, current), (shard, old, new));
     }
@@ -204,11 +203,10 @@ pub async fn a_stale_epoch_cannot_append<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 3).await;
     let epochs: Vec<Term> =
         kit.read(&id, ReplayRange::ALL).await.iter().map(|record| record.epoch).collect();
-    assert_eq!(epochs, [old, old, new], "a record keeps the epoch that it was written under");
+    assert_eq!(epochs, [old, old, new], "a record keeps the epoch under which it was written");
 }
 
-/// When a claim has returned, it is settled what the writers before it have written: nothing of
-/// theirs comes later, although it was on its way.
+/// Once a claim has returned, no write from an earlier epoch commits, even if it was in flight.
 pub async fn a_claim_settles_what_came_before<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let id = entity("a");
@@ -217,13 +215,13 @@ pub async fn a_claim_settles_what_came_before<P: Provider>(provider: &P) {
     let settled = kit.head(&id).await.last_seq;
     let results = join_all(pending).await;
     let written = results.iter().filter(|result| result.is_ok()).count();
-    assert_eq!(written as u64, settled.0, "written after the claim had returned");
-    assert!(results[..written].iter().all(Result::is_ok), "a hole in what was written");
+    assert_eq!(written as u64, settled.0, "a batch was written after the claim returned");
+    assert!(results[..written].iter().all(Result::is_ok), "the written batches have a gap");
     kit.append(&id, settled.0, 1).await;
     kit.assert_numbered(&id, 1, settled.0 + 1).await;
 }
 
-/// A stale writer deletes nothing.
+/// A writer with a stale epoch cannot delete events.
 pub async fn a_stale_epoch_cannot_delete<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let id = entity("a");
@@ -237,13 +235,12 @@ pub async fn a_stale_epoch_cannot_delete<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 2, 3).await;
 }
 
-/// Each claim of a shard gives a greater term than all before it, also where several are made at
-/// once.
+/// Each claim of a shard returns a higher term than all earlier ones, even for concurrent claims.
 pub async fn claims_give_growing_terms<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let claim = || kit.journal().claim(ShardId(0));
     let mut before = kit.term(&kit.neighbours(ShardId(0), 1)[0]);
-    assert!(before > Term(0), "term 0 is no claim's");
+    assert!(before > Term(0), "a claim must not return term 0");
     for _ in 0..3 {
         let term = claim().await.expect("a claim");
         assert!(term > before, "{term} after {before}");
@@ -253,11 +250,11 @@ pub async fn claims_give_growing_terms<P: Provider>(provider: &P) {
         join_all((0..8).map(|_| claim())).await.into_iter().map(|t| t.expect("a claim")).collect();
     terms.sort_unstable();
     terms.dedup();
-    assert_eq!(terms.len(), 8, "two claims gave the same term: {terms:?}");
+    assert_eq!(terms.len(), 8, "two claims returned the same term: {terms:?}");
     assert!(terms[0] > before);
 }
 
-/// A claim of one shard leaves the writers of the others alone.
+/// Claiming one shard does not affect the writers of other shards.
 pub async fn shards_are_claimed_apart<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let id = &kit.neighbours(ShardId(1), 1)[0];
@@ -270,7 +267,7 @@ pub async fn shards_are_claimed_apart<P: Provider>(provider: &P) {
     kit.assert_numbered(id, 2, 2).await;
 }
 
-/// Shards are counted from 0; there is none with the number of shards.
+/// Shards are numbered from 0, so an id equal to or above the shard count is rejected.
 pub async fn an_unknown_shard_is_refused<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     for beyond in [kit.journal().shards(), u16::MAX] {
@@ -284,7 +281,7 @@ pub async fn an_unknown_shard_is_refused<P: Provider>(provider: &P) {
     }
 }
 
-/// Writers of different entities do not disturb each other.
+/// Writers of different entities do not interfere with each other.
 pub async fn concurrent_appenders_on_many_entities<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids: Vec<_> = (0..32).map(|n| entity(&format!("many {n}"))).collect();
@@ -293,7 +290,7 @@ pub async fn concurrent_appenders_on_many_entities<P: Provider>(provider: &P) {
         let batches: Vec<_> = (0..20).map(|n| kit.numbered(id, 2 * n, 2)).collect();
         tokio::spawn(async move {
             for batch in batches {
-                journal.append(batch).await.expect("an append of its only writer");
+                journal.append(batch).await.expect("an append by the entity's only writer");
             }
         })
     });
@@ -305,8 +302,8 @@ pub async fn concurrent_appenders_on_many_entities<P: Provider>(provider: &P) {
     }
 }
 
-/// Of writers of one entity, one wins each sequence number; all get through in the end, each event
-/// once.
+/// Among concurrent writers of one entity, exactly one wins each sequence number. All of them
+/// eventually succeed, and each event is written once.
 pub async fn concurrent_appenders_on_one_entity<P: Provider>(provider: &P) {
     const WRITERS: usize = 8;
     const EACH: usize = 15;

@@ -1,4 +1,4 @@
-//! What the cases are written with.
+//! Helpers for writing the cases.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -27,16 +27,18 @@ impl<'p, P: Provider> Kit<'p, P> {
         kit
     }
 
-    /// For the cases of restarts: nothing, and a word about it, where nothing persists.
+    /// Opens a journal for a restart case. Prints a message and returns `None` if the journal is
+    /// not persistent.
     pub(super) async fn open_persistent(provider: &'p P, case: &str) -> Option<Self> {
         if !P::PERSISTS {
-            println!("{case}: skipped, this journal does not persist");
+            println!("{case}: skipped because this journal is not persistent");
             return None;
         }
         Some(Self::open(provider).await)
     }
 
-    /// Opens the journal again and claims its shards. No stream of the old one may be left.
+    /// Reopens the journal and claims its shards. All streams of the old journal must have been
+    /// dropped.
     pub(super) async fn reopen(&mut self) {
         let old = self.journal.take().expect("open");
         self.journal = Some(self.provider.reopen(old).await);
@@ -55,7 +57,7 @@ impl<'p, P: Provider> Kit<'p, P> {
         }
     }
 
-    /// Claims a shard anew; the kit writes under the new term from then on.
+    /// Claims a shard again and uses the new term for later writes.
     pub(super) async fn claim(&mut self, shard: ShardId) -> Term {
         let term = self.journal().claim(shard).await.expect("claiming a shard");
         self.terms[usize::from(shard.0)] = term;
@@ -70,12 +72,12 @@ impl<'p, P: Provider> Kit<'p, P> {
         entity.shard(self.journal().shards())
     }
 
-    /// The newest term of the entity's shard.
+    /// Returns the latest term of the entity's shard.
     pub(super) fn term(&self, entity: &EntityId) -> Term {
         self.terms[usize::from(self.shard(entity).0)]
     }
 
-    /// `n` entities of one shard.
+    /// Returns `n` entities that belong to `shard`.
     pub(super) fn neighbours(&self, shard: ShardId, n: usize) -> Vec<EntityId> {
         let here = |id: &EntityId| self.shard(id) == shard;
         (0..).map(|key| entity(&format!("n{key}"))).filter(here).take(n).collect()
@@ -97,7 +99,7 @@ impl<'p, P: Provider> Kit<'p, P> {
         }
     }
 
-    /// A batch of `n` events that say whose they are and which.
+    /// Returns a batch of `n` events whose payloads name their entity and sequence number.
     pub(super) fn numbered(&self, entity: &EntityId, expected: u64, n: u64) -> AppendBatch {
         let events = (expected + 1..=expected + n).map(|seq| numbered_event(entity, seq));
         self.batch(entity, expected, events.collect())
@@ -109,7 +111,7 @@ impl<'p, P: Provider> Kit<'p, P> {
         result.unwrap_or_else(|error| panic!("appending {n} events at {expected}: {error}"))
     }
 
-    /// Appends numbered events up to `total`, many to a batch.
+    /// Appends numbered events up to `total`, in large batches.
     pub(super) async fn fill(&self, entity: &EntityId, total: u64) {
         let most = self.journal().limits().max_batch_events.min(100) as u64;
         let mut written = 0;
@@ -144,8 +146,8 @@ impl<'p, P: Provider> Kit<'p, P> {
         self.read(entity, range).await.iter().map(|record| record.seq.0).collect()
     }
 
-    /// Asserts that exactly the numbered events `first..=last` are there, in order, each as it was
-    /// written, and that the head says so too.
+    /// Asserts that exactly the numbered events `first..=last` exist, in order and as written, and
+    /// that the head agrees.
     pub(super) async fn assert_numbered(&self, entity: &EntityId, first: u64, last: u64) {
         let head = self.head(entity).await;
         assert_eq!(head, Head { last_seq: Seq(last), deleted_to: Seq(first - 1) }, "{entity}");
@@ -153,7 +155,7 @@ impl<'p, P: Provider> Kit<'p, P> {
         let seqs: Vec<_> = records.iter().map(|record| record.seq.0).collect();
         assert!(seqs.iter().copied().eq(first..=last), "{entity}: {seqs:?}");
         for pair in records.windows(2) {
-            assert!(pair[0].position < pair[1].position, "{entity}: positions must grow");
+            assert!(pair[0].position < pair[1].position, "{entity}: positions must increase");
         }
         for record in records {
             assert_eq!(record.entity, *entity);
@@ -165,12 +167,13 @@ impl<'p, P: Provider> Kit<'p, P> {
         Tail { stream: self.journal().tail(shard, after), ready: VecDeque::new(), last: after }
     }
 
-    /// Asserts that the next record of a tail is one that is appended now: nothing else was left.
+    /// Asserts that a tail has no pending records, by appending a marker and expecting it next.
     pub(super) async fn assert_drained(&self, tail: &mut Tail, shard: ShardId, marker: &str) {
         self.assert_drained_but(tail, shard, marker, |_| false).await;
     }
 
-    /// [`assert_drained`](Kit::assert_drained), where records that `may_come` are let pass.
+    /// Like [`assert_drained`](Kit::assert_drained), but skips records for which `may_come` returns
+    /// `true`.
     pub(super) async fn assert_drained_but(
         &self,
         tail: &mut Tail,
@@ -189,12 +192,12 @@ impl<'p, P: Provider> Kit<'p, P> {
         assert_eq!(
             (&record.entity, record.position),
             (&marker, written.position),
-            "a stray record"
+            "unexpected record"
         );
     }
 }
 
-/// A tail that checks the order of what it gives.
+/// A tail reader that checks the order of its records.
 pub(super) struct Tail {
     stream: RecordChunks,
     ready: VecDeque<EventRecord>,
@@ -202,17 +205,17 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// The next record; none at the end.
+    /// Returns the next record, or `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> Option<EventRecord> {
         if self.ready.is_empty() {
             let chunk = self.stream.next().await?;
             self.ready.extend(chunk.expect("a readable chunk"));
-            assert!(!self.ready.is_empty(), "the tail gave an empty chunk");
+            assert!(!self.ready.is_empty(), "the tail returned an empty chunk");
         }
         let record = self.ready.pop_front()?;
         assert!(
             record.position > self.last,
-            "the tail gave {} (event {} of {}) after {}",
+            "the tail returned {} (event {} of {}) after {}",
             record.position,
             record.seq,
             record.entity,
@@ -225,17 +228,17 @@ impl Tail {
     pub(super) async fn take(&mut self, n: usize) -> Vec<EventRecord> {
         let mut records = Vec::with_capacity(n);
         for _ in 0..n {
-            records.push(self.next().await.expect("a tail that goes on"));
+            records.push(self.next().await.expect("a live tail"));
         }
         records
     }
 
-    /// Whether nothing is there to be given at once.
+    /// Returns whether no record is immediately available.
     pub(super) fn is_waiting(&mut self) -> bool {
         self.ready.is_empty() && self.stream.next().now_or_never().is_none()
     }
 
-    /// Where it has got to.
+    /// Returns the position of the last record read.
     pub(super) fn position(&self) -> Position {
         self.last
     }
@@ -249,21 +252,21 @@ pub(super) fn numbered_event(entity: &EntityId, seq: u64) -> NewEvent {
     NewEvent::new("numbered", 3, format!("{entity} {seq}"))
 }
 
-/// An event with a payload of so many bytes.
+/// Returns an event with a payload of `bytes` bytes.
 pub(super) fn sized_event(bytes: usize) -> NewEvent {
     NewEvent::new("sized", 1, (0..bytes).map(|n| (n % 251) as u8).collect::<Vec<_>>())
 }
 
-/// The error that a call must end with.
+/// Asserts that a call failed and returns its error.
 pub(super) fn refused<T: std::fmt::Debug>(result: Result<T, JournalError>) -> JournalError {
-    result.expect_err("this must be refused")
+    result.expect_err("the call must be rejected")
 }
 
 /// Asserts the variant of an error.
 macro_rules! assert_error {
     ($error:expr, $($pattern:tt)+) => {
         let error = $error;
-        assert!(matches!(error, $($pattern)+), "another error than expected: {error:?}");
+        assert!(matches!(error, $($pattern)+), "unexpected error: {error:?}");
     };
 }
 pub(super) use assert_error;

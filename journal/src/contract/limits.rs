@@ -1,4 +1,4 @@
-//! What a batch may hold.
+//! Cases for batch limits.
 
 use bytes::Bytes;
 
@@ -14,17 +14,17 @@ use crate::{
     record::{AppendBatch, MAX_NAME_BYTES, NewEvent, Request, RequestId},
 };
 
-/// Asserts that a batch for a new entity is refused without a trace, and returns the error.
+/// Asserts that a batch for a new entity is rejected without side effects, and returns the error.
 async fn assert_refused<P: Provider>(kit: &Kit<'_, P>, batch: AppendBatch) -> JournalError {
     let id = batch.entity.clone();
     let error = refused(kit.journal().append(batch).await);
     assert_eq!(error.effect(), Effect::None, "{error}");
-    assert_eq!(kit.head(&id).await, Head::default(), "{id} has a head after a refusal");
+    assert_eq!(kit.head(&id).await, Head::default(), "{id} has a head after a rejected append");
     assert!(kit.read(&id, ReplayRange::ALL).await.is_empty(), "{id} was written to");
     error
 }
 
-/// Appends events to a new entity and asserts that they come back.
+/// Appends events to a new entity and asserts that they are read back unchanged.
 async fn assert_kept<P: Provider>(kit: &Kit<'_, P>, id: &EntityId, events: Vec<NewEvent>) {
     let batch = kit.batch(id, 0, events.clone());
     kit.journal().append(batch).await.unwrap_or_else(|error| panic!("{id}: {error}"));
@@ -35,7 +35,7 @@ async fn assert_kept<P: Provider>(kit: &Kit<'_, P>, id: &EntityId, events: Vec<N
     }
 }
 
-/// A payload of the limit's size comes back whole; one byte more is refused and nothing is written.
+/// A maximum-size payload round-trips. One byte more is rejected, and nothing is written.
 pub async fn the_largest_payload_fits_and_no_larger<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let limit = kit.journal().limits().max_payload_bytes;
@@ -43,12 +43,12 @@ pub async fn the_largest_payload_fits_and_no_larger<P: Provider>(provider: &P) {
     let id = entity("larger");
     let error = assert_refused(&kit, kit.batch(&id, 0, vec![sized_event(limit + 1)])).await;
     let JournalError::TooLarge { entity, bytes, limit: stated, .. } = error else {
-        panic!("another error than expected: {error:?}");
+        panic!("unexpected error: {error:?}");
     };
     assert_eq!((entity, bytes, stated), (id, limit + 1, limit));
 }
 
-/// A payload of no bytes is a payload.
+/// An empty payload is valid.
 pub async fn an_event_may_have_no_payload<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let events = vec![sized_event(0), sized_event(3), sized_event(0)];
@@ -56,7 +56,7 @@ pub async fn an_event_may_have_no_payload<P: Provider>(provider: &P) {
     assert_kept(&kit, &entity("only empty"), vec![sized_event(0)]).await;
 }
 
-/// A batch of the most events is written; one with one more is refused.
+/// A batch with the maximum number of events is written, and one with an extra event is rejected.
 pub async fn the_fullest_batch_fits_and_no_fuller<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let most = kit.journal().limits().max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
@@ -65,7 +65,8 @@ pub async fn the_fullest_batch_fits_and_no_fuller<P: Provider>(provider: &P) {
     assert_error!(assert_refused(&kit, fuller).await, JournalError::InvalidBatch { .. });
 }
 
-/// Events that each fit, and together do not; and a reply that does not.
+/// A batch is rejected if its events fit individually but not together, or if its reply is too
+/// large.
 pub async fn a_batch_of_too_many_bytes_is_refused<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let limits = kit.journal().limits();
@@ -88,8 +89,8 @@ pub async fn a_batch_of_too_many_bytes_is_refused<P: Provider>(provider: &P) {
     assert_error!(assert_refused(&kit, batch).await, JournalError::TooLarge { .. });
 }
 
-/// No events, no name, and names, tags and metadata that are too long are refused; the longest are
-/// kept.
+/// Empty batches, empty names, and overlong names, tags and metadata are rejected. Maximum-length
+/// strings are accepted.
 pub async fn malformed_batches_are_refused<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("malformed");

@@ -1,5 +1,5 @@
-//! Random operations against a model that is too simple to be wrong: a list of records per entity
-//! and how far it is deleted.
+//! Model-based tests of random operations. The model is deliberately trivial: for each entity, a
+//! list of records and a deletion point.
 
 use std::collections::BTreeMap;
 
@@ -19,16 +19,17 @@ use crate::{
 
 const SEEDS: u64 = 8;
 const STEPS: usize = 200;
-/// Names the only seed to run.
+/// The environment variable that selects a single seed to run.
 const SEED_VARIABLE: &str = "DURACTOR_MODEL_SEED";
 
-/// Appends, pipelines, refusals, deletes, claims, reopening (where it persists) and all reads in
-/// random order agree with the model.
+/// Random sequences of appends, pipelined and rejected appends, deletes, claims, reopening (if the
+/// journal is persistent) and all kinds of reads agree with the model.
 pub async fn agrees_with_a_model<P: Provider>(provider: &P) {
     run_seeds(provider, false).await;
 }
 
-/// The same with [maintenance](Provider::maintain) between the steps.
+/// Random operations agree with the model when [maintenance](Provider::maintain) runs between
+/// steps.
 pub async fn agrees_with_a_model_under_maintenance<P: Provider>(provider: &P) {
     run_seeds(provider, true).await;
 }
@@ -50,26 +51,23 @@ async fn run_seeds<P: Provider>(provider: &P, maintenance: bool) {
     }
 }
 
-/// Says how to run a failure again.
+/// A guard that prints how to reproduce a failure.
 struct Replay(u64);
 
 impl Drop for Replay {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!(
-                "to run this again: {SEED_VARIABLE}={} cargo test agrees_with_a_model",
-                self.0
-            );
+            eprintln!("to reproduce: {SEED_VARIABLE}={} cargo test agrees_with_a_model", self.0);
         }
     }
 }
 
-/// What the journal must hold.
+/// The expected contents of the journal.
 struct Model<'p, P> {
     kit: Kit<'p, P>,
     random: Random,
     streams: BTreeMap<EntityId, Stream>,
-    /// Each shard's records in commit order, deleted ones too.
+    /// Each shard's records in commit order, including deleted ones.
     shards: Vec<Vec<EventRecord>>,
     /// A live tail of each shard.
     tails: Vec<Tail>,
@@ -77,7 +75,7 @@ struct Model<'p, P> {
 
 #[derive(Default)]
 struct Stream {
-    /// All records that ever were.
+    /// All records, including deleted ones.
     records: Vec<EventRecord>,
     deleted_to: u64,
 }
@@ -137,8 +135,8 @@ impl<'p, P: Provider> Model<'p, P> {
         }
     }
 
-    /// Pipelines batches of one entity; sometimes one of them is too large, and those after it fail
-    /// with it.
+    /// Pipelines batches for one entity. Sometimes one is too large, which also fails those after
+    /// it.
     async fn append(&mut self, batches: u64) {
         let id = self.any_entity();
         let too_large = if self.random.one_in(6) { self.random.below(batches) } else { batches };
@@ -165,7 +163,7 @@ impl<'p, P: Provider> Model<'p, P> {
         self.check_head(&id).await;
     }
 
-    /// Batches of a shard's entities that go together; sometimes one of them does not fit.
+    /// Appends atomically to several entities of a shard. Sometimes one of the batches is invalid.
     async fn append_together(&mut self) {
         let first = self.any_entity();
         let shard = self.kit.shard(&first);
@@ -193,7 +191,7 @@ impl<'p, P: Provider> Model<'p, P> {
             return;
         }
         let appended = self.kit.journal().append_all(batches.clone()).await;
-        let appended = appended.unwrap_or_else(|error| panic!("together: {error}"));
+        let appended = appended.unwrap_or_else(|error| panic!("atomic append: {error}"));
         assert_eq!(appended.len(), batches.len());
         for (batch, appended) in batches.into_iter().zip(appended) {
             self.learn(batch, appended).await;
@@ -207,7 +205,7 @@ impl<'p, P: Provider> Model<'p, P> {
         let count = batch.events.len();
         let range = ReplayRange { from: first, to: appended.last_seq, max: u64::MAX };
         let read = self.kit.read(id, range).await;
-        assert_eq!(read.len(), count, "events of a batch that was acknowledged");
+        assert_eq!(read.len(), count, "event count of an acknowledged batch");
         let shard = &mut self.shards[usize::from(self.kit.shard(id).0)];
         for (n, (event, read)) in batch.events.into_iter().zip(read).enumerate() {
             let record = EventRecord {
@@ -221,14 +219,14 @@ impl<'p, P: Provider> Model<'p, P> {
             };
             assert_eq!(read, record);
             let before = shard.last().map_or(Position::ZERO, |record| record.position);
-            assert!(record.position > before, "positions must grow");
+            assert!(record.position > before, "positions must increase");
             shard.push(record.clone());
             self.streams.entry(id.clone()).or_default().records.push(record);
         }
         assert_eq!(shard.last().map(|record| record.position), Some(appended.position));
     }
 
-    /// A batch that must be refused, for one reason or another.
+    /// Appends a batch that is invalid for a randomly chosen reason.
     async fn append_refused(&mut self) {
         let id = self.any_entity();
         let last = self.streams[&id].last();
@@ -288,7 +286,7 @@ impl<'p, P: Provider> Model<'p, P> {
         assert_eq!(self.kit.read(&id, range).await, expected, "{id}: {range:?}");
     }
 
-    /// A tail from the beginning or after any record.
+    /// Checks a tail that starts at the beginning or after a random record.
     async fn check_tail(&mut self) {
         let shard = self.random.below(self.shards.len() as u64) as usize;
         let records = &self.shards[shard];
@@ -330,7 +328,7 @@ impl<'p, P: Provider> Model<'p, P> {
 
     fn any_entity(&mut self) -> EntityId {
         let n = self.random.below(self.streams.len() as u64) as usize;
-        self.streams.keys().nth(n).expect("one of them").clone()
+        self.streams.keys().nth(n).expect("the index is in range").clone()
     }
 
     fn random_batch(&mut self, id: &EntityId, expected: u64) -> AppendBatch {
@@ -347,8 +345,8 @@ impl<'p, P: Provider> Model<'p, P> {
     }
 }
 
-/// Takes a tail up to the last record that is not deleted. What it gives is what was committed
-/// after it, in that order; only deleted events may be missing.
+/// Reads a tail up to the last live record, and checks that it yields the committed records in
+/// order. Only deleted events may be missing.
 async fn follow(tail: &mut Tail, records: &[EventRecord], streams: &BTreeMap<EntityId, Stream>) {
     let is_live = |record: &EventRecord| record.seq.0 > streams[&record.entity].deleted_to;
     let start = records.partition_point(|record| record.position <= tail.position());
@@ -361,12 +359,12 @@ async fn follow(tail: &mut Tail, records: &[EventRecord], streams: &BTreeMap<Ent
             if *next == given {
                 break;
             }
-            assert!(!is_live(next), "the tail gave {given:?} instead of {next:?}");
+            assert!(!is_live(next), "the tail returned {given:?} instead of {next:?}");
         }
     }
 }
 
-/// SplitMix64: small, and the same everywhere.
+/// SplitMix64, a small generator that produces the same sequence on every platform.
 struct Random(u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! Replay, head, delete, and that records come back as written.
+//! Cases for replay, head and delete, and for reading records back as written.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
     record::{EventRecord, NewEvent, Request, RequestId},
 };
 
-/// `from` and `to` are inclusive, `max` bounds; what is not there is not given.
+/// `from` and `to` are inclusive, `max` limits the count, and only existing events are returned.
 pub async fn replay_gives_the_range_asked_for<P: Provider>(provider: &P) {
     const ALL: u64 = u64::MAX;
     let kit = Kit::open(provider).await;
@@ -36,7 +36,7 @@ pub async fn replay_gives_the_range_asked_for<P: Provider>(provider: &P) {
         (2, ALL, 3, 2..5),
         (2, 9, 100, 2..10),
         (9, ALL, 3, 9..11),
-        // Nothing: no length, backwards, beyond the end.
+        // Empty results: a zero limit, a reversed range, a range beyond the end.
         (1, ALL, 0, 0..0),
         (1, 0, ALL, 0..0),
         (6, 5, ALL, 0..0),
@@ -51,7 +51,8 @@ pub async fn replay_gives_the_range_asked_for<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 10).await;
 }
 
-/// An entity that never had events has an empty stream and a head of zero; deleting it is nothing.
+/// An entity that never had events has an empty stream and a zero head, and deleting from it is a
+/// no-op.
 pub async fn an_unknown_entity_has_nothing<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     kit.append(&entity("known"), 0, 1).await;
@@ -65,7 +66,7 @@ pub async fn an_unknown_entity_has_nothing<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 2).await;
 }
 
-/// A long stream comes back whole and in order, from its middle too.
+/// A long stream is replayed completely and in order, also when starting from its middle.
 pub async fn ten_thousand_events_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (id, other) = (entity("long"), entity("short"));
@@ -81,7 +82,7 @@ pub async fn ten_thousand_events_in_order<P: Provider>(provider: &P) {
     assert!(kit.seqs(&id, first).await.into_iter().eq(1..=5_000));
 }
 
-/// The highest sequence number stays when all events are deleted: numbers are not given twice.
+/// The highest sequence number survives the deletion of all events, so numbers are never reused.
 pub async fn deleting_everything_keeps_the_head<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -96,19 +97,20 @@ pub async fn deleting_everything_keeps_the_head<P: Provider>(provider: &P) {
     let error = refused(kit.journal().append(kit.numbered(&id, 0, 1)).await);
     assert!(
         matches!(error, JournalError::WrongExpectedSeq { actual: Seq(5), .. }),
-        "another error than expected: {error:?}"
+        "unexpected error: {error:?}"
     );
     kit.append(&id, 5, 2).await;
     kit.assert_numbered(&id, 6, 7).await;
 }
 
-/// Whatever is asked for, a deleted event is not given, and a delete is not undone by a lesser one.
+/// No replay range returns a deleted event, and a delete to a lower sequence number does not undo
+/// an earlier one.
 pub async fn deleted_events_are_not_replayed<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
     kit.append(&id, 0, 4).await;
     kit.append(&id, 4, 6).await;
-    // Within the second batch.
+    // Delete up to the middle of the second batch.
     kit.delete(&id, Seq(6)).await;
     kit.assert_numbered(&id, 7, 10).await;
     for lesser in [0, 3, 6] {
@@ -130,7 +132,7 @@ pub async fn deleted_events_are_not_replayed<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 7, 11).await;
 }
 
-/// A delete beyond the end takes what is there, and spares what comes later.
+/// A delete beyond the end removes the existing events and does not affect later ones.
 pub async fn deleting_beyond_the_end_deletes_what_is_there<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -145,7 +147,7 @@ pub async fn deleting_beyond_the_end_deletes_what_is_there<P: Provider>(provider
     kit.assert_numbered(&id, 6, 6).await;
 }
 
-/// A delete touches one entity, however many share its shard.
+/// A delete affects only one entity, even if others share its shard.
 pub async fn deleting_leaves_other_entities_alone<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 6);
@@ -164,7 +166,7 @@ pub async fn deleting_leaves_other_entities_alone<P: Provider>(provider: &P) {
     }
 }
 
-/// An event with everything that an event can have.
+/// Returns an event that uses every optional field.
 pub(super) fn rich_event(n: u64) -> NewEvent {
     let mut event = NewEvent::new("Заказ.размещён", u16::MAX, vec![0, 255, n as u8, 10, 0]);
     event.tags = vec!["b".into(), "a".into(), "b".into(), String::new(), "標籤".into()];
@@ -174,7 +176,8 @@ pub(super) fn rich_event(n: u64) -> NewEvent {
     event
 }
 
-/// Each entity of the shard of which something is deleted, with how far, once; no other shard's.
+/// `deletions` lists each entity of the shard that has deleted events once, with its deletion
+/// point, and no entity of another shard.
 pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (ours, others) = (kit.neighbours(ShardId(0), 5), kit.neighbours(ShardId(1), 2));
@@ -191,10 +194,10 @@ pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
         let mut found = BTreeMap::new();
         let mut pieces = kit.journal().deletions(ShardId(0));
         while let Some(piece) = pieces.next().await {
-            let piece = piece.expect("a readable piece");
-            assert!(!piece.is_empty(), "an empty piece");
+            let piece = piece.expect("a readable chunk");
+            assert!(!piece.is_empty(), "an empty chunk");
             for (id, to) in piece {
-                assert_eq!(found.insert(id.clone(), to), None, "{id} is told of twice");
+                assert_eq!(found.insert(id.clone(), to), None, "{id} is listed twice");
             }
         }
         assert_eq!(found, expected);
@@ -202,8 +205,8 @@ pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
     }
 }
 
-/// Each entity of the shard that ever had an event, once, however many are asked for at a time; no other
-/// shard's.
+/// `entities` lists each entity of the shard that ever had an event once, for any page size, and no
+/// entity of another shard.
 pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (mut ours, others) = (kit.neighbours(ShardId(0), 6), kit.neighbours(ShardId(1), 2));
@@ -212,12 +215,12 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
     }
     kit.delete(&ours[0], Seq::MAX).await;
     kit.maintain().await;
-    // From here on, something may be told of an entity in more than one place.
+    // From here on, an entity may appear in more than one index.
     kit.delete(&ours[1], Seq::MAX).await;
     kit.append(&ours[2], 2, 1).await;
     kit.append(&ours[4], 0, 1).await;
-    // It never has an event.
-    let unborn = ours.pop().expect("one of them");
+    // This entity never has an event.
+    let unborn = ours.pop().expect("the list is not empty");
     kit.delete(&unborn, Seq::MAX).await;
     let place = |id: &EntityId| (id.hash64(), id.clone());
     ours.sort_by_key(place);
@@ -227,7 +230,7 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
             while found.len() <= ours.len() {
                 let next = kit.journal().entities(ShardId(0), found.last(), max).await;
                 let next = next.expect("readable indexes");
-                assert!(next.len() <= max, "more than were asked for");
+                assert!(next.len() <= max, "more entities than requested");
                 let is_end = next.len() < max;
                 found.extend(next);
                 if is_end {
@@ -236,7 +239,7 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
             }
             assert_eq!(found, ours, "{max} at a time");
         }
-        // Also after one that is not there.
+        // Listing can also start after an entity that does not exist.
         let later: Vec<_> = ours.iter().filter(|id| place(id) > place(&unborn)).cloned().collect();
         let found = kit.journal().entities(ShardId(0), Some(&unborn), 9).await;
         assert_eq!(found.expect("readable indexes"), later);
@@ -244,8 +247,9 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
     }
 }
 
-/// Name, version, tags (with order and repeats), metadata, payload, timestamp, epoch, and the
-/// request with its reply on the last event of its batch only: by replay and by tail alike.
+/// Both replay and tail preserve the name, version, tags (including order and duplicates),
+/// metadata, payload, timestamp and epoch. The request and its reply appear only on the last event
+/// of a batch.
 pub async fn records_come_back_as_written<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("rich");
@@ -293,7 +297,7 @@ pub async fn records_come_back_as_written<P: Provider>(provider: &P) {
     }
 }
 
-/// Any text is a key: streams do not mix, however alike the ids are.
+/// Every valid key has its own stream, however similar the ids are.
 pub async fn any_key_has_its_own_stream<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let longest = "k".repeat(255);
@@ -310,7 +314,7 @@ pub async fn any_key_has_its_own_stream<P: Provider>(provider: &P) {
         ("заказ", "№ 17"),
         ("注文", "日本/東京"),
         ("emoji", "🦀🦀"),
-        // The same letter, composed and not.
+        // The same letter, composed and decomposed.
         ("é", "é"),
         ("é", "e\u{301}"),
         (&longest[..64], &longest),
@@ -333,7 +337,7 @@ pub async fn any_key_has_its_own_stream<P: Provider>(provider: &P) {
     }
 }
 
-/// What is acknowledged is seen by every read that starts afterwards.
+/// An acknowledged event is visible to every read that starts afterwards.
 pub async fn an_acknowledged_event_is_read_at_once<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -348,7 +352,7 @@ pub async fn an_acknowledged_event_is_read_at_once<P: Provider>(provider: &P) {
     }
 }
 
-/// Clustering and compacting change nothing that is read, also for readers that were under way.
+/// Clustering and compaction do not change the results of reads, including reads in progress.
 pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 8);
@@ -375,12 +379,12 @@ pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     while let Some(chunk) = replay.next().await {
         replayed.extend(chunk.expect("a readable chunk"));
     }
-    assert!(replayed.iter().map(|record| record.seq.0).eq(1..=120), "the replay under way");
+    assert!(replayed.iter().map(|record| record.seq.0).eq(1..=120), "the replay in progress");
     let mut live = 6 * 120 + 59;
     let is_live = |r: &EventRecord| r.entity != ids[0] && (r.entity != ids[1] || r.seq.0 > 61);
     live -= first.iter().filter(|record| is_live(record)).count();
     while live > 0 {
-        let record = tail.next().await.expect("the tail under way");
+        let record = tail.next().await.expect("the tail in progress");
         live -= usize::from(is_live(&record));
     }
     kit.assert_drained(&mut tail, ShardId(0), "maintained").await;

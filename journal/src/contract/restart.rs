@@ -1,4 +1,4 @@
-//! Everything is there after reopening. Skipped where nothing persists.
+//! Cases for durability across reopening. They are skipped if the journal is not persistent.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,8 +15,8 @@ use crate::{
     record::{Request, RequestId},
 };
 
-/// Records, with their positions and requests, and heads are what they were, and writing goes on
-/// behind them.
+/// Records, including their positions and requests, and heads are unchanged after reopening, and
+/// appends continue after them.
 pub async fn everything_is_there_after_reopening<P: Provider>(provider: &P) {
     let case = "everything_is_there_after_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
@@ -37,7 +37,7 @@ pub async fn everything_is_there_after_reopening<P: Provider>(provider: &P) {
             let read = kit.read(id, ReplayRange::ALL).await;
             assert_eq!(read[..5], written[..], "{id}");
             let appended = kit.append(id, 5 + round, 1).await;
-            assert!(appended.position > read[read.len() - 1].position, "positions must grow");
+            assert!(appended.position > read[read.len() - 1].position, "positions must increase");
         }
         kit.maintain().await;
     }
@@ -46,7 +46,7 @@ pub async fn everything_is_there_after_reopening<P: Provider>(provider: &P) {
     }
 }
 
-/// Deleted events stay deleted and heads are kept, of entities without any event too.
+/// Deleted events stay deleted and heads are preserved, even for entities that have no events left.
 pub async fn deletes_outlast_reopening<P: Provider>(provider: &P) {
     let case = "deletes_outlast_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
@@ -71,14 +71,13 @@ pub async fn deletes_outlast_reopening<P: Provider>(provider: &P) {
     kit.assert_numbered(&all, 7, 7).await;
 }
 
-/// A claim after reopening gives a greater term than any before, and the writers from before are
-/// refused.
+/// A claim after reopening returns a higher term than any before, and earlier writers are rejected.
 pub async fn terms_grow_across_reopening<P: Provider>(provider: &P) {
     let case = "terms_grow_across_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
     let id = entity("a");
     for written in 0..4 {
-        // Several claims, of which the last was never written under.
+        // Claim several times, and never write under the last claim.
         kit.claim(kit.shard(&id)).await;
         kit.append(&id, written, 1).await;
         let before = kit.claim(kit.shard(&id)).await;
@@ -93,7 +92,7 @@ pub async fn terms_grow_across_reopening<P: Provider>(provider: &P) {
     kit.assert_numbered(&id, 1, 4).await;
 }
 
-/// A reader that keeps its position gets each record once, before and after.
+/// A reader that saves its position receives each record exactly once across reopening.
 pub async fn tail_goes_on_across_reopening<P: Provider>(provider: &P) {
     let case = "tail_goes_on_across_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
@@ -118,14 +117,14 @@ pub async fn tail_goes_on_across_reopening<P: Provider>(provider: &P) {
     seen.extend(tail.take(8).await);
     kit.assert_drained(&mut tail, ShardId(0), "reopened").await;
     let whole = kit.tail(ShardId(0), Position::ZERO).take(48).await;
-    assert_eq!(seen, whole, "a tail in pieces gives something else");
+    assert_eq!(seen, whole, "a resumed tail differs from an uninterrupted one");
     for id in &ids {
         let own = seen.iter().filter(|record| record.entity == *id);
         assert!(own.map(|record| record.seq.0).eq(1..=16), "{id}");
     }
 }
 
-/// Batches that were under way at the shutdown are there when they were acknowledged.
+/// Batches that were in flight at shutdown are acknowledged and survive reopening.
 pub async fn writes_taken_before_shutdown_outlast_it<P: Provider>(provider: &P) {
     let case = "writes_taken_before_shutdown_outlast_it";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
@@ -134,13 +133,13 @@ pub async fn writes_taken_before_shutdown_outlast_it<P: Provider>(provider: &P) 
         (0..30).map(|n| kit.journal().append(kit.numbered(&id, 2 * n, 2))).collect();
     kit.journal().shutdown().await;
     for result in join_all(pending).await {
-        result.expect("a batch that was taken");
+        result.expect("an accepted batch");
     }
     kit.reopen().await;
     kit.assert_numbered(&id, 1, 60).await;
 }
 
-/// A journal that was never written to can be opened again, and then written to.
+/// A journal that was never written to can be reopened and then written to.
 pub async fn an_empty_journal_reopens<P: Provider>(provider: &P) {
     let case = "an_empty_journal_reopens";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };

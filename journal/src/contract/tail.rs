@@ -1,4 +1,4 @@
-//! Commit order, each record once, live; and the end.
+//! Cases for tails, which deliver each record once, live and in commit order, and for shutdown.
 
 use futures_util::{StreamExt, future::join_all};
 
@@ -12,7 +12,7 @@ use crate::{
     journal::ReplayRange,
 };
 
-/// A tail from the beginning gives what was and what comes, once each, as replay gives it.
+/// A tail from the beginning yields existing and new records once each, and agrees with replay.
 pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 4);
@@ -29,7 +29,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     }
     records.extend(early.take(20).await);
     let mut late = kit.tail(ShardId(0), Position::ZERO);
-    assert_eq!(late.take(32).await, records, "a later tail gives something else");
+    assert_eq!(late.take(32).await, records, "a tail that started later differs");
     kit.assert_drained(&mut early, ShardId(0), "early").await;
     assert_eq!(late.take(1).await[0].position, early.position());
     for id in &ids {
@@ -38,7 +38,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     }
 }
 
-/// A tail goes on after any record's position, in the middle of a batch too.
+/// A tail can resume after any record's position, even in the middle of a batch.
 pub async fn tail_starts_after_any_position<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(1), 2);
@@ -59,15 +59,15 @@ pub async fn tail_starts_after_any_position<P: Provider>(provider: &P) {
     kit.assert_drained(&mut last, ShardId(1), "last").await;
 }
 
-/// A tail at the end waits, and wakes for each record that comes.
+/// A tail that has caught up waits, and wakes for each new record.
 pub async fn tail_waits_for_what_comes<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
     let mut tail = kit.tail(kit.shard(&id), Position::ZERO);
     for seq in 1..=20 {
-        assert!(tail.is_waiting(), "the tail gave a record before event {seq} was written");
+        assert!(tail.is_waiting(), "the tail returned a record before event {seq} was written");
         let written = async {
-            // The tail is polled first, so that it waits already.
+            // Let the tail be polled first, so that it is already waiting.
             tokio::task::yield_now().await;
             kit.append(&id, seq - 1, 1).await
         };
@@ -77,7 +77,7 @@ pub async fn tail_waits_for_what_comes<P: Provider>(provider: &P) {
     }
 }
 
-/// Records of other shards are not given.
+/// A tail does not yield records of other shards.
 pub async fn tail_keeps_to_its_shard<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let here = &kit.neighbours(ShardId(0), 1)[0];
@@ -94,7 +94,7 @@ pub async fn tail_keeps_to_its_shard<P: Provider>(provider: &P) {
     assert!(records.iter().all(|record| record.entity == *there));
 }
 
-/// A tail that runs along with many writers gives exactly what they were acknowledged.
+/// A tail that runs concurrently with many writers yields exactly the acknowledged records.
 pub async fn tail_under_concurrent_writers<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 12);
@@ -116,16 +116,16 @@ pub async fn tail_under_concurrent_writers<P: Provider>(provider: &P) {
         acknowledged.extend(writer.await.expect("the writer runs"));
     }
     acknowledged.sort_unstable();
-    let records = reader.await.expect("the tail's order holds");
+    let records = reader.await.expect("the tail is in order");
     let ends = records.iter().skip(1).step_by(2).map(|record| record.position);
-    assert!(ends.eq(acknowledged), "the tail gave something else than was acknowledged");
+    assert!(ends.eq(acknowledged), "the tail differs from the acknowledged writes");
     for id in &ids {
         let own = records.iter().filter(|record| record.entity == *id);
-        assert!(own.map(|record| record.seq.0).eq(1..=50), "{id} is not whole");
+        assert!(own.map(|record| record.seq.0).eq(1..=50), "{id} is incomplete");
     }
 }
 
-/// A tail that is not polled while a lot is written has missed nothing.
+/// A tail that is not polled during many writes misses nothing.
 pub async fn a_slow_tail_misses_nothing<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -142,7 +142,7 @@ pub async fn a_slow_tail_misses_nothing<P: Provider>(provider: &P) {
     kit.assert_drained(&mut tail, kit.shard(&id), "slow").await;
 }
 
-/// Deleted events may be missing from a tail, all others may not.
+/// Only deleted events may be missing from a tail.
 pub async fn tail_misses_only_deleted_events<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 3);
@@ -170,7 +170,8 @@ pub async fn tail_misses_only_deleted_events<P: Provider>(provider: &P) {
     }
 }
 
-/// Batches that were taken before the shutdown are committed, and tails give them before they end.
+/// Batches that were accepted before shutdown are committed, and a tail yields a gapless prefix of
+/// them before it ends.
 pub async fn shutdown_finishes_what_was_taken<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -178,17 +179,17 @@ pub async fn shutdown_finishes_what_was_taken<P: Provider>(provider: &P) {
     let pending: Vec<_> = (0..50).map(|n| kit.journal().append(kit.numbered(&id, n, 1))).collect();
     kit.journal().shutdown().await;
     for (n, result) in join_all(pending).await.into_iter().enumerate() {
-        result.unwrap_or_else(|error| panic!("batch {n} was taken, and failed: {error}"));
+        result.unwrap_or_else(|error| panic!("batch {n} was accepted but failed: {error}"));
     }
     let mut seqs = Vec::new();
     while let Some(record) = tail.next().await {
         seqs.push(record.seq.0);
     }
-    // A tail may end before it has given everything; what it gave has no holes.
+    // A tail may end before it has yielded everything, but its output has no gaps.
     assert!(seqs.iter().copied().eq(1..=seqs.len() as u64), "{seqs:?}");
 }
 
-/// After the shutdown every call fails as closed, and tails that waited end.
+/// After shutdown, every call fails with `Closed` and waiting tails end.
 pub async fn after_shutdown_everything_is_closed<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("a");
@@ -200,7 +201,7 @@ pub async fn after_shutdown_everything_is_closed<P: Provider>(provider: &P) {
     tokio::task::yield_now().await;
     let journal = kit.journal();
     journal.shutdown().await;
-    assert!(waiting.await.expect("the tail runs").is_none(), "the tail goes on");
+    assert!(waiting.await.expect("the tail runs").is_none(), "the tail did not end");
     let closed = [
         refused(journal.append(kit.numbered(&id, 1, 1)).await),
         refused(journal.claim(shard).await),
@@ -213,6 +214,6 @@ pub async fn after_shutdown_everything_is_closed<P: Provider>(provider: &P) {
     for error in closed {
         assert_error!(error, JournalError::Closed);
     }
-    // Once more is no mistake.
+    // Shutdown is idempotent.
     journal.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Batches of several entities of one shard that are written together.
+//! Cases for atomic appends to several entities of one shard.
 
 use futures_util::future::join_all;
 
@@ -13,8 +13,7 @@ use crate::{
     record::{AppendBatch, MAX_TOGETHER},
 };
 
-/// Where one batch does not fit, whichever it is, nothing is written of any of them; and where all
-/// fit, everything is.
+/// If any one batch is invalid, none is written. If all are valid, all are written.
 pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let shard = ShardId(1);
@@ -31,7 +30,7 @@ pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
         let error = refused(kit.journal().append_all(batches.collect()).await);
         assert_eq!(error.effect(), Effect::None, "{error}");
         let JournalError::WrongExpectedSeq { entity, expected, actual: found } = error else {
-            panic!("another error than expected: {error:?}");
+            panic!("unexpected error: {error:?}");
         };
         assert_eq!((entity, expected, found), (ids[stale].clone(), Seq(wrong), Seq(actual)));
         for (id, right) in ids.iter().zip(right) {
@@ -39,22 +38,23 @@ pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
             assert_eq!(kit.read(id, ReplayRange::ALL).await.len() as u64, right, "{id}");
         }
     }
-    kit.assert_drained(&mut tail, shard, "refused together").await;
+    kit.assert_drained(&mut tail, shard, "rejected atomic append").await;
     let batches = ids.iter().zip(right).map(|(id, right)| kit.numbered(id, right, 2));
-    let appended = kit.journal().append_all(batches.collect()).await.expect("all of them fit");
+    let appended =
+        kit.journal().append_all(batches.collect()).await.expect("all batches are valid");
     for ((id, right), appended) in ids.iter().zip(right).zip(&appended) {
         assert_eq!(appended.last_seq, Seq(right + 2));
         kit.assert_numbered(id, 1, right + 2).await;
         let last = kit.read(id, ReplayRange::ALL).await.pop().expect("events");
         assert_eq!(last.position, appended.position);
     }
-    // Each entity goes on by itself.
+    // Each entity can then be appended to independently.
     kit.append(&ids[0], 5, 1).await;
     kit.append(&ids[3], 2, 1).await;
 }
 
-/// They have the positions of one entry, in the order in which they were given, and a reader that
-/// sees one sees all.
+/// The batches get positions within one entry, in submission order, and a reader that sees one of
+/// them sees all.
 pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 3);
@@ -65,11 +65,11 @@ pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
     });
     let writes = tokio::spawn(join_all(writes.collect::<Vec<_>>()));
     while !writes.is_finished() {
-        // Read from the last to the first: who is looked at later must not be behind.
+        // Read from last to first. An entity that is read later must not be behind.
         let mut least = Seq::ZERO;
         for id in ids.iter().rev() {
             let head = kit.head(id).await.last_seq;
-            assert!(head >= least, "a part of what went together is seen");
+            assert!(head >= least, "a partial atomic append is visible");
             least = head;
         }
         tokio::task::yield_now().await;
@@ -79,8 +79,12 @@ pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
         let appended = appended.expect("an append in order");
         assert_eq!(appended.len(), ids.len());
         for one in &appended {
-            assert_eq!(one.position.index(), appended[0].position.index(), "not one entry");
-            assert!(one.position > before, "positions must grow");
+            assert_eq!(
+                one.position.index(),
+                appended[0].position.index(),
+                "the batches are in different entries"
+            );
+            assert!(one.position > before, "positions must increase");
             before = one.position;
         }
     }
@@ -89,8 +93,8 @@ pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
     }
 }
 
-/// They stand in the order of the calls among the entities' other batches, and what was submitted
-/// after them fails with them.
+/// Atomic appends are ordered with the entities' other batches by call order, and dependent later
+/// batches fail with them.
 pub async fn batches_that_go_together_are_pipelined<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.neighbours(ShardId(0), 3);
@@ -102,24 +106,24 @@ pub async fn batches_that_go_together_are_pipelined<P: Provider>(provider: &P) {
     let together = all(1, 0, 0);
     let after = journal.append(kit.numbered(&ids[1], 1, 1));
     let again = all(2, 2, 1);
-    first.await.expect("the first");
-    let together = together.await.expect("what goes together");
-    after.await.expect("what comes after it");
-    let again = again.await.expect("once more");
-    assert!(together[2].position < again[0].position, "positions must grow");
-    // One of them does not fit: what relies on the others does not either.
+    first.await.expect("the first append");
+    let together = together.await.expect("the atomic append");
+    after.await.expect("the append after it");
+    let again = again.await.expect("the second atomic append");
+    assert!(together[2].position < again[0].position, "positions must increase");
+    // One batch is invalid, so appends that depend on the other batches fail too.
     let wrong = all(3, 3, 9);
     let late = journal.append(kit.numbered(&ids[0], 4, 1));
     let unrelated = journal.append(kit.numbered(&ids[2], 2, 1));
     assert_error!(refused(wrong.await), JournalError::WrongExpectedSeq { .. });
     assert_error!(refused(late.await), JournalError::WrongExpectedSeq { .. });
-    unrelated.await.expect("a batch that does not rely on them");
+    unrelated.await.expect("an independent batch");
     for (id, last) in ids.iter().zip([3, 3, 3]) {
         kit.assert_numbered(id, 1, last).await;
     }
 }
 
-/// One batch under a stale epoch has all refused.
+/// One batch with a stale epoch causes all batches to be rejected.
 pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let shard = ShardId(0);
@@ -131,7 +135,7 @@ pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
     let error = refused(kit.journal().append_all(batches).await);
     assert_eq!(error.effect(), Effect::None, "{error}");
     let JournalError::StaleEpoch { shard: at, stale, current } = error else {
-        panic!("another error than expected: {error:?}");
+        panic!("unexpected error: {error:?}");
     };
     assert_eq!((at, stale, current), (shard, old, new));
     kit.assert_numbered(&ids[0], 1, 1).await;
@@ -140,8 +144,9 @@ pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
     kit.journal().append_all(batches).await.expect("under the new epoch");
 }
 
-/// Batches of two shards, two of one entity, too many, too large together, one without events: refused.
-/// None at all, and one alone, are fine.
+/// An atomic append is rejected if it spans two shards, has two batches for one entity, has too
+/// many batches, is too large in total or contains an empty batch. Zero batches and a single batch
+/// are accepted.
 pub async fn malformed_batches_do_not_go_together<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (journal, limits) = (kit.journal(), kit.journal().limits());
@@ -171,14 +176,17 @@ pub async fn malformed_batches_do_not_go_together<P: Provider>(provider: &P) {
         assert_eq!(kit.head(id).await.last_seq, Seq::ZERO, "{id}");
     }
     assert!(journal.append_all(Vec::new()).await.expect("nothing to write").is_empty());
-    let alone = journal.append_all(vec![one(&here[0])]).await.expect("one alone");
+    let alone = journal.append_all(vec![one(&here[0])]).await.expect("a single batch");
     assert_eq!(alone.iter().map(|a| a.last_seq).collect::<Vec<_>>(), [Seq(1)]);
     let most = here[1..].iter().map(one).collect();
-    assert_eq!(journal.append_all(most).await.expect("as many as fit").len(), MAX_TOGETHER);
+    assert_eq!(
+        journal.append_all(most).await.expect("the maximum number of batches").len(),
+        MAX_TOGETHER
+    );
 }
 
-/// What was written together is there, and what was refused together is not, after reopening too, and
-/// after the files were put in order.
+/// After reopening and after maintenance, committed atomic appends are present and rejected ones
+/// are absent.
 pub async fn what_went_together_is_there_after_reopening<P: Provider>(provider: &P) {
     let case = "what_went_together_is_there_after_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
@@ -197,7 +205,7 @@ pub async fn what_went_together_is_there_after_reopening<P: Provider>(provider: 
         let batches: Vec<_> = ids.iter().map(|id| kit.numbered(id, right, 2)).collect();
         let stale = batches.iter().cloned().map(|batch| AppendBatch { epoch: Term(0), ..batch });
         refused(kit.journal().append_all(stale.collect()).await);
-        kit.journal().append_all(batches).await.expect("all of them fit");
+        kit.journal().append_all(batches).await.expect("all batches are valid");
         if round % 2 == 1 {
             kit.maintain().await;
         }

@@ -1,13 +1,15 @@
-//! The disk seam: the few file operations that the log and the snapshot store are built from.
+//! The injectable disk: the file operations on which the log and the snapshot store are built.
 //!
-//! Production uses [`StdDisk`]; the simulated disk of the testkit keeps volatile and durable
-//! contents apart and injects faults. Nothing else in Duractor touches files.
+//! Production uses [`StdDisk`]. The test kit's simulated disk tracks volatile and durable contents
+//! separately and injects faults. No other code in Duractor accesses files.
 //!
-//! What an implementation promises, and no more:
-//! - [`DiskFile::write_at`] is visible to reads at once and durable after [`DiskFile::sync_data`].
-//!   A crash before that keeps any subset of the written sectors.
-//! - A file that was created, renamed or removed stays so after [`Disk::sync_dir`] of its folder.
-//! - After a failed sync, what was written since the last good one is lost or not: nobody knows.
+//! An implementation guarantees only the following:
+//!
+//! - [`DiskFile::write_at`] is visible to reads immediately and durable after
+//!   [`DiskFile::sync_data`]. A crash before the sync keeps an arbitrary subset of the written
+//!   sectors.
+//! - Creating, renaming or removing a file is durable after [`Disk::sync_dir`] on its directory.
+//! - After a failed sync, data written since the last successful sync may or may not be lost.
 
 mod std_disk;
 
@@ -15,52 +17,57 @@ use std::{io, path::Path, sync::Arc};
 
 pub use std_disk::StdDisk;
 
-/// Files in folders. Paths are as the caller gives them.
+/// A file system. Paths are used exactly as the caller passes them.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a folder and those above it.
+    /// Creates a directory and its missing parents.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// The names of the files in a folder, sorted.
+    /// Returns the sorted names of the files in a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes a new empty file and opens it. [`io::ErrorKind::AlreadyExists`] where there is one.
+    /// Creates and opens an empty file. Fails with [`io::ErrorKind::AlreadyExists`] if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens a file to read and write. [`io::ErrorKind::NotFound`] where there is none.
+    /// Opens a file for reading and writing. Fails with [`io::ErrorKind::NotFound`] if it does not
+    /// exist.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames a file, replacing the one at `to`. Atomic: after a crash there is one or the other.
+    /// Atomically renames a file, replacing any file at `to`. After a crash, `to` is either the old
+    /// file or the new one.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file. Open handles go on reading it.
+    /// Removes a file. Open handles can still read it.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes creations, renames and removals in a folder durable.
+    /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock on a file, which is made if need be. Held until dropped, or until
-    /// the process ends, however it ends. [`io::ErrorKind::WouldBlock`] where another has it.
+    /// Takes an exclusive lock on a file, creating the file if necessary. The lock is held until it
+    /// is dropped or the process exits for any reason. Fails with [`io::ErrorKind::WouldBlock`] if
+    /// the lock is already held.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 
-    /// [`io::ErrorKind::StorageFull`] where the system says that a folder has no room for so many more bytes.
-    /// Where it does not say, writing them will show it.
+    /// Fails with [`io::ErrorKind::StorageFull`] if the system reports less than `bytes` of free
+    /// disk space for `dir`. If the system does not report free space, this succeeds and a later
+    /// write reveals the shortage.
     fn check_room(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let _ = (dir, bytes);
         Ok(())
     }
 
-    /// Lets the process have as many files open at once as the system allows it at all. Where there is no
-    /// such limit, there is nothing to do.
+    /// Raises the process's open file limit to the system's hard limit. Does nothing if there is no
+    /// such limit.
     fn allow_open_files(&self) {}
 }
 
-/// Makes a folder and those above it, durably: after a crash it is still there.
+/// Creates a directory and its missing parents so that they survive a crash.
 ///
-/// A folder that is there already may have been made by a process that died before it synced the
-/// folder above, so that one is synced all the same.
+/// If the directory already exists, its parent is synced anyway, because the process that created
+/// it may have died before doing so.
 ///
 /// # Errors
-/// What the disk says.
+///
+/// Returns any error from the disk.
 pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
     let mut at = dir;
@@ -76,11 +83,11 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         }
     }
     match above(at).map(|parent| disk.sync_dir(parent)) {
-        // Whoever may not read the folder above has not made this one in it.
+        // A user who may not read the parent directory did not create this directory in it.
         Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
         _ => {}
     }
-    // One after the other: each is durable before there is anything in it.
+    // Create one level at a time, so that each is durable before it has any contents.
     for dir in missing.into_iter().rev() {
         disk.create_dir_all(dir)?;
         above(dir).map_or(Ok(()), |parent| disk.sync_dir(parent))?;
@@ -88,7 +95,7 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The folder that a folder is in.
+/// Returns the parent of a directory.
 fn above(dir: &Path) -> Option<&Path> {
     match dir.parent() {
         Some(parent) if parent.as_os_str().is_empty() && dir != Path::new(".") => {
@@ -98,40 +105,40 @@ fn above(dir: &Path) -> Option<&Path> {
     }
 }
 
-/// A lock that is held for as long as this value lives.
+/// A file lock that is held until this value is dropped.
 pub trait DiskLock: Send + Sync + 'static {}
 
-/// An open file. All methods take `&self`: reads and writes name their place.
+/// An open file. All methods take `&self`, because reads and writes specify their offset.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Reads into `buf` from `offset`; fewer bytes only at the end of the file.
+    /// Reads into `buf` from `offset`. A short read occurs only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
-    /// Reads exactly `buf.len()` bytes if that needs no waiting, because they are in memory. False
-    /// where it would wait, or where nobody can tell: then read them by the offload seam.
+    /// Reads exactly `buf.len()` bytes if they are cached in memory. Returns `false` if the read
+    /// would block or that cannot be determined; the caller should then offload the read.
     fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let _ = (offset, buf);
         Ok(false)
     }
 
-    /// Writes all of `data` at `offset`, extending the file with zeros where it is shorter.
+    /// Writes all of `data` at `offset`, extending the file with zeros if it is shorter.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Makes everything that was written durable, the file's length included.
+    /// Makes all written data durable, including the file's length.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Cuts or extends (with zeros) the file.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// The file's length, in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file has no bytes.
+    /// Returns whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads exactly `buf.len()` bytes. [`io::ErrorKind::UnexpectedEof`] where the file ends
-    /// before.
+    /// Reads exactly `buf.len()` bytes. Fails with [`io::ErrorKind::UnexpectedEof`] if the file
+    /// ends first.
     fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let read = self.read_at(offset, buf)?;
         if read < buf.len() {

@@ -8,8 +8,8 @@ use std::{
 
 use super::{Disk, DiskFile, DiskLock};
 
-/// The operating system's files. Folders and files that are made here are for their owner alone: all that the
-/// entities know is in them.
+/// The operating system's file system. It creates directories and files that only their owner can
+/// access, because they hold all entity data.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StdDisk;
 
@@ -23,7 +23,8 @@ impl Disk for StdDisk {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let kind = entry.file_type()?;
-            // A link to a folder counts as one: the log may be on a disk of its own.
+            // A symlink to a directory counts as a directory, because the log may be on its own
+            // disk.
             let is_folder = kind.is_dir() || kind.is_symlink() && entry.path().is_dir();
             if !is_folder {
                 names.push(entry.file_name().to_string_lossy().into_owned());
@@ -69,10 +70,10 @@ impl Disk for StdDisk {
     #[cfg(target_os = "linux")]
     fn check_room(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let Ok(disk) = rustix::fs::statvfs(dir) else { return Ok(()) };
-        // What is kept back is there for root alone, who may write until the last block is taken.
+        // Reserved blocks are available only to root, which can write until the last block is used.
         let root = rustix::process::geteuid().is_root();
         let free = if root { disk.f_bfree } else { disk.f_bavail };
-        // Some file systems do not count, and have no blocks at all.
+        // Some file systems do not track usage and report zero blocks.
         if disk.f_blocks > 0 && free.saturating_mul(disk.f_frsize) < bytes {
             return Err(rustix::io::Errno::NOSPC.into());
         }
@@ -82,13 +83,13 @@ impl Disk for StdDisk {
     #[cfg(target_os = "linux")]
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-        /// With fewer it is worth a warning: a log of 1 TB has that many files.
+        /// A lower limit triggers a warning. A 1 TB log has about this many files.
         const FEW: u64 = 4096;
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let allowed = if raised.is_ok() { maximum } else { current };
         if let Some(files) = allowed.filter(|files| *files < FEW) {
-            tracing::warn!(files, "few files may be open at once, and a large log has many");
+            tracing::warn!(files, "open file limit is low; a large log needs many open files");
         }
     }
 }
@@ -119,7 +120,8 @@ impl DiskFile for File {
         let mut buf = [io::IoSliceMut::new(buf)];
         match preadv2(self, &mut buf, offset, ReadWriteFlags::NOWAIT) {
             Ok(read) => Ok(read == wanted),
-            // Not in memory, interrupted, or a file system that cannot tell.
+            // The data is not cached, the call was interrupted, or the file system does not support
+            // the check.
             Err(Errno::AGAIN | Errno::INTR | Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
             Err(error) => Err(error.into()),
         }

@@ -1,22 +1,22 @@
-//! Files of a log whose frames are any bytes.
+//! Log files whose frames are arbitrary bytes.
 
 use crate::log::format::{
     frame::{bound_crc, claimed},
     layout::{FILE_HEADER_BYTES, FileHeader, FileKind, sealed_name, segment_name},
 };
 
-/// How many shards the log has.
+/// The number of shards in the log.
 pub const SHARDS: u16 = 2;
 const LOG_ID: u64 = 7;
 
-/// The files of a log's folder, by name.
+/// The files of a log directory, as pairs of name and contents.
 pub type Files = Vec<(String, Vec<u8>)>;
 
-/// A log of one segment, with these bytes for its frames. It goes on with zeros, as a segment does that is
+/// Builds a log with one segment whose frames are `data`, padded with zeros like a segment that is
 /// not full.
 ///
-/// A checksum is stored as how far it is off, zero where it is right: so fuzzers get past them, and can
-/// spoil them.
+/// Each checksum in `data` is XORed with the correct one, so zero means valid. This lets a fuzzer
+/// both pass and corrupt checksums.
 #[must_use]
 pub fn segment(data: &[u8]) -> Files {
     let mut file = file(FileKind::Segment, 0, data);
@@ -24,7 +24,7 @@ pub fn segment(data: &[u8]) -> Files {
     vec![meta(), (segment_name(1), file)]
 }
 
-/// As [`segment`], with a sealed file.
+/// Like [`segment`], but builds a sealed file.
 #[must_use]
 pub fn sealed(data: &[u8]) -> Files {
     vec![meta(), (sealed_name(1, 1, 1), file(FileKind::Sealed, 1, data))]

@@ -1,4 +1,4 @@
-//! What replicas of a group send each other.
+//! Fuzz targets for messages between the replicas of a group.
 
 use std::fmt::Debug;
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// A frame between the replicas of a group.
+/// Fuzzes a frame exchanged between the replicas of a group.
 pub fn group_message(data: &[u8]) {
     let Ok((header, body)) = parse(Bytes::copy_from_slice(data)) else { return };
     match header.kind {
@@ -48,7 +48,7 @@ pub fn group_message(data: &[u8]) {
     }
 }
 
-/// Reads a frame's body; what was read must come back from a frame that is made of it.
+/// Decodes a frame's body and checks that the value survives a round trip.
 fn again<T: Debug>(
     body: &Bytes,
     decode: impl Fn(&Bytes) -> Option<T>,
@@ -56,8 +56,8 @@ fn again<T: Debug>(
 ) -> Option<T> {
     let read = decode(body)?;
     let frame = encode(&read);
-    let (_, body) = parse(frame.clone()).expect("a frame that was made here");
-    let back = decode(&body).expect("a body that was made here");
+    let (_, body) = parse(frame.clone()).expect("a frame that was just encoded");
+    let back = decode(&body).expect("a body that was just encoded");
     assert_eq!(encode(&back), frame, "{read:?} became {back:?}");
     Some(read)
 }
@@ -68,7 +68,7 @@ fn append(header: Header, body: &Bytes) {
     let Some((_, request)) = read else { return };
     for entry in request.entries {
         let entry = from_entry(entry);
-        // It is written under a position that follows from its index.
+        // The entry is stored at a position derived from its index.
         assert!(entry.id.index <= Position::MAX_INDEX, "{:?} cannot be stored", entry.id);
         match &entry.body {
             Body::Blank => {}
@@ -89,8 +89,8 @@ fn membership(bytes: &[u8]) {
     }
 }
 
-/// A piece of a checkpoint, as it comes from another node. The bytes are those after the checksum. Gives
-/// the piece with its checksum, and of which checkpoint it is.
+/// Fuzzes a checkpoint chunk received from another node. `data` is the part after the checksum.
+/// Returns the chunk with its checksum, and the checkpoint that it belongs to.
 #[must_use]
 pub fn checkpoint_chunk(data: &[u8]) -> Option<(Vec<u8>, ShardId, ProbeCut)> {
     let bytes = [&crc32c::crc32c(data).to_le_bytes()[..], data].concat();

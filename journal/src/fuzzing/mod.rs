@@ -1,7 +1,9 @@
-//! What reads bytes that come from other nodes or from disk, for fuzzers: a function takes any bytes and
-//! must not panic. Where they can be read, what was read is written and read again, and must be the same.
+//! Fuzz targets for code that parses bytes from other nodes or from disk.
 //!
-//! `duractor_testkit::fuzz` has the table of all these functions, and what calls them.
+//! Each function accepts arbitrary bytes and must not panic. If the bytes decode, the value must
+//! survive an encode/decode round trip.
+//!
+//! `duractor_testkit::fuzz` lists all of these functions and contains their drivers.
 
 mod files;
 mod messages;

@@ -1,4 +1,4 @@
-//! The payloads of frames in log files.
+//! Fuzz targets for the payloads of frames in log files.
 
 use std::fmt::Debug;
 
@@ -26,7 +26,7 @@ use crate::{
     record::{AppendBatch, EventRecord},
 };
 
-/// The payload of a frame in a log file: a byte for the frame's kind, then the payload.
+/// Fuzzes a log frame's payload. The first byte is the frame kind, and the rest is the payload.
 pub fn log_payload(data: &[u8]) {
     if let Some((kind, payload)) = data.split_first()
         && let Some(kind) = Kind::from_u8(*kind)
@@ -35,7 +35,7 @@ pub fn log_payload(data: &[u8]) {
     }
 }
 
-/// Reads the payload of a frame of this kind.
+/// Decodes the payload of a frame of the given kind.
 pub(super) fn read(kind: Kind, payload: &[u8]) {
     match kind {
         Kind::Batch => batch(payload),
@@ -65,7 +65,7 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
         Kind::Order => again(payload, decode_order, |places| encode_order(places)),
         Kind::OrderTop => again(payload, decode_order_top, |parts| encode_order_top(parts)),
         Kind::Shards => {
-            // What the file knows of a group is left out where it says nothing: compared as bytes.
+            // A group's state is omitted from the encoding if it is empty, so compare the bytes.
             let encode = |payload: &[u8]| Some(encode_shards(&decode_shards(payload)?));
             if let Some(frame) = encode(payload) {
                 assert_eq!(encode(&frame[HEADER_BYTES..]), Some(frame));
@@ -76,7 +76,7 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
     }
 }
 
-/// Reads a payload; what was read must come back from a frame that is made of it.
+/// Decodes a payload and checks that the value survives a round trip.
 fn again<T: Debug + PartialEq>(
     payload: &[u8],
     decode: impl Fn(&[u8]) -> Option<T>,
@@ -106,8 +106,8 @@ fn batch(payload: &[u8]) {
     let count = batch_count(payload);
     let Some(read) = records(payload) else { return };
     let (Some(first), Some(last)) = (read.first(), read.last()) else { return };
-    // Those who look at a part of a batch find the same in it.
-    let head = head.expect("the head of a batch that can be read");
+    // The partial decoders must agree with the full one.
+    let head = head.expect("the head of a decodable batch");
     assert_eq!((&head.entity, head.first_seq), (&first.entity, first.seq));
     assert_eq!((head.count, count), (read.len() as u64, Some(read.len() as u32)));
     assert_eq!(request.as_ref(), last.request.as_ref().map(|request| &request.id));

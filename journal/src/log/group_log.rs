@@ -1,4 +1,4 @@
-//! One group's part of the node's log: what Raft's log and state machine are built on.
+//! One group's part of the node's log, on which Raft's log store and state machine are built.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -39,17 +39,17 @@ use crate::{
     wait::until,
 };
 
-/// At most so much is read where it is asked for, if the system has it in memory: another thread would take
-/// longer.
+/// Maximum size of a cached read that is performed on the calling thread. Up to this size,
+/// offloading would take longer.
 const AT_ONCE_BYTES: u64 = 64 << 10;
 
-/// Entities in one piece of [`GroupLog::deletions`].
+/// Number of entities per chunk of [`GroupLog::deletions`].
 const DELETIONS: usize = 1024;
 
-/// A handle on a group's log. Clones are the same log.
+/// A handle to a group's log. Clones refer to the same log.
 ///
-/// The log's methods ([`append`](Self::append) to [`read`](Self::read)) are called in order by one
-/// task, and those of the state machine ([`apply`](Self::apply)) by one other.
+/// One task calls the log methods ([`append`](Self::append) to [`read`](Self::read)) in order, and
+/// one other task calls the state machine methods ([`apply`](Self::apply)).
 #[derive(Clone)]
 pub(crate) struct GroupLog {
     shared: Arc<Shared>,
@@ -71,19 +71,21 @@ impl GroupLog {
         self.group.shard
     }
 
-    /// An error where writes are not taken.
+    /// Returns an error if the log no longer accepts writes.
     pub(crate) fn check_open(&self) -> Result<(), JournalError> {
         self.shared.check_open()
     }
 
-    /// How far the log is.
+    /// Returns the current state of the group's log.
     pub(crate) fn state(&self) -> GroupState {
         self.group.replica().state()
     }
 
-    /// Adds entries that follow the last one: they can be [read](Self::read) at once. `done` hears
-    /// when they are durable. After an error nothing more can be written; whether they are on disk
-    /// shows when the log is opened again, unless the error says that they are not.
+    /// Appends entries that follow the last one. They can be [read](Self::read) immediately, and
+    /// `done` is called once they are durable.
+    ///
+    /// After an error, nothing more can be written. Unless the error says that the entries were not
+    /// written, whether they reached the disk is known only after the log is reopened.
     pub(crate) fn append(&self, entries: Vec<Entry>, done: Flushed) {
         if let Err(error) = self.shared.check_open() {
             return done(Err(error));
@@ -92,7 +94,7 @@ impl GroupLog {
             entries.iter().all(|entry| replica.entries.push(entry.clone()))
         });
         if !follow {
-            let cause = format!("entries of {} do not follow one another", self.group.shard);
+            let cause = format!("entries of {} are not consecutive", self.group.shard);
             return done(Err(JournalError::Failed { cause }));
         }
         let bytes = entries.iter().map(Entry::bytes).sum();
@@ -101,7 +103,7 @@ impl GroupLog {
         self.send(Task::Append { shard: self.group.shard, entries, bytes, done });
     }
 
-    /// Waits until everything that was appended is durable.
+    /// Waits until all appended entries are durable.
     pub(crate) async fn flushed(&self) -> Result<(), JournalError> {
         if self.group.replica().entries.is_durable() {
             return Ok(());
@@ -111,8 +113,7 @@ impl GroupLog {
         flushed.await.unwrap_or(Err(JournalError::Closed))
     }
 
-    /// Writes down whom the replica promised what. The promise may be given when `done` hears that
-    /// it is durable.
+    /// Persists the replica's vote. The vote may be granted once `done` reports that it is durable.
     pub(crate) fn save_vote(&self, vote: Bytes, done: Flushed) {
         if let Err(error) = self.shared.check_open() {
             return done(Err(error));
@@ -139,14 +140,15 @@ impl GroupLog {
         }
     }
 
-    /// Forgets the entries after `last`. On disk they are superseded by what is appended next; until
-    /// then they come back when the log is opened again.
+    /// Removes the entries after `last`. On disk they are superseded by the next append; until
+    /// then, they reappear if the log is reopened.
     pub(crate) fn truncate_after(&self, last: Option<LogId>) {
         self.shared.change(&self.group, |replica| replica.entries.truncate_after(last));
     }
 
-    /// Raft needs no entry up to here any more. They are gone for it at once, and on disk when their
-    /// segments are sealed; until then they come back when the log is opened again.
+    /// Purges the entries up to `upto`, which Raft no longer needs. They become unreadable
+    /// immediately and are removed from disk when their segments are sealed; until then, they
+    /// reappear if the log is reopened.
     pub(crate) fn purge(&self, upto: LogId) {
         let set = self.shared.files.now();
         let full = &set.live[..set.live.len().saturating_sub(1)];
@@ -164,18 +166,20 @@ impl GroupLog {
         }
     }
 
-    /// The entries from `from` to before `to`, those that are there: about `max_bytes` of them, and at
-    /// least one where there is one. The newest come from memory.
+    /// Reads the existing entries in `from..to`, limited to about `max_bytes` but at least one
+    /// entry if there is any. The newest entries are served from memory.
     ///
     /// # Errors
-    /// [`JournalError::Unavailable`] where the first one is purged; as for reads.
+    ///
+    /// Returns [`JournalError::Unavailable`] if the first entry is purged, or any read error.
     pub(crate) async fn read(
         &self,
         from: u64,
         to: u64,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, JournalError> {
-        // Both at once: entries may be written again, and the segment where they were is sealed.
+        // Take the locations and the file set under one lock, because entries may be rewritten and
+        // their old segment sealed.
         let (places, set) = {
             let replica = self.group.replica();
             let end = replica.entries.last().map_or(0, |id| id.index + 1);
@@ -211,49 +215,55 @@ impl GroupLog {
 
     fn purged(&self) -> JournalError {
         let shard = self.group.shard;
-        JournalError::Unavailable { shard, reason: "the entries are purged".into() }
+        JournalError::Unavailable { shard, reason: "the entries have been purged".into() }
     }
 
-    /// The last entry that is durable.
+    /// Returns the last durable entry.
     pub(crate) fn durable(&self) -> Option<LogId> {
         self.group.replica().entries.durable()
     }
 
-    /// See [`Entries::milestones`](super::entries::Entries::milestones).
+    /// See [`Entries::milestones`](super::segment::entries::Entries::milestones).
     pub(crate) fn milestones(&self, term: u64, after: Option<LogId>) -> Vec<LogId> {
         self.group.replica().entries.milestones(term, after)
     }
 
-    /// Whether this entry is here and durable; not where it is purged.
+    /// Returns whether this entry is in the log and durable. Returns `false` if it is purged.
     pub(crate) fn has_durable(&self, id: LogId) -> bool {
         self.group.replica().entries.spot(id).is_some()
     }
 
-    /// Whether entries of so many bytes may be proposed, or accepted from a leader. Once
-    /// [appended](Self::append) they are written, however long it takes until there is room.
+    /// Checks whether entries of `bytes` bytes may be proposed or accepted from a leader. Once
+    /// [appended](Self::append), they are written no matter how long it takes for disk space to
+    /// become available.
     ///
     /// # Errors
-    /// [`JournalError::Busy`], [`JournalError::DiskFull`], [`JournalError::Io`] where no segment can be
-    /// made, [`JournalError::Closed`], [`JournalError::Failed`].
+    ///
+    /// - [`JournalError::Busy`] if the write queue is full.
+    /// - [`JournalError::DiskFull`] or [`JournalError::Io`] if no segment can be created.
+    /// - [`JournalError::Closed`] or [`JournalError::Failed`] if the log has stopped.
     pub(crate) fn admit(&self, bytes: usize) -> Result<(), JournalError> {
         self.shared.admit(bytes)
     }
 
-    /// From here on the caller alone may apply entries. An engine that has stopped may still be at what
-    /// it was told to apply: this waits until it has finished with that.
+    /// Makes the caller the only one that may apply entries. A stopped engine may still be applying
+    /// its last entries, so this waits for it to finish.
     pub(crate) async fn take_over(&self) -> Applier {
         let mut turn = self.group.applier.lock().await;
         *turn += 1;
         Applier { group: self.group.clone(), number: *turn }
     }
 
-    /// Applies committed entries, which follow those that are applied: waits until they are durable
-    /// here, decides each write, and shows readers what took effect. Says what became of each write,
-    /// entry by entry.
+    /// Applies committed entries that follow the last applied one, and returns the outcomes of each
+    /// entry's writes.
+    ///
+    /// Waits until the entries are locally durable, decides each write, and makes those that take
+    /// effect visible to readers.
     ///
     /// # Errors
-    /// Where the log stops, or a read that a decision needs fails. Then the entries up to
-    /// [`GroupState::applied`] are applied, and it can be called again with those that follow.
+    ///
+    /// Fails if the log stops or a read that a decision needs fails. The entries up to
+    /// [`GroupState::applied`] have then been applied, and the call can be repeated with the rest.
     pub(crate) async fn apply(&self, entries: &[Entry]) -> Result<Vec<Vec<Outcome>>, JournalError> {
         let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(Vec::new()) };
         self.wait_until_durable(last).await?;
@@ -304,7 +314,10 @@ impl GroupLog {
         spot: Option<Spot>,
     ) -> Result<Vec<Outcome>, JournalError> {
         let unknown = || {
-            let cause = format!("entry {} of {} is not next", entry.id.index, self.group.shard);
+            let cause = format!(
+                "entry {} of {} is not the next to apply",
+                entry.id.index, self.group.shard
+            );
             JournalError::Failed { cause }
         };
         let spot = spot.ok_or_else(unknown)?;
@@ -345,7 +358,7 @@ impl GroupLog {
         self.group.was_applied();
     }
 
-    /// The entity's newest event, as far as the group is applied. May wait for the disk.
+    /// Returns the entity's head as of the last applied entry. May block on the disk.
     pub(crate) fn head_of(&self, entity: &EntityId) -> Result<Known, JournalError> {
         let mut machine = self.group.machine();
         if let Some((_, head)) = machine.heads.get(Name::of(entity)) {
@@ -358,18 +371,19 @@ impl GroupLog {
     }
 }
 
-/// Who [applies](GroupLog::apply) a group's entries and [installs](GroupLog::install) its checkpoints,
-/// until another takes over.
+/// The exclusive right to [apply](GroupLog::apply) a group's entries and
+/// [install](GroupLog::install) its checkpoints, until another caller takes over.
 pub(crate) struct Applier {
     group: Arc<Group>,
     number: u64,
 }
 
 impl Applier {
-    /// To be held while something is applied or installed.
+    /// Returns a guard that must be held while applying or installing.
     ///
     /// # Errors
-    /// [`JournalError::Closed`] where another has taken over.
+    ///
+    /// Returns [`JournalError::Closed`] if another caller has taken over.
     pub(crate) async fn turn(&self) -> Result<MutexGuard<'_, u64>, JournalError> {
         let turn = self.group.applier.lock().await;
         if *turn == self.number { Ok(turn) } else { Err(JournalError::Closed) }
@@ -382,10 +396,11 @@ impl GroupLog {
         &self.shared.env
     }
 
-    /// The image of the shard as of an entry that is applied here, to give to another replica.
+    /// Opens the shard's image as of a locally applied entry, to send to another replica.
     ///
     /// # Errors
-    /// As for any read.
+    ///
+    /// Returns any read error.
     pub(crate) async fn image(&self, at: LogId, epoch: Term) -> Result<Image, JournalError> {
         let (files, shards) = (self.shared.files.now(), self.shared.config.shards);
         let shard = self.group.shard;
@@ -393,16 +408,16 @@ impl GroupLog {
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
-    /// How long a piece of an image must wait before it is sent, so that all that this node sends stay within
-    /// what its settings allow. To be asked once for each piece.
+    /// Returns how long a chunk must be delayed to keep all of this node's transfers within the
+    /// configured rate limit. Call it once per chunk.
     pub(crate) fn turn_to_copy(&self, bytes: usize) -> Duration {
         self.shared.copying.turn(bytes)
     }
 
-    /// The entities of which events are deleted, as far as the group is applied here.
+    /// Returns the entities that have deleted events, as of the last applied entry.
     pub(crate) async fn deletions(&self) -> Deletions {
         let GroupState { applied, epoch, .. } = self.state();
-        // To look for them takes going through all entities of the shard.
+        // Skip the scan if there are no deletions, because it visits every entity of the shard.
         let Some(at) = applied.filter(|_| self.shared.files.now().has_deletions_after(0)) else {
             return stream::empty().boxed();
         };
@@ -414,9 +429,11 @@ impl GroupLog {
         stream::unfold(Some(image), move |image| next_deleted(env.clone(), image)).boxed()
     }
 
-    /// The turn of this shard's checkpoint to arrive here, to be kept until it is installed or given up;
-    /// `None` where others come first. They arrive side by side as long as there is room for one of this
-    /// size for each shard: so one that is small hardly ever waits for large ones.
+    /// Acquires a permit to receive this shard's checkpoint, to be held until it is installed or
+    /// abandoned. Returns `None` if others are ahead.
+    ///
+    /// Checkpoints are received concurrently if the disk has space for one of this size for every
+    /// shard, so a small one rarely waits for large ones.
     pub(crate) async fn turn_to_arrive(&self) -> Option<OwnedSemaphorePermit> {
         let shared = &self.shared;
         let here = shared.files.now().bytes_of(self.group.shard).max(shared.config.segment_bytes);
@@ -425,8 +442,8 @@ impl GroupLog {
         shared.full.copies.turn(room.is_ok()).await
     }
 
-    /// A checkpoint could not be taken, which showed after so long. Where that was for want of room,
-    /// maintenance makes some, and the next one waits a while.
+    /// Records that receiving a checkpoint failed after `took`. If the disk was full, this wakes
+    /// maintenance to free space and delays the next checkpoint.
     pub(crate) fn not_taken(&self, error: &JournalError, took: Duration) {
         if let JournalError::DiskFull { .. } = error {
             self.shared.full.copies.had_no_room(took);
@@ -434,10 +451,11 @@ impl GroupLog {
         }
     }
 
-    /// Begins to receive a checkpoint that is cut at `at`.
+    /// Starts receiving a checkpoint that is cut at `at`.
     ///
     /// # Errors
-    /// As [`Intake::begin`].
+    ///
+    /// The same as [`Intake::begin`].
     pub(crate) fn intake(&self, at: LogId, epoch: Term) -> Result<Intake, JournalError> {
         let shared = &self.shared;
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
@@ -445,16 +463,19 @@ impl GroupLog {
         Intake::begin(site, self.group.shard, at, epoch)
     }
 
-    /// Lets a checkpoint take the place of all that there is of the shard: the log then begins after
-    /// the cut, and everything up to the cut counts as applied. Nothing may be applied meanwhile. All
-    /// of it or nothing, also after a crash.
+    /// Replaces all of the shard's data with a checkpoint, atomically even across a crash.
+    ///
+    /// The log then starts after the cut, and everything up to the cut counts as applied. No
+    /// entries may be applied concurrently.
     ///
     /// # Errors
-    /// [`JournalError::DiskFull`], [`JournalError::Io`]: nothing has changed. After
-    /// [`JournalError::FailedUnderWay`] the log has stopped, and whether the checkpoint counts shows
-    /// when it is opened again.
+    ///
+    /// - [`JournalError::DiskFull`] or [`JournalError::Io`] if nothing was changed.
+    /// - [`JournalError::FailedUnderWay`] if the log has stopped. Whether the checkpoint was
+    ///   installed is known only after the log is reopened.
     pub(crate) async fn install(&self, staged: Staged) -> Result<(), JournalError> {
-        // Each takes a segment. Were that not there, the writer would make it, and all commits would wait.
+        // Each installation uses a segment. If none were preallocated, the writer would have to
+        // create it and all commits would stall.
         let _turn = self.shared.installing.lock().await;
         self.shared.wait_for_segment().await;
         let why = || self.shared.check_open().err().unwrap_or(JournalError::Closed);

@@ -1,56 +1,59 @@
-//! The segmented log: one per node, shared by all its shards.
+//! The segmented log. Each node has one, shared by all of its shards.
 //!
-//! The way of an entry, from top to bottom: a group hands it to `group_log`; `writer` stamps its
-//! `frame`s, writes and syncs them with all others that wait, and tells the group. When Raft has
-//! committed it, `apply` decides its writes on what `heads` says, and notes those that take effect in
-//! the segment's `index` (`live`), where `read` finds them through `files`.
-//! When the segment is full, `maintain` seals it (`seal`, `build`) into a file that is sorted
-//! by entity and has an index on disk (`sealed`), and merges such files by `policy`. `image` gives
-//! out a shard's live records in `chunk`s, and `intake` makes a file of them that replaces what
-//! another log has of the shard. `open` finds out after a crash what there is, and `scan` where the
-//! log ends.
+//! An entry takes the following path:
 //!
-//! The files, from the bottom to the top:
+//! 1. A group passes it to `group_log`. The `writer` stamps its `frame`s, writes and syncs them in
+//!    a group commit, and notifies the group.
+//! 2. Once Raft has committed it, `apply` validates its writes against `head_cache` and records those
+//!    that take effect in the segment's `index` (`active`). There, `replay` finds them through `file_set`.
+//! 3. When the segment is full, `maintenance` seals it (`seal`, `build`) into a file that is sorted by
+//!    entity and has an on-disk index (`sealed`), and merges such files according to `compaction_policy`.
 //!
-//! | file | what it holds |
+//! For checkpoints, `checkpoint_source` streams a shard's live records in `chunk`s, and `checkpoint_receiver` writes them to
+//! a file that replaces the shard's data in another log. After a crash, `open` determines which
+//! files are valid, and `scan` finds the end of the log.
+//!
+//! The modules, from the lowest layer to the highest:
+//!
+//! | File | Contents |
 //! |---|---|
-//! | `frame.rs` | the unit of every file: header, checksum, where its group commit began |
-//! | `codec.rs` | the payloads of frames: batches and deletions |
-//! | `entry.rs`, `marks.rs` | how Raft's entries lie in the log; votes, marks of what is applied |
-//! | `layout.rs` | names and headers of files; whole files or none |
-//! | `access.rs` | how to read: at once from memory, or waiting for the disk by the offload seam |
-//! | `index.rs`, `entries.rs` | where a segment's events and a group's entries are, in memory |
-//! | `scan.rs` | reading a segment at start; tells a torn tail from damage |
-//! | `footer.rs`, `sealed.rs`, `build.rs`, `cursor.rs` | files sorted by entity with an index on disk: its bytes, reading, writing, going through |
-//! | `filter.rs` | which entities such a file does not know |
-//! | `live.rs` | a segment that is not sealed, zero-filled ahead of use |
-//! | `files.rs` | the set of files as it is now |
-//! | `options.rs`, `policy.rs` | settings; which files to merge next |
-//! | `read.rs`, `verify.rs` | replay of an entity, tail of a shard; reading everything to find damage |
-//! | `listing.rs` | which entities a shard has |
-//! | `damage.rs` | damaged files that maintenance came upon, and whom it concerns |
-//! | `seal.rs` | segment → sealed file; sealed files → one larger one |
-//! | `image.rs`, `chunk.rs`, `intake.rs` | checkpoints: a shard's image, the pieces in which it travels, receiving it |
-//! | `dead.rs` | how much of a sealed file is deleted |
-//! | `heads.rs`, `apply.rs` | entities' heads; what each write comes to, decided on every replica alike |
-//! | `group_state.rs`, `stored.rs` | a group's replica as the log knows it; entries read back |
-//! | `recover.rs`, `open.rs` | what the files say of the groups; which files count after a crash, and where to go on |
-//! | `shared.rs` | what groups, writer and maintenance share |
-//! | `spares.rs` | segments that are made ahead of need |
-//! | `copies.rs` | when copies of whole shards may arrive |
-//! | `full.rs` | when work is tried again for which the disk had no room |
-//! | `stuck.rs` | groups whose entries stand in the way of sealing for long |
+//! | `frame.rs` | the unit of every file: header, checksum, start offset of its group commit |
+//! | `codec.rs` | frame payloads: batches and deletions |
+//! | `entry.rs`, `markers.rs` | the layout of Raft entries in the log; votes and applied markers |
+//! | `layout.rs` | file names and headers; atomic file creation |
+//! | `read_mode.rs` | read modes: inline from the page cache, or offloaded if the read would block |
+//! | `index.rs`, `entries.rs` | in-memory indexes of a segment's events and a group's entries |
+//! | `scan.rs` | scanning a segment at startup; distinguishes a torn tail from corruption |
+//! | `footer.rs`, `sealed.rs`, `build.rs`, `cursor.rs` | files sorted by entity with an on-disk index: format, reading, writing, iteration |
+//! | `bloom.rs` | the Bloom filter of a sealed file |
+//! | `active.rs` | an unsealed segment, zero-filled before use |
+//! | `file_set.rs` | the current set of files |
+//! | `options.rs`, `compaction_policy.rs` | settings; the choice of files to merge |
+//! | `replay.rs`, `verify.rs` | replay of an entity and tail of a shard; scrubbing |
+//! | `listing.rs` | listing a shard's entities |
+//! | `damage.rs` | damaged files found by maintenance, and the affected shards |
+//! | `seal.rs` | sealing a segment; merging sealed files |
+//! | `checkpoint_source.rs`, `chunk.rs`, `checkpoint_receiver.rs` | checkpoints: a shard's image, its chunk format, and receiving it |
+//! | `deleted_count.rs` | estimating how much of a sealed file is deleted |
+//! | `head_cache.rs`, `apply.rs` | the cache of entity heads; the deterministic outcome of each write |
+//! | `group_state.rs`, `entry_reader.rs` | the log's state for a group's replica; reading entries back |
+//! | `recover.rs`, `open.rs` | recovering group state; selecting the valid files and the write position after a crash |
+//! | `shared.rs` | state shared by the groups, the writer and maintenance |
+//! | `preallocate.rs` | preallocated segments |
+//! | `checkpoint_admission.rs` | admission control for incoming checkpoints |
+//! | `disk_full_backoff.rs` | backoff for work that failed on a full disk |
+//! | `stalled_groups.rs` | groups whose entries block sealing for a long time |
 //! | `streams.rs` | replay and tail as streams |
-//! | `maintain.rs`, `maintain/` | the worker that makes segments, seals, merges, compacts |
-//! | `writer.rs`, `writer/` | the one writer: group commit |
-//! | `pace.rs` | how long writes wait until they are durable |
-//! | `throttle.rs` | how fast copies of whole shards are sent |
+//! | `maintenance.rs`, `maintenance/` | the worker that preallocates, seals, merges and compacts |
+//! | `writer.rs`, `writer/` | the single writer and group commit |
+//! | `sync_latency.rs` | the latency until writes are durable |
+//! | `throttle.rs` | the rate limit for outgoing checkpoints |
 //! | `group_log.rs`, `node_log.rs` | one group's part of the log; the log as a whole |
-//! | `probe.rs` | the log as tests drive it (feature `contract`) |
+//! | `probe.rs` | a test interface to the log (feature `contract`) |
 //!
-//! The bytes on disk are drawn where they are read and written, and only there: file names and file
-//! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in `sealed.rs`, the
-//! rule for the end of the log in `scan.rs`.
+//! Each on-disk format is documented only in the module that reads and writes it: file names and
+//! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in
+//! `sealed.rs`, and the rule for the end of the log in `scan.rs`.
 
 pub(crate) mod format;
 pub(crate) mod read;

@@ -1,5 +1,5 @@
-//! The node's log: one for all groups of the node. It opens, maintains and closes the files, hands
-//! out the groups' parts, and reads what is applied.
+//! The node's log, shared by all of its groups. It opens, maintains and closes the files, provides
+//! each group's handle, and reads applied records.
 
 use std::sync::{Arc, Mutex, PoisonError, atomic::Ordering};
 
@@ -39,11 +39,11 @@ use crate::{
 };
 
 fn given_up() -> JournalError {
-    JournalError::Failed { cause: "opening was given up".into() }
+    JournalError::Failed { cause: "opening the log was cancelled".into() }
 }
 
-/// Notes what is applied in the indexes of the segments that are not sealed: side by side, as it is most of
-/// the work of opening a log.
+/// Rebuilds the indexes of the unsealed segments from the applied entries. Segments are indexed in
+/// parallel, because this dominates the time to open a log.
 async fn note_all(
     env: &Env,
     files: &FileSet,
@@ -63,8 +63,8 @@ async fn note_all(
 
 /// The log of a node.
 ///
-/// Nothing is told to be durable before it is fsynced. A failed write or fsync stops it for good;
-/// on a full disk it admits nothing until there is space again.
+/// It reports data as durable only after an fsync. A failed write or fsync stops it permanently. If
+/// the disk is full, it admits no writes until space is available.
 pub(crate) struct NodeLog {
     shared: Arc<Shared>,
     queue: mpsc::UnboundedSender<Task>,
@@ -74,13 +74,15 @@ pub(crate) struct NodeLog {
 }
 
 impl NodeLog {
-    /// Opens the log in the configured folder, made new if there is none. Reads the index of sealed
-    /// files and scans the segments that are not sealed.
+    /// Opens or creates the log in the configured directory. Reads the indexes of sealed files and
+    /// scans the unsealed segments.
     ///
     /// # Errors
-    /// [`JournalError::Locked`] where another process has it open, [`JournalError::Corrupt`] where
-    /// durable bytes do not verify, [`JournalError::Incompatible`] where it was made by another
-    /// version or with another number of shards.
+    ///
+    /// - [`JournalError::Locked`] if another process has the log open.
+    /// - [`JournalError::Corrupt`] if durable data fails verification.
+    /// - [`JournalError::Incompatible`] if the log was created by another version or with a
+    ///   different number of shards.
     pub(crate) async fn open(
         config: LogConfig,
         env: Env,
@@ -113,7 +115,8 @@ impl NodeLog {
         let writer = Writer::new(shared.clone(), spares.clone(), (tasks, lock.clone()), active);
         let out = (wishes, queue.downgrade());
         let maintenance = Maintenance::new(shared.clone(), spares, (wanted, lock.clone()), out);
-        // The writer may have to go first, and nobody seals for it then.
+        // The writer may have to run before maintenance starts, and must not wait for sealing until
+        // then.
         shared.sealing_stuck.store(true, Ordering::Release);
         shared.env.offload.worker("duractor-log", Box::pin(writer.run()));
         Self::bring_over(&shared, &queue).await?;
@@ -122,8 +125,8 @@ impl NodeLog {
         Ok((Arc::new(Self { shared, queue, requests, lock, fresh }), wished))
     }
 
-    /// Finishes what was begun with a checkpoint that left entries standing: before anything is
-    /// applied or sealed, they are written again after it.
+    /// Completes an interrupted checkpoint installation. Entries that the checkpoint kept are
+    /// rewritten after it, before anything is applied or sealed.
     async fn bring_over(
         shared: &Shared,
         queue: &mpsc::UnboundedSender<Task>,
@@ -154,44 +157,46 @@ impl NodeLog {
         self.shared.log_id
     }
 
-    /// A group's part of the log. The shard must exist.
+    /// Returns a group's part of the log. The shard must exist.
     pub(crate) fn group(self: &Arc<Self>, shard: ShardId) -> GroupLog {
         GroupLog::new(self.shared.clone(), shard, self.queue.clone())
     }
 
-    /// Whether no group had an entry, a vote or anything applied when the log was opened.
+    /// Returns whether no group had an entry, a vote or anything applied when the log was opened.
     pub(crate) fn is_fresh(&self) -> bool {
         self.fresh
     }
 
-    /// An error where writes are not taken.
+    /// Returns an error if the log no longer accepts writes.
     pub(crate) fn check_open(&self) -> Result<(), JournalError> {
         self.shared.check_open()
     }
 
-    /// For how many bytes there is room that are still to be decided on, and why for no more; `None` where
-    /// nothing is short. As much as the log reserves for itself is left once more: what is decided has an
-    /// answer that may be written as well, and nobody knows yet how long it is.
+    /// If disk space is short, returns how many bytes of new writes are accepted and the error for
+    /// larger ones.
+    ///
+    /// The log's reserve is subtracted a second time, because a write may also have to store a
+    /// reply whose size is not yet known.
     pub(crate) fn shortage(&self) -> Option<(u64, JournalError)> {
         let (room, error) = self.shared.shortage()?;
         Some((room.saturating_sub(self.shared.reserve()), error))
     }
 
-    /// Bytes of entries that are not written yet.
+    /// Returns the size of the entries that have not been written yet.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.shared.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Waits until the log is closed or has failed, and says why.
+    /// Waits until the log is closed or has failed, and returns the reason.
     pub(crate) async fn stopped(&self) -> JournalError {
         until(&self.shared.ended, || self.shared.check_open().err()).await
     }
 
-    /// Stops taking writes, finishes those that it took, writes how far the groups are applied and
+    /// Stops accepting writes, completes the accepted ones, writes each group's applied marker and
     /// closes the files.
     pub(crate) async fn shutdown(&self) {
         self.shared.stop(State::Closed);
-        // An error means that the writer is gone: it has nothing to finish.
+        // An error means that the writer has already exited and has nothing to complete.
         let _ = self.queue.send(Task::Close);
         self.shared.wake_all();
         self.queue.closed().await;
@@ -200,12 +205,13 @@ impl NodeLog {
         self.lock.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// Seals the current segment, merges sealed files as far as their size allows, and leaves
-    /// deleted events behind, at once instead of when it is due.
+    /// Runs compaction immediately: seals the current segment, merges sealed files up to the size
+    /// limit, and drops deleted events.
     ///
     /// # Errors
-    /// [`JournalError::Unavailable`] where a group did not release its entries for some seconds; as
-    /// for writes; and where a file does not verify.
+    ///
+    /// Returns [`JournalError::Unavailable`] if a group does not release its entries within several
+    /// seconds. Also fails for the same reasons as a write, or if a file fails verification.
     pub(crate) async fn maintain(&self) -> Result<(), JournalError> {
         let why = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
         let (done, rolled) = oneshot::channel();
@@ -216,11 +222,12 @@ impl NodeLog {
         worked.await.map_err(|_| why())?
     }
 
-    /// Reads every byte that the log relies on and checks it, as a scrub that finds damage before
-    /// somebody needs what is damaged. Returns how many frames there are. Writes and reads go on.
+    /// Scrubs the log: reads and verifies every byte that it relies on, to find damage before the
+    /// data is needed. Returns the number of frames. Writes and reads continue meanwhile.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`] with the first damaged place.
+    ///
+    /// Returns [`JournalError::Corrupt`] with the first damaged location.
     pub(crate) async fn verify(&self) -> Result<u64, JournalError> {
         let files = self.shared.files.clone();
         let job = move || verify(&files.now());
@@ -232,7 +239,7 @@ impl NodeLog {
         self.shared.pace.delay_ms()
     }
 
-    /// How many sealed files and segments the log has, and how many bytes they take.
+    /// Returns the number and size of the log's sealed files and segments.
     pub(crate) fn usage(&self) -> LogUsage {
         let set = self.shared.files.now();
         LogUsage {
@@ -243,7 +250,7 @@ impl NodeLog {
         }
     }
 
-    /// The events of an entity in order, without the deleted ones, of what is applied.
+    /// Returns an entity's applied events in order, excluding deleted ones.
     pub(crate) fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
         if let Err(error) = self.shared.check_not_closed() {
             return Box::pin(stream::iter([Err(error)]));
@@ -254,7 +261,7 @@ impl NodeLog {
         Box::pin(pieces)
     }
 
-    /// The entity's head, of what is applied.
+    /// Returns the entity's head as of the applied entries.
     pub(crate) fn head(
         &self,
         entity: &EntityId,
@@ -267,7 +274,7 @@ impl NodeLog {
         }
     }
 
-    /// The next entities of a shard, of what is applied: see [`entities_after`].
+    /// Lists a shard's entities as of the applied entries; see [`entities_after`].
     pub(crate) fn entities(
         &self,
         shard: ShardId,
@@ -284,7 +291,7 @@ impl NodeLog {
         }
     }
 
-    /// An error where there is no such shard, or the log was shut down.
+    /// Returns an error if the shard does not exist or the log was shut down.
     fn check_shard(&self, shard: ShardId) -> Result<(), JournalError> {
         let shards = self.shards();
         if shard.0 >= shards {
@@ -293,7 +300,7 @@ impl NodeLog {
         self.shared.check_not_closed()
     }
 
-    /// A shard's records in commit order, those after `after` that are applied now. Waits for the
+    /// Returns a shard's currently applied records after `after`, in commit order. Blocks on the
     /// disk.
     #[cfg(feature = "contract")]
     pub(crate) fn tail_now(
@@ -312,8 +319,8 @@ impl NodeLog {
         }
     }
 
-    /// A shard's records in commit order, those after `after`, then those to come, of what is
-    /// applied. Ends when the log stops.
+    /// Streams a shard's applied records after `after` in commit order, waiting for new ones. The
+    /// stream ends when the log stops.
     pub(crate) fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         if let Err(error) = self.check_shard(shard) {
             return Box::pin(stream::iter([Err(error)]));
@@ -325,9 +332,10 @@ impl NodeLog {
 }
 
 impl NodeLog {
-    /// Takes no more writes and finishes nothing.
+    /// Stops the log without completing pending writes.
     pub(crate) fn close(&self) {
-        // Groups' handles may keep the queue open; the maintenance must hear of it, too.
+        // Group handles may keep the queue open, so stop the writer explicitly, and wake
+        // maintenance too.
         self.shared.stop(State::Closed);
         let _ = self.queue.send(Task::Stop);
         self.shared.wake_all();

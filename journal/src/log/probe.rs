@@ -1,5 +1,5 @@
-//! A node's log as tests drive it: one entry at a time, committed as soon as it is durable, and
-//! checkpoints between logs. Not for applications.
+//! A test interface to a node's log. It writes one entry at a time, treats it as committed once it
+//! is durable, and transfers checkpoints between logs. Not for applications.
 
 use std::sync::Arc;
 
@@ -27,29 +27,29 @@ use crate::{
     record::{AppendBatch, EventRecord},
 };
 
-/// A log.
+/// A log under test.
 pub struct Probe {
     log: Arc<NodeLog>,
 }
 
-/// Where a shard's log is cut.
+/// The point at which a shard's log is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeCut {
-    /// The Raft term of the last entry within.
+    /// The Raft term of the last included entry.
     pub term: u64,
-    /// Its index.
+    /// The index of that entry.
     pub index: u64,
-    /// The writer epoch there.
+    /// The writer epoch at that entry.
     pub epoch: Term,
 }
 
-/// An image that is given out.
+/// An image that is being sent.
 pub struct ProbeImage(Image);
 
-/// A checkpoint that is received.
+/// A checkpoint that is being received.
 pub struct ProbeIntake(Intake);
 
-/// A checkpoint that can be installed.
+/// A checkpoint that is ready to be installed.
 pub struct ProbeStaged(Staged);
 
 impl Probe {
@@ -62,7 +62,7 @@ impl Probe {
         self.log.group(shard)
     }
 
-    /// Adds an entry with one write, and waits until it is durable.
+    /// Appends an entry with one write, and waits until it is durable.
     async fn propose(
         &self,
         shard: ShardId,
@@ -86,20 +86,20 @@ impl Probe {
         rx.await.unwrap_or(Err(JournalError::Closed))
     }
 
-    /// Writes new members of the group and applies that.
+    /// Writes and applies a new membership for the group.
     pub async fn members(&self, shard: ShardId, members: Bytes) -> Result<(), JournalError> {
         self.add(shard, 0, Body::Membership(members)).await?;
         self.apply_all(shard).await
     }
 
-    /// Writes down a vote.
+    /// Persists a vote.
     pub async fn vote(&self, shard: ShardId, vote: Bytes) -> Result<(), JournalError> {
         let (tx, rx) = oneshot::channel();
         self.group(shard).save_vote(vote, Box::new(move |result| drop(tx.send(result))));
         rx.await.unwrap_or(Err(JournalError::Closed))
     }
 
-    /// The vote that was written down last.
+    /// Returns the last persisted vote.
     #[must_use]
     pub fn voted(&self, shard: ShardId) -> Option<Bytes> {
         self.group(shard).state().vote
@@ -114,7 +114,7 @@ impl Probe {
         Ok(())
     }
 
-    /// Writes a batch as an entry of this Raft term, durable and not applied.
+    /// Durably writes a batch as an entry of the given Raft term, without applying it.
     pub async fn append(&self, batch: &AppendBatch, term: u64) -> Result<(), JournalError> {
         let what = (Kind::Batch, batch.epoch, batch.events.len() as u32);
         let shard = batch.entity.shard(self.log.shards());
@@ -149,7 +149,7 @@ impl Probe {
         Ok(self.group(shard).state().epoch)
     }
 
-    /// Applies whatever a shard's log has.
+    /// Applies all entries in a shard's log.
     pub async fn apply_all(&self, shard: ShardId) -> Result<(), JournalError> {
         let group = self.group(shard);
         loop {
@@ -162,7 +162,7 @@ impl Probe {
         }
     }
 
-    /// The last entry that is applied, and the epoch there.
+    /// Returns the last applied entry and the epoch at that entry.
     #[must_use]
     pub fn applied(&self, shard: ShardId) -> Option<ProbeCut> {
         let state = self.group(shard).state();
@@ -170,34 +170,34 @@ impl Probe {
         Some(ProbeCut { term, index, epoch: state.epoch })
     }
 
-    /// The index and term of the last entry.
+    /// Returns the index and term of the last entry.
     #[must_use]
     pub fn last(&self, shard: ShardId) -> Option<(u64, u64)> {
         self.group(shard).state().last.map(|id| (id.index, id.term))
     }
 
-    /// What the log has as the group's members.
+    /// Returns the group's stored membership.
     #[must_use]
     pub fn membership(&self, shard: ShardId) -> Option<Bytes> {
         self.group(shard).state().membership.map(|(_, members)| members)
     }
 
-    /// An entity's events.
+    /// Returns an entity's events.
     pub async fn replay(&self, entity: &EntityId) -> Result<Vec<EventRecord>, JournalError> {
         self.log.replay(entity, ReplayRange::ALL).try_concat().await
     }
 
-    /// An entity's head.
+    /// Returns an entity's head.
     pub async fn head(&self, entity: &EntityId) -> Result<Head, JournalError> {
         self.log.head(entity).await
     }
 
-    /// A shard's records in commit order, as many as there are now.
+    /// Returns a shard's current records in commit order.
     pub fn tail(&self, shard: ShardId) -> Result<Vec<EventRecord>, JournalError> {
         self.log.tail_now(shard, Position::ZERO)
     }
 
-    /// Releases all applied entries, seals, merges and compacts.
+    /// Releases all applied entries, and then seals, merges and compacts.
     pub async fn maintain(&self) -> Result<(), JournalError> {
         for n in 0..self.log.shards() {
             let group = self.group(ShardId(n));
@@ -208,23 +208,23 @@ impl Probe {
         self.log.maintain().await
     }
 
-    /// Reads all frames.
+    /// Reads and verifies all frames.
     pub async fn verify(&self) -> Result<u64, JournalError> {
         self.log.verify().await
     }
 
-    /// Closes in good order.
+    /// Shuts the log down gracefully.
     pub async fn shutdown(&self) {
         self.log.shutdown().await;
     }
 
-    /// The image of a shard.
+    /// Opens the image of a shard.
     pub async fn image(&self, shard: ShardId, cut: ProbeCut) -> Result<ProbeImage, JournalError> {
         let ProbeCut { term, index, epoch } = cut;
         self.group(shard).image(LogId { term, index }, epoch).await.map(ProbeImage)
     }
 
-    /// Begins to receive a checkpoint.
+    /// Starts receiving a checkpoint.
     pub fn intake(&self, shard: ShardId, cut: ProbeCut) -> Result<ProbeIntake, JournalError> {
         let ProbeCut { term, index, epoch } = cut;
         self.group(shard).intake(LogId { term, index }, epoch).map(ProbeIntake)
@@ -237,36 +237,36 @@ impl Probe {
 }
 
 impl ProbeImage {
-    /// The next chunk.
+    /// Returns the next chunk.
     pub fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, JournalError> {
         self.0.next_chunk(max_bytes)
     }
 
-    /// Goes on after what a receiver has.
+    /// Resumes after a receiver's cursor.
     pub fn seek(&mut self, cursor: &[u8]) -> Result<(), JournalError> {
         self.0.seek(cursor)
     }
 }
 
 impl ProbeIntake {
-    /// Takes a chunk.
+    /// Adds a chunk.
     pub fn take(&mut self, chunk: &[u8]) -> Result<(), JournalError> {
         self.0.take(chunk)
     }
 
-    /// How far it has come.
+    /// Returns the cursor after the data received so far.
     #[must_use]
     pub fn cursor(&self) -> Bytes {
         self.0.cursor()
     }
 
-    /// Whether the last chunk was taken.
+    /// Returns whether the last chunk has been received.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.0.is_complete()
     }
 
-    /// Completes it.
+    /// Completes the checkpoint.
     pub fn finish(self, members: Bytes) -> Result<ProbeStaged, JournalError> {
         let membership = Some((LogId { term: 1, index: 0 }, members));
         self.0.finish(membership).map(ProbeStaged)

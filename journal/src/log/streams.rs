@@ -1,4 +1,4 @@
-//! Replay and tail as streams: where each piece is read, and what a tail waits for.
+//! Stream steps for replay and tail: which thread reads each chunk, and when a tail waits.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{env::Env, error::JournalError, id::ShardId, record::EventRecord};
 
-/// A piece, and what the next one comes from.
+/// A chunk of records, and the state from which to read the next one.
 pub(crate) type Piece<S> = Option<(Result<Vec<EventRecord>, JournalError>, Option<S>)>;
 
-/// The next piece of a replay: read here if it is in memory, else by the offload seam.
+/// Reads the next chunk of a replay: inline if it is cached, otherwise on a blocking thread.
 pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay> {
     let mut replay = replay?;
     let read = match replay.next_cached() {
@@ -30,7 +30,7 @@ pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay
         Ok(records) if records.is_empty() => None,
         Ok(records) if replay.is_done() => Some((Ok(records), None)),
         Ok(records) => {
-            // A long replay from memory would otherwise keep its thread to itself.
+            // Yield so that a long cached replay does not monopolize the thread.
             tokio::task::yield_now().await;
             Some((Ok(records), Some(replay)))
         }
@@ -38,7 +38,7 @@ pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay
     }
 }
 
-/// The next records of a shard, waiting for them if need be.
+/// Returns the next records of a shard, waiting for them if necessary.
 pub(crate) async fn follow(shared: Arc<Shared>, shard: ShardId, tail: Option<Tail>) -> Piece<Tail> {
     let mut tail = tail?;
     loop {
@@ -57,7 +57,7 @@ pub(crate) async fn follow(shared: Arc<Shared>, shard: ShardId, tail: Option<Tai
     }
 }
 
-/// The runtime is shutting down, or a read panicked.
+/// Returns the error for a read that panicked or was cancelled by runtime shutdown.
 fn given_up() -> JournalError {
-    JournalError::Failed { cause: "a read was given up".into() }
+    JournalError::Failed { cause: "a read panicked or was cancelled by runtime shutdown".into() }
 }

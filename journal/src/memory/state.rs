@@ -1,5 +1,5 @@
-//! What the journal in memory holds, and how accepting and committing change it. Pure: no waiting,
-//! no locks, no callbacks.
+//! State of the in-memory journal, and how accepting and committing writes change it. This code is
+//! pure: it does not wait, lock or run callbacks.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -17,9 +17,9 @@ use crate::{
 
 pub(super) struct State {
     pub(super) shards: Vec<Shard>,
-    /// Accepted and not yet committed, in the order of the calls.
+    /// Accepted but uncommitted operations, in call order.
     pub(super) queue: VecDeque<Op>,
-    /// Somebody is committing the queue; others only add to it.
+    /// Whether a caller is committing the queue. Other callers only add to it.
     pub(super) committing: bool,
     pub(super) held: bool,
     pub(super) closed: bool,
@@ -29,7 +29,7 @@ pub(super) struct State {
 
 #[derive(Default)]
 pub(super) struct Shard {
-    /// The newest accepted claim: what writers are checked against.
+    /// The latest accepted claim, against which writers' epochs are checked.
     pub(super) term: Term,
     /// Log index of the newest committed entry; claims and deletes are entries too.
     index: u64,
@@ -37,15 +37,15 @@ pub(super) struct Shard {
     streams: HashMap<EntityId, Stream>,
 }
 
-/// One entity's events.
+/// The events of one entity.
 #[derive(Default)]
 pub(super) struct Stream {
     pub(super) head: Head,
-    /// Those not deleted: the first has the sequence number after `head.deleted_to`.
+    /// Undeleted events, starting at the sequence number after `head.deleted_to`.
     records: VecDeque<Arc<EventRecord>>,
-    /// The highest sequence number, counting accepted batches.
+    /// The highest sequence number, including accepted batches.
     accepted: Seq,
-    /// Counts failures. A batch accepted before the latest one fails as well.
+    /// Number of failed appends. A batch accepted before the latest failure also fails.
     failures: u64,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Op {
         failures: u64,
         done: AppendDone,
     },
-    /// Batches that go together, each with how many failures came before it.
+    /// Batches to write atomically, each with its stream's failure count at acceptance.
     Together {
         batches: Vec<(AppendBatch, u64)>,
         done: AllDone,
@@ -74,7 +74,7 @@ pub(super) enum Op {
 
 pub(super) struct Fault {
     pub(super) error: JournalError,
-    /// The batch is written, and only its writer does not learn of it.
+    /// Whether the batch is written and only the acknowledgement is lost.
     pub(super) written: bool,
 }
 
@@ -101,7 +101,7 @@ impl State {
         Err(JournalError::StaleEpoch { shard, stale: epoch, current })
     }
 
-    /// Whether the batch comes right after what is accepted of its entity.
+    /// Checks that the batch directly follows its entity's last accepted event.
     pub(super) fn check_seq(&self, batch: &AppendBatch) -> Result<(), JournalError> {
         let streams = &self.shards[usize::from(self.shard_id(&batch.entity).0)].streams;
         let actual = streams.get(&batch.entity).map_or(Seq::ZERO, |stream| stream.accepted);
@@ -111,7 +111,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes the batch's sequence numbers. Returns how many failures came before it.
+    /// Reserves the batch's sequence numbers and returns the stream's failure count.
     pub(super) fn accept_seq(&mut self, batch: &AppendBatch) -> u64 {
         let streams = &mut self.shard_mut(&batch.entity).streams;
         let stream = streams.entry(batch.entity.clone()).or_default();
@@ -119,7 +119,7 @@ impl State {
         stream.failures
     }
 
-    /// Something of an entity's stream; none where the entity never had events.
+    /// Applies a function to an entity's stream. Returns `None` if the entity never had events.
     pub(super) fn read<T>(
         &mut self,
         entity: &EntityId,
@@ -132,12 +132,12 @@ impl State {
         Ok(self.shard_mut(entity).streams.get(entity).map(look))
     }
 
-    /// Commits one entry; what it returns tells the writer.
+    /// Commits one entry and returns a closure that notifies the writer.
     pub(super) fn commit(&mut self, op: Op) -> Box<dyn FnOnce()> {
         match op {
             Op::Claim { shard, term, done } => {
                 self.shards[usize::from(shard.0)].index += 1;
-                // A claimer that stopped waiting does not undo the claim.
+                // The claim stands even if the caller stopped waiting.
                 Box::new(move || {
                     let _ = done.send(term);
                 })
@@ -180,7 +180,7 @@ impl State {
         }
         for (entity, failures) in failing {
             let stream = self.shard_mut(&entity).streams.entry(entity).or_default();
-            // One that failed before has been put back already, and may have gone on since.
+            // A stream that failed earlier was already rolled back and may have advanced since.
             if stream.failures == failures {
                 stream.failures += 1;
                 stream.accepted = stream.head.last_seq;
@@ -230,16 +230,16 @@ impl State {
 }
 
 impl Shard {
-    /// The entities of which events are deleted, and how far.
+    /// Returns each entity that has deleted events, with its deletion point.
     pub(super) fn deletions(&self) -> Vec<(EntityId, Seq)> {
         let all = self.streams.iter().map(|(id, stream)| (id.clone(), stream.head.deleted_to));
         let mut found: Vec<_> = all.filter(|(_, deleted_to)| *deleted_to > Seq::ZERO).collect();
-        // Not as the map has them: that differs from run to run.
+        // Sort, because the map's iteration order differs between runs.
         found.sort_unstable();
         found
     }
 
-    /// The next entities that ever had an event, in the order of hash and id.
+    /// Returns the next entities that have ever had an event, ordered by hash and id.
     pub(super) fn entities(&self, after: Option<&EntityId>, max: usize) -> Vec<EntityId> {
         let after = after.map(|after| (after.hash64(), after));
         let known = self.streams.iter().filter(|(_, stream)| stream.head.last_seq > Seq::ZERO);
@@ -254,7 +254,7 @@ impl Shard {
         self.append_at(batch, 0)
     }
 
-    /// Writes a batch from this record of the newest entry on.
+    /// Writes a batch into the latest entry, starting at record offset `from`.
     fn append_at(&mut self, batch: AppendBatch, from: usize) -> Appended {
         let AppendBatch { entity, epoch, expected_seq, timestamp, mut request, events } = batch;
         let stream = self.streams.entry(entity.clone()).or_default();

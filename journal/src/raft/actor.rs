@@ -1,4 +1,4 @@
-//! The actor of a replica: it owns the engine and the tasks around it.
+//! A replica's actor, which owns the Raft engine and its background tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,25 +15,26 @@ use super::{
 };
 use crate::{journal::Ownership, transport::Member};
 
-/// For so long a change of voters may be half-way before the leader finishes it by itself.
+/// How long a group may stay in joint consensus before the leader completes the change itself.
 const HALF_WAY: Duration = Duration::from_secs(1);
 
-/// What goes on around the engine.
+/// Background tasks around the engine.
 impl Replica {
     async fn stand_when_unbound(self: Arc<Self>) {
         tokio::time::sleep_until(self.bound_until).await;
         self.raft.runtime_config().elect(true);
     }
 
-    /// Follows the engine: opens and closes the gate for writes, and tells who owns the shard.
+    /// Watches the engine, opens and closes the write gate, and publishes the shard's ownership.
     async fn watch(self: Arc<Self>, hub: &Hub) {
         let (mut changes, mut heard) = (self.raft.server_metrics(), self.raft.metrics());
         let tick = Duration::from_millis(self.timing.heartbeat_ms);
         let mut half_way = None;
         let mut status = self.status();
         loop {
-            // Looked at first, as it may change meanwhile. A leader without a vote waits for no change: it tells
-            // the engine to hand over each time that it comes here, which is one.
+            // Read this first, because it may change concurrently. A leader that is not a voter
+            // must not wait for a metrics change: each iteration requests a leadership transfer,
+            // which is itself such a change.
             let unheard = heard.borrow_watched().last_quorum_acked.is_none()
                 && status.voters.contains(&self.me());
             let complete = self.is_complete();
@@ -56,7 +57,8 @@ impl Replica {
                 self.finish_change(status.changing, &mut half_way);
             }
             let delay = match ownership {
-                // What must stop with the lease stops when it ends, not some time later.
+                // Wake up exactly when the lease expires, so that work that depends on it stops on
+                // time.
                 Ownership::Mine { .. } => {
                     let metrics = self.raft.metrics();
                     self.owns_for(&metrics.borrow_watched(), complete).min(tick)
@@ -70,7 +72,7 @@ impl Replica {
                 () = self.begun.notified(), if !complete => true,
                 () = self.standing.another.notified() => true,
                 () = self.lease.next_answer(), if waiting_to_serve => true,
-                // The engine takes no claims before it has heard of a quorum.
+                // The engine accepts no claims until a quorum has acknowledged it.
                 changed = heard.changed(), if waiting_to_serve && unheard => changed.is_ok(),
                 () = tokio::time::sleep(delay) => true,
             };
@@ -82,23 +84,26 @@ impl Replica {
         }
     }
 
-    /// Each tick has the engine go through everything once, five times for each heartbeat. A follower needs
-    /// them only to see when to stand for election: there are none while it follows a leader. This is looked
-    /// at with each heartbeat, so they are back before three of those are missed, and nobody stands earlier.
+    /// Disables the engine's ticks while this replica is following a leader.
+    ///
+    /// Each tick makes the engine run all of its checks, five times per heartbeat. A follower needs
+    /// ticks only to decide when to start an election. This function runs once per heartbeat, so
+    /// ticks resume before three heartbeats are missed, and no replica starts an election earlier
+    /// than that.
     fn tick_where_needed(&self, heartbeat: Duration) {
         let needed = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let follows = matches!(metrics.state, ServerState::Follower | ServerState::Learner)
                 && self.standing.follows(heartbeat * 3 / 2);
-            // The only voter stands at once, whoever leads.
+            // A sole voter starts an election immediately, regardless of the current leader.
             !follows || metrics.membership_config.membership().voter_ids().count() < 2
         };
         self.raft.runtime_config().tick(needed);
     }
 
-    /// A change of voters that its leader did not live to finish is finished by the next one: until then
-    /// the group needs a quorum of those who were to go.
+    /// Completes a voter change that the previous leader left unfinished. Until then, the group
+    /// also needs a quorum of the old voter set.
     fn finish_change(self: &Arc<Self>, changing: bool, half_way: &mut Option<Instant>) {
         if !changing {
             *half_way = None;
@@ -106,20 +111,20 @@ impl Replica {
         }
         let since = *half_way.get_or_insert_with(Instant::now);
         if since.elapsed() < HALF_WAY {
-            // Whoever began it may be at it.
+            // The initiator may still be working on it.
             return;
         }
         *half_way = None;
         let replica = self.clone();
         tokio::spawn(async move {
             if let Err(error) = members::finish(&replica).await {
-                tracing::debug!(shard = %replica.shard, %error, "a change of voters is not finished");
+                tracing::debug!(shard = %replica.shard, %error, "failed to complete a pending voter change");
             }
         });
     }
 
-    /// A leader that has no vote any more hands over: it would lead on without being able to change
-    /// the group's members.
+    /// Transfers leadership if this leader is no longer a voter. Otherwise it would keep leading
+    /// without being able to change the group's membership.
     async fn leave_to_a_voter(&self, status: &GroupStatus) {
         if status.role != Role::Leader || status.voters.contains(&self.me()) {
             return;
@@ -131,12 +136,12 @@ impl Replica {
         }
     }
 
-    /// Answers those who wait for all voters.
+    /// Completes the writes that are waiting for acknowledgement by all voters.
     fn tell_all(&self) {
         let status = self.status();
         let others = status.voters.iter().filter(|voter| **voter != self.me());
         let matched = others.map(|voter| status.replicated.get(voter).copied().flatten());
-        // Nobody else: the leader's own disk is all.
+        // With no other voters, the leader's own disk is sufficient.
         match matched.min() {
             None => self.proposals.on_all(u64::MAX),
             Some(Some(index)) => self.proposals.on_all(index),
@@ -145,7 +150,7 @@ impl Replica {
     }
 }
 
-/// What a replica's actor is told.
+/// A message to a replica's actor.
 pub(crate) enum ReplicaMessage {
     /// The engine has stopped.
     Stopped,
@@ -154,10 +159,10 @@ pub(crate) enum ReplicaMessage {
 // Local only: never sent to another node.
 impl ractor::Message for ReplicaMessage {}
 
-/// The actor: it fails when the engine does, and its supervisor starts it anew.
+/// The actor of a replica. It fails if the engine fails, and its supervisor then restarts it.
 pub(crate) struct ReplicaActor;
 
-/// What ends with the actor.
+/// The actor's state. Dropping it stops the replica's tasks.
 pub(crate) struct Running {
     replica: Arc<Replica>,
     hub: Arc<Hub>,
@@ -189,7 +194,7 @@ impl Actor for ReplicaActor {
         let (watching, observers) = (replica.clone(), hub.clone());
         let watch = tokio::spawn(async move {
             watching.watch(&observers).await;
-            // The actor may be gone already.
+            // The actor may have stopped already.
             let _ = myself.cast(ReplicaMessage::Stopped);
         });
         let tasks = vec![
@@ -213,7 +218,7 @@ impl Actor for ReplicaActor {
         let state = metrics.borrow_watched().running_state.clone();
         Err(match state {
             Err(error) => error.into(),
-            Ok(()) => "the engine has stopped".into(),
+            Ok(()) => "the Raft engine has stopped".into(),
         })
     }
 
@@ -222,7 +227,7 @@ impl Actor for ReplicaActor {
         _: ActorRef<ReplicaMessage>,
         running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
-        // It may have stopped already.
+        // The engine may have stopped already.
         let _ = running.replica.raft.shutdown().await;
         Ok(())
     }

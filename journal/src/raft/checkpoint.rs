@@ -1,11 +1,12 @@
-//! A shard's image on its way to a replica that lags behind what its leader's log still has.
+//! Transfer of a shard's image to a replica that needs entries that the leader's log no longer has.
 //!
-//! A checkpoint is sent in pieces, each answered before the next: `CheckpointBegin`, then
-//! `CheckpointChunk`s, then `CheckpointEnd`, on which it is installed, all of it or nothing. When
-//! the link breaks, the sender begins again, and the receiver says after what to go on.
+//! A checkpoint is sent in chunks, each acknowledged before the next: `CheckpointBegin`, a series
+//! of `CheckpointChunk`s, and `CheckpointEnd`, which installs it atomically. If the link breaks,
+//! the sender repeats `CheckpointBegin` and the receiver responds with the cursor to resume from.
 //!
-//! What a checkpoint replaces gives its room back only later. So where room is short, a node takes one at a
-//! time, and refuses the others after a moment: their senders begin anew, with what is applied by then.
+//! The disk space of the data that a checkpoint replaces is reclaimed only later. A node that is
+//! short of space therefore receives one checkpoint at a time, and rejects others after a brief
+//! wait. Their senders start over from what they have applied by then.
 
 use std::time::Duration;
 
@@ -33,20 +34,20 @@ use crate::{
     transport::Member,
 };
 
-/// About how many bytes a piece has.
+/// Approximate size of a chunk in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How long a piece may be without an answer until the sender asks how far it came. A receiver that
-/// is still busy with it, on a slow disk, is only asked again: that costs nothing.
+/// How long the sender waits for a chunk's response before it asks for the receiver's progress. If
+/// the receiver is merely busy on a slow disk, the extra query costs nothing.
 pub(super) const CHUNK_PATIENCE: Duration = Duration::from_secs(2);
-/// How often a sender asks again in a row.
+/// Maximum number of consecutive retries.
 pub(super) const RETRIES: u32 = 100;
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A checkpoint of which nothing came for so long is given up: others may wait for its turn. A sender that is
-/// still there asks every few seconds.
+/// An incoming checkpoint is abandoned after being idle for this long, because others may be
+/// waiting for its permit. A live sender makes a request every few seconds.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// A checkpoint: one to be sent, or one that was received. Boxed, as the engine moves messages about that
-/// have room for one.
+/// A checkpoint that is to be sent or has been received. It is boxed because it determines the size
+/// of the messages that the engine passes around.
 pub(crate) struct Content(Box<Parts>);
 
 struct Parts {
@@ -55,20 +56,20 @@ struct Parts {
 }
 
 enum What {
-    /// Read from this log when it is sent.
+    /// To be read from the local log when it is sent.
     Here(GroupLog),
-    /// Received, and not installed yet.
+    /// Received but not yet installed.
     Staged(Box<Staged>),
 }
 
-/// What is applied now.
+/// Returns the cut at the last applied entry.
 pub(crate) fn cut(log: &GroupLog) -> Option<GroupCut> {
     let state = log.state();
     state.applied.map(|at| GroupCut { at, epoch: state.epoch, members: state.membership })
 }
 
 impl Content {
-    /// Of what is applied now.
+    /// Creates a checkpoint at the last applied entry.
     pub(crate) fn now(log: &GroupLog) -> Self {
         Self(Box::new(Parts { cut: cut(log), what: What::Here(log.clone()) }))
     }
@@ -78,7 +79,7 @@ impl Content {
         Self(Box::new(Parts { cut: Some(cut), what: What::Staged(Box::new(staged)) }))
     }
 
-    /// As openraft names it. `None` where the members are malformed.
+    /// Returns the checkpoint's openraft metadata, or `None` if its membership is malformed.
     pub(crate) fn meta(&self) -> Option<(Option<RaftLogId>, StoredMembership)> {
         match &self.0.cut {
             Some(cut) => Some((Some(to_log_id(cut.at)), stored_membership(&cut.members)?)),
@@ -86,21 +87,21 @@ impl Content {
         }
     }
 
-    /// Puts what was received in the place of what the shard has here.
+    /// Replaces the shard's local data with the received checkpoint.
     pub(crate) async fn install(self, log: &GroupLog) -> Result<(), JournalError> {
         let Parts { cut, what } = *self.0;
         match (what, cut) {
             (What::Staged(staged), Some(cut)) => {
-                tracing::info!(shard = %log.shard(), at = ?cut.at, "a checkpoint is installed");
+                tracing::info!(shard = %log.shard(), at = ?cut.at, "installing a checkpoint");
                 log.install(*staged).await
             }
-            // It is here already.
+            // A local checkpoint needs no installation.
             _ => Ok(()),
         }
     }
 }
 
-/// Sends a checkpoint, and returns the receiver's vote.
+/// Sends a checkpoint and returns the receiver's vote.
 pub(crate) async fn send(
     (peers, behind): (&Peers, &Behind),
     to: Member,
@@ -109,7 +110,7 @@ pub(crate) async fn send(
     snapshot: SnapshotOf<Group, Content>,
 ) -> Result<RaftVote, String> {
     let Parts { cut: Some(cut), what: What::Here(log) } = *snapshot.snapshot.0 else {
-        return Err("there is nothing to send".into());
+        return Err("there is no checkpoint to send".into());
     };
     let (cut, log) = (&cut, &log);
     let mut sending = Sending { peers, behind, to, shard, vote, cut, log, image: None, tries: 0 };
@@ -121,7 +122,7 @@ pub(crate) async fn send(
             Err(Failure::Link(error)) if sending.tries < RETRIES => {
                 sending.tries += 1;
                 let tries = sending.tries;
-                tracing::debug!(%shard, %to, %error, tries, "the checkpoint is interrupted");
+                tracing::debug!(%shard, %to, %error, tries, "checkpoint transfer interrupted; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(Failure::Link(error)) => return Err(error.to_string()),
@@ -130,7 +131,7 @@ pub(crate) async fn send(
 }
 
 enum Failure {
-    /// It can be tried again.
+    /// A transient failure that can be retried.
     Link(CallError),
     Final(String),
 }
@@ -141,7 +142,7 @@ impl From<JournalError> for Failure {
     }
 }
 
-/// A checkpoint under way to another replica.
+/// A checkpoint transfer to another replica.
 struct Sending<'a> {
     peers: &'a Peers,
     behind: &'a Behind,
@@ -150,9 +151,10 @@ struct Sending<'a> {
     vote: RaftVote,
     cut: &'a GroupCut,
     log: &'a GroupLog,
-    /// Made when the receiver takes it, as it keeps files on the disk. Taken while a piece of it is read.
+    /// Opened only once the receiver accepts the checkpoint, because it pins files on disk. `None`
+    /// while a chunk is being read.
     image: Option<Image>,
-    /// Attempts since the receiver took a piece.
+    /// Attempts since the receiver last accepted a chunk.
     tries: u32,
 }
 
@@ -163,15 +165,15 @@ impl Drop for Sending<'_> {
 }
 
 impl Sending<'_> {
-    /// Waits until a piece may be sent. Meanwhile the receiver is asked how far it is: it would give up a
-    /// checkpoint of which it hears nothing.
+    /// Waits until the rate limit allows the next chunk. Meanwhile it polls the receiver's progress
+    /// as a keepalive, so that the receiver does not abandon the checkpoint.
     async fn wait_for_turn(&mut self, begin: &Call, bytes: usize) {
         let until = Instant::now() + self.log.turn_to_copy(bytes);
         while Instant::now() < until {
             let next = until.min(Instant::now() + CHUNK_PATIENCE / 2);
             tokio::time::sleep_until(next).await;
             if next < until {
-                // Whatever is wrong shows when the piece is sent.
+                // Any error will resurface when the chunk is sent.
                 let _ = self.ask(begin).await;
             }
         }
@@ -179,9 +181,10 @@ impl Sending<'_> {
 
     async fn ask(&mut self, call: &Call) -> Result<Answer, Failure> {
         let answer = self.peers.call(self.to, self.shard, call, CHUNK_PATIENCE).await;
-        // Installing one may take longer than that.
+        // A timeout counts as progress, because installing a checkpoint can take longer than the
+        // timeout.
         if matches!(answer, Ok(_) | Err(CallError::Timeout(_))) {
-            // What follows the cut stays in the log for it.
+            // Retain the entries after the cut for this member.
             self.behind.has(self.to.to_u64(), self.cut.at.index);
         }
         match answer {
@@ -191,14 +194,14 @@ impl Sending<'_> {
         }
     }
 
-    /// The receiver takes it.
+    /// Opens the image once the receiver has accepted the checkpoint.
     async fn open(&mut self) -> Result<Image, JournalError> {
         let (shard, to, at) = (self.shard, self.to, self.cut.at);
         tracing::info!(%shard, %to, ?at, "sending a checkpoint");
         self.log.image(at, self.cut.epoch).await
     }
 
-    /// Sends what the receiver does not have yet.
+    /// Sends the part of the checkpoint that the receiver does not have yet.
     async fn attempt(&mut self) -> Result<RaftVote, Failure> {
         let (vote, at) = (self.vote, self.cut.at);
         let begin = Call::CheckpointBegin { vote, cut: self.cut.clone() };
@@ -208,7 +211,7 @@ impl Sending<'_> {
             let cursor = match answer {
                 Answer::Cursor(cursor) => cursor,
                 Answer::Installed(vote) => return Ok(vote),
-                _ => return Err(Failure::Final("an answer to something else".into())),
+                _ => return Err(Failure::Final("unexpected response type".into())),
             };
             let image = match self.image.take() {
                 Some(image) => image,
@@ -237,7 +240,7 @@ impl Sending<'_> {
     }
 }
 
-/// The next piece, and the image for the one after it.
+/// Reads the next chunk, and returns it together with the image.
 pub(super) async fn next_chunk(
     log: &GroupLog,
     mut image: Image,
@@ -250,11 +253,11 @@ pub(super) async fn next_chunk(
         let chunk = image.next_chunk(CHUNK_BYTES)?;
         Ok((image, chunk))
     };
-    let gone = || JournalError::Failed { cause: "a read was given up".into() };
+    let gone = || JournalError::Failed { cause: "a read was cancelled".into() };
     log.env().offload(job).await.ok_or_else(gone)?
 }
 
-/// A checkpoint that is being received.
+/// The checkpoint that a replica is currently receiving, if any.
 #[derive(Default)]
 pub(crate) struct Receiving(pub(super) Mutex<Option<Open>>);
 
@@ -268,9 +271,9 @@ pub(super) struct Open {
 }
 
 impl Receiving {
-    /// To be called now and then: what was received takes room on the disk.
+    /// Abandons an idle transfer to free its disk space. Call this periodically.
     pub(crate) fn forget_idle(&self) {
-        // Where it is locked it is used.
+        // If it is locked, it is not idle.
         if let Ok(mut open) = self.0.try_lock() {
             drop(open.take_if(|open| open.used.elapsed() > IDLE));
         }

@@ -13,21 +13,22 @@ use super::{
 use crate::{error::JournalError, log::format::entry::LogId, transport::Member};
 
 fn refused(replica: &Replica, began: Instant, error: &JournalError) -> Answer {
-    tracing::warn!(shard = %replica.shard, %error, "a checkpoint is not taken");
+    tracing::warn!(shard = %replica.shard, %error, "failed to receive a checkpoint");
     replica.log.not_taken(error, began.elapsed());
     Answer::Refused(error.to_string())
 }
 
-/// Whether the log goes up to the cut of a checkpoint already. What is applied is committed, and so is
-/// the cut: the leader's log and this one are the same so far. The engine must not be given such a
-/// checkpoint: it would take the log's end for being at the cut, where entries may follow that this
-/// replica has acknowledged.
+/// Returns whether the local log already reaches a checkpoint's cut.
+///
+/// Applied entries and the cut are both committed, so the leader's log and this one agree up to the
+/// cut. The engine must not be given such a checkpoint: it would treat the cut as the end of the
+/// log, although this replica may have acknowledged later entries.
 fn is_here(replica: &Replica, at: LogId) -> bool {
     let applied = replica.log.state().applied;
     applied.is_some_and(|applied| applied.index >= at.index) || replica.log.has_durable(at)
 }
 
-/// A leader wants to send a checkpoint.
+/// Handles a leader's request to start or resume a checkpoint.
 pub(crate) async fn begin(
     replica: &Replica,
     from: Member,
@@ -36,7 +37,7 @@ pub(crate) async fn begin(
 ) -> Answer {
     let at = cut.at;
     let mut open = replica.receiving.0.lock().await;
-    // What a sender left half done is of no use once the entries have come.
+    // A partial checkpoint is useless once its entries have arrived.
     drop(open.take_if(|open| is_here(replica, open.cut.at)));
     if is_here(replica, at) {
         return Answer::Installed(vote);
@@ -47,10 +48,12 @@ pub(crate) async fn begin(
         open.used = Instant::now();
         return Answer::Cursor(open.intake.cursor());
     }
-    // What was received before goes away first.
+    // Discard any earlier partial checkpoint first.
     *open = None;
     let Some(turn) = replica.log.turn_to_arrive().await else {
-        return Answer::Refused("others come first, as there is little room".into());
+        return Answer::Refused(
+            "disk space is low and other checkpoints are ahead of this one".into(),
+        );
     };
     tracing::info!(shard = %replica.shard, %from, ?at, "receiving a checkpoint");
     let began = Instant::now();
@@ -64,7 +67,7 @@ pub(crate) async fn begin(
     }
 }
 
-/// A piece of it.
+/// Handles a checkpoint chunk.
 pub(crate) async fn chunk(replica: &Replica, from: Member, at: LogId, bytes: Bytes) -> Answer {
     let mut slot = replica.receiving.0.lock().await;
     let Some(mut open) = slot.take_if(|open| (open.from, open.cut.at) == (from, at)) else {
@@ -75,18 +78,18 @@ pub(crate) async fn chunk(replica: &Replica, from: Member, at: LogId, bytes: Byt
         (open, taken)
     };
     match replica.log.env().offload(job).await {
-        // What comes twice was long on its way: nothing of the second counts, and what was received stays.
+        // A delayed duplicate chunk is ignored, and the data received so far is kept.
         Some((open, Ok(()) | Err(JournalError::Unavailable { .. }))) => {
             let cursor = open.intake.cursor();
             *slot = Some(Open { used: Instant::now(), ..open });
             Answer::Cursor(cursor)
         }
         Some((open, Err(error))) => refused(replica, open.began, &error),
-        None => Answer::Refused("the replica is going down".into()),
+        None => Answer::Refused("the replica is shutting down".into()),
     }
 }
 
-/// The end of it: it is installed.
+/// Handles the end of a checkpoint by installing it.
 pub(crate) async fn end(replica: &Replica, from: Member, vote: RaftVote, at: LogId) -> Answer {
     let mut slot = replica.receiving.0.lock().await;
     let Some(open) = slot.take_if(|open| (open.from, open.cut.at) == (from, at)) else {
@@ -95,19 +98,19 @@ pub(crate) async fn end(replica: &Replica, from: Member, vote: RaftVote, at: Log
     if is_here(replica, at) {
         return Answer::Installed(vote);
     }
-    // It has its turn until it is installed.
+    // Hold the permit until the checkpoint is installed.
     let Open { cut, intake, began, turn: _turn, .. } = open;
     let members = cut.members.clone();
-    // Entries that are on their way to the engine may come before the checkpoint.
+    // Entries that are on their way to the engine may arrive before the checkpoint.
     let finish = move || intake.finish(members);
     let staged = match replica.log.env().offload(finish).await {
         Some(Ok(staged)) => staged,
         Some(Err(error)) => return refused(replica, began, &error),
-        None => return Answer::Refused("the replica is going down".into()),
+        None => return Answer::Refused("the replica is shutting down".into()),
     };
     let content = Content::staged(cut, staged);
     let Some((last_log_id, last_membership)) = content.meta() else {
-        return Answer::Refused("malformed members".into());
+        return Answer::Refused("the checkpoint has a malformed membership".into());
     };
     let meta = SnapshotMeta { last_log_id, last_membership };
     let snapshot = SnapshotOf::<Group, Content> { meta, snapshot: content };

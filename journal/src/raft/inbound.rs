@@ -1,4 +1,4 @@
-//! Requests of other replicas: entries of the leader, votes, hand-overs, checkpoints.
+//! Handling of requests from other replicas: appends, votes, leadership transfers and checkpoints.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +19,7 @@ use super::{
 };
 use crate::id::Term;
 
-/// Answers requests as they come, many at a time; entries reach the engine in the order in which
-/// they arrived.
+/// Serves requests concurrently. Entries reach the engine in the order in which they arrived.
 pub(crate) async fn serve(replica: Arc<Replica>, mut inbox: mpsc::UnboundedReceiver<Inbound>) {
     let mut open: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
     loop {
@@ -44,10 +43,13 @@ async fn handle(replica: Arc<Replica>, request: Inbound) {
                 let answer = answer(&replica, &request, call).await;
                 replica.peers.answer(&request, class, &answer);
             }
-            None => tracing::error!(from = %request.from, "a malformed question"),
+            None => {
+                tracing::error!(from = %request.from, "received a malformed request from a \
+                                                       replica")
+            }
         },
         Kind::Answer => {
-            // Nothing else is given unasked.
+            // Votes are the only unsolicited responses.
             if let Some(Answer::Vote(vote)) = Answer::decode(&request.body) {
                 replica.votes.note(request.from, &vote);
             }
@@ -58,7 +60,8 @@ async fn handle(replica: Arc<Replica>, request: Inbound) {
 
 async fn append(replica: &Replica, request: &Inbound) {
     let Some((seq, entries)) = wire::decode_append(replica.shard, &request.body) else {
-        return tracing::error!(from = %request.from, "malformed entries");
+        return tracing::error!(from = %request.from, "received malformed log entries from a \
+                                                      replica");
     };
     replica.standing.speaks(&entries.vote);
     if let Some(result) = take(replica, entries, request.body.len()).await {
@@ -66,7 +69,7 @@ async fn append(replica: &Replica, request: &Inbound) {
     }
 }
 
-/// Hands entries to the engine. `None` where it does not work any more.
+/// Passes entries to the engine. Returns `None` if the engine has stopped.
 async fn take(
     replica: &Replica,
     entries: AppendEntriesRequest<Group>,
@@ -75,7 +78,7 @@ async fn take(
     if !entries.entries.is_empty()
         && let Err(error) = replica.log.admit(bytes)
     {
-        tracing::debug!(shard = %replica.shard, %error, "entries are not taken now");
+        tracing::debug!(shard = %replica.shard, %error, "temporarily rejecting replicated entries");
         return Some(None);
     }
     let prev = entries.prev_log_id;
@@ -86,8 +89,9 @@ async fn take(
     let response = if has_entries {
         answer.await
     } else {
-        // The answer comes when all before it is on disk: never, while the disk is full. The leader is told then that
-        // this replica is busy, as answers to what it sent later wait for this one.
+        // The engine responds only once all earlier entries are on disk, which does not happen
+        // while the disk is full. In that case report this replica as busy, because responses to
+        // the leader's later requests wait for this one.
         let patience = Duration::from_millis(replica.timing.election_max_ms * 2);
         let Ok(response) = timeout(patience, answer).await else { return Some(None) };
         response
@@ -104,9 +108,9 @@ async fn take(
 async fn answer(replica: &Replica, request: &Inbound, call: Call) -> Answer {
     let raft = &replica.raft;
     match call {
-        Call::Vote(_) | Call::PreVote(_) if replica.is_bound() => {
-            Answer::Refused("it was just restarted, and a leader may count on it".into())
-        }
+        Call::Vote(_) | Call::PreVote(_) if replica.is_bound() => Answer::Refused(
+            "the replica has just restarted, and a leader's lease may still depend on it".into(),
+        ),
         Call::Vote(vote) => match raft.vote(vote).await {
             Ok(response) => Answer::Vote(response),
             Err(error) => Answer::Refused(error.to_string()),
@@ -136,8 +140,10 @@ async fn answer(replica: &Replica, request: &Inbound, call: Call) -> Answer {
         Call::CheckpointEnd { vote, at } => {
             checkpoint_receive::end(replica, request.from, vote, at).await
         }
-        Call::RepairBegin => checkpoint::cut(&replica.log)
-            .map_or_else(|| Answer::Refused("nothing is applied yet".into()), Answer::Cut),
+        Call::RepairBegin => checkpoint::cut(&replica.log).map_or_else(
+            || Answer::Refused("no entries have been applied yet".into()),
+            Answer::Cut,
+        ),
         Call::RepairChunk { at, epoch, cursor } => {
             let cut = (at, Term(epoch));
             replica.giving.chunk(&replica.log, request.from, cut, cursor).await

@@ -1,4 +1,4 @@
-//! The `Journal` port over journal groups on the node's log.
+//! The `Journal` implementation that runs Raft groups on the node's log.
 
 use std::{
     collections::BTreeSet,
@@ -58,20 +58,22 @@ use crate::{
 
 type Opened = Result<Arc<LogJournal>, JournalError>;
 
-/// How long a node alone may take to come to lead its own groups.
+/// How long a single node may take to become the leader of all its groups.
 const ALONE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a shutdown waits for a quorum to commit what was taken.
+/// How long shutdown waits for a quorum to commit the accepted writes.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
-/// And how long for the replicas to stop while the log goes on.
+/// How long shutdown waits for the replicas to stop before it stops the log.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The journal in files: one segmented log for all shards of a node, each shard's part of it
-/// replicated by its group.
+/// The file-backed journal: one segmented log for all shards of a node, in which each shard's
+/// entries are replicated by its Raft group.
 ///
-/// Nothing is acknowledged before it is fsynced on a quorum of the shard's voters; a node alone is
-/// its own quorum. A failed write or fsync stops the log for good; a full disk refuses appends until
-/// there is space again.
+/// A write is acknowledged only after a quorum of the shard's voters has fsynced it. A single node
+/// is its own quorum. A failed write or fsync stops the log permanently. If the disk is full,
+/// appends are rejected until space is available.
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -99,38 +101,43 @@ pub struct LogJournal {
     log: Arc<NodeLog>,
     hub: Arc<Hub>,
     proposals: Vec<Arc<Proposals>>,
-    /// Bytes that wait in them.
+    /// Total bytes waiting in `proposals`.
     all_waiting: Arc<AtomicUsize>,
     supervisor: ActorRef<SupervisorMessage>,
     tasks: Vec<AbortHandle>,
     me: Member,
-    /// It was opened as a node alone, which leads every group as long as it runs.
+    /// Whether the journal was opened as a single node, which leads every group for as long as it
+    /// runs.
     alone: AtomicBool,
     mender: Mender,
     alarm: Alarm,
 }
 
 impl LogJournal {
-    /// Opens the log in the configured folder, made new if there is none, as a node alone: it is the
-    /// only voter of every group. Reads the index of sealed files and scans the segments that are
-    /// not sealed, as a rule one. Returns when every group is led.
+    /// Opens or creates the log in the configured directory, as a single node that is the only
+    /// voter of every group.
+    ///
+    /// Reads the indexes of sealed files and scans the unsealed segments, of which there is usually
+    /// one. Returns once this node leads every group.
     ///
     /// # Errors
-    /// [`JournalError::Locked`] where another process has it open, [`JournalError::Corrupt`] where
-    /// durable bytes do not verify, [`JournalError::Incompatible`] where it was made by another
-    /// version, with another number of shards, or belongs to several nodes.
+    ///
+    /// - [`JournalError::Locked`] if another process has the log open.
+    /// - [`JournalError::Corrupt`] if durable data fails verification.
+    /// - [`JournalError::Incompatible`] if the log was created by another version or with a
+    ///   different number of shards, or belongs to a multi-node cluster.
     pub async fn open(config: LogConfig, env: Env) -> Result<Arc<Self>, JournalError> {
         Self::begin_alone(config, env).await
     }
 
-    /// Boxed, as [`begin`](Self::begin).
+    /// Boxed for the same reason as [`begin`](Self::begin).
     #[inline(never)]
     fn begin_alone(config: LogConfig, env: Env) -> BoxFuture<'static, Opened> {
         let alone = Replication::new(Arc::new(NoPeers(Member::new(1, 1))));
         let open = async move {
             let journal = Self::begin(config, env, alone).await?;
             let Err(error) = journal.lead_alone().await else { return Ok(journal) };
-            // A replica that needs something damaged does not work: that is what to say.
+            // A replica that needs damaged data fails. Report the damage as the root cause.
             let damage = match error {
                 JournalError::Unavailable { .. } => journal.verify().await.err(),
                 _ => None,
@@ -141,12 +148,14 @@ impl LogJournal {
         open.boxed()
     }
 
-    /// Opens the log as one of several replicas: this node is who the transport says. A group does
-    /// nothing until it is [initialised](Self::initialize) here or a leader elsewhere makes this
-    /// node its member.
+    /// Opens the log as one of several replicas, using the transport's identity for this node.
+    ///
+    /// A group stays inactive until it is [initialized](Self::initialize) here or a remote leader
+    /// adds this node as a member.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    ///
+    /// The same as [`open`](Self::open).
     pub async fn open_replicated(
         config: LogConfig,
         env: Env,
@@ -155,8 +164,8 @@ impl LogJournal {
         Self::begin(config, env, replication).await
     }
 
-    /// A plain function that boxes its work: the log and its groups are compiled with this crate. What an
-    /// `async fn` does is compiled again by every crate that awaits it.
+    /// Returns a boxed future so that the log and its groups are compiled once, in this crate. The
+    /// body of an `async fn` is compiled again by every crate that awaits it.
     #[inline(never)]
     fn begin(config: LogConfig, env: Env, replication: Replication) -> BoxFuture<'static, Opened> {
         Self::assemble(config, env, replication).boxed()
@@ -222,11 +231,11 @@ impl LogJournal {
     }
 
     fn start(&self, shard: ShardId) {
-        // The supervisor is gone only where the journal is shut down.
+        // Sending fails only if the journal has shut down.
         let _ = self.supervisor.cast(SupervisorMessage::Start(shard));
     }
 
-    /// Makes this node lead every group, as the only voter.
+    /// Makes this node the leader and only voter of every group.
     async fn lead_alone(&self) -> Result<(), JournalError> {
         let until = Instant::now() + ALONE_PATIENCE;
         for n in 0..self.shards() {
@@ -243,13 +252,13 @@ impl LogJournal {
                 return Err(JournalError::Incompatible {
                     path: self.log.config().dir.clone(),
                     reason: format!(
-                        "it belongs to a cluster ({shard} is replicated on {}): open it as a part of \
-                         that",
+                        "it belongs to a cluster ({shard} is replicated on {}); open it as part \
+                         of that cluster",
                         voters.join(", ")
                     ),
                 });
             } else {
-                // An error means that the engine has stopped, which the wait below tells.
+                // An error means that the engine has stopped, which the wait below reports.
                 let _ = replica.raft.trigger().elect(false).await;
             }
         }
@@ -260,7 +269,7 @@ impl LogJournal {
         Ok(())
     }
 
-    /// The replica of a shard, as soon as it runs.
+    /// Waits until a shard's replica is running and returns it.
     async fn running(&self, shard: ShardId, until: Instant) -> Result<Arc<Replica>, JournalError> {
         self.wait(shard, until, |hub| hub.replica(shard)).await
     }
@@ -284,7 +293,7 @@ impl LogJournal {
             found = wait::until(&self.hub.moved, || look(&self.hub)) => Ok(found),
             error = self.log.stopped() => Err(error),
             () = tokio::time::sleep_until(until) => {
-                let reason = "its replica does not work".into();
+                let reason = "timed out waiting for its replica".into();
                 Err(JournalError::Unavailable { shard, reason })
             }
         }
@@ -302,24 +311,27 @@ impl LogJournal {
         self.proposals.get(usize::from(shard.0)).ok_or(unknown)
     }
 
-    /// Whether nothing was ever written to this disk: no entry, no vote.
+    /// Returns whether the log has never stored an entry or a vote.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.log.is_fresh()
     }
 
-    /// The log's id, drawn at random when it was made. Whoever remembers it notices that the log is gone: see
-    /// [`LogConfig::log_id`].
+    /// Returns the log's id, which was chosen randomly at creation. A caller that stores it can
+    /// detect a lost log; see [`LogConfig::log_id`].
     #[must_use]
     pub fn log_id(&self) -> u64 {
         self.log.log_id()
     }
 
-    /// Makes a new group with these voters. To be called once in a cluster's life for each shard, on
-    /// one of them (or on all with the same voters).
+    /// Creates a shard's group with the given voters.
+    ///
+    /// Call this once per shard in the lifetime of a cluster, either on one of the voters or on all
+    /// of them with the same set.
     ///
     /// # Errors
-    /// [`JournalError::Membership`] where the group was made already.
+    ///
+    /// Returns [`JournalError::Membership`] if the group already exists.
     pub async fn initialize(
         &self,
         shard: ShardId,
@@ -331,7 +343,7 @@ impl LogJournal {
         members::initialize(&replica, voters).await
     }
 
-    /// How a shard's group is, as seen from here.
+    /// Returns the status of a shard's group as seen from this node.
     #[must_use]
     pub fn group(&self, shard: ShardId) -> GroupStatus {
         if let Some(replica) = self.hub.replica(shard) {
@@ -340,19 +352,24 @@ impl LogJournal {
         GroupStatus { problem: self.hub.problem(shard), ..GroupStatus::outside(shard) }
     }
 
-    /// The groups whose [status](Self::group) changed in role, leader, term or members; first all of
-    /// them.
+    /// Returns a stream of the shards whose [status](Self::group) has changed in role, leader, term
+    /// or membership. The stream starts by yielding every shard.
     pub fn group_changes(&self) -> BoxStream<'static, ShardId> {
         self.hub.changes()
     }
 
-    /// Changes who belongs to a group; at its leader. New voters are caught up before they vote, and
-    /// the change is complete when this returns. Goes through a joint configuration, so any change
-    /// is safe at any time.
+    /// Changes a group's membership. Must be called on the leader.
+    ///
+    /// New voters catch up before they vote, and the change is complete when this returns. It uses
+    /// joint consensus, so any change is safe at any time.
     ///
     /// # Errors
-    /// [`JournalError::NotLeader`]; [`JournalError::Membership`] where another change is under way or
-    /// this one cannot be finished now. After [`JournalError::OutcomeUnknown`] look at the status.
+    ///
+    /// - [`JournalError::NotLeader`] if this node is not the leader.
+    /// - [`JournalError::Membership`] if another change is in progress or this one cannot be
+    ///   completed now.
+    /// - [`JournalError::OutcomeUnknown`] if the change may have taken effect. Check the group's
+    ///   status.
     pub async fn change_members(
         &self,
         shard: ShardId,
@@ -363,10 +380,13 @@ impl LogJournal {
         members::change(&replica, Change { voters, learners }).await
     }
 
-    /// Waits until these replicas have nearly all of a group's log; at its leader.
+    /// Waits until the given replicas have nearly all of a group's log. Must be called on the
+    /// leader.
     ///
     /// # Errors
-    /// [`JournalError::NotLeader`]; [`JournalError::Membership`] where they get nothing more for 30 s.
+    ///
+    /// - [`JournalError::NotLeader`] if this node is not the leader.
+    /// - [`JournalError::Membership`] if the replicas make no progress for 30 seconds.
     pub async fn catch_up(
         &self,
         shard: ShardId,
@@ -376,11 +396,14 @@ impl LogJournal {
         members::caught_up(&replica, &replicas).await
     }
 
-    /// Hands a group's leadership to another voter; at its leader. Returns when the other leads.
+    /// Transfers a group's leadership to another voter, and returns once that voter leads. Must be
+    /// called on the leader.
     ///
     /// # Errors
-    /// [`JournalError::NotLeader`]; [`JournalError::Membership`] where the other did not take over in
-    /// time, or somebody else did. Leadership may have moved all the same.
+    ///
+    /// - [`JournalError::NotLeader`] if this node is not the leader.
+    /// - [`JournalError::Membership`] if the target did not take over in time or another node did.
+    ///   Leadership may have moved anyway.
     pub async fn transfer_leadership(
         &self,
         shard: ShardId,
@@ -390,12 +413,15 @@ impl LogJournal {
         members::transfer(&replica, to).await
     }
 
-    /// Makes `me` the only voter of every group on this disk, with the log not open: for the
-    /// recovery of a cluster that lost its quorum for good. What only lost nodes had is lost, and
-    /// a lost node must never come back to this cluster. Keeps all local data. Returns the groups.
+    /// Makes `me` the only voter of every group on this disk and returns those groups. The log must
+    /// not be open.
+    ///
+    /// Use this to recover a cluster that has permanently lost its quorum. All local data is kept,
+    /// but data that only the lost nodes had is lost. A lost node must never rejoin the cluster.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    ///
+    /// The same as [`open`](Self::open).
     pub async fn force_single_voter(
         config: LogConfig,
         env: Env,
@@ -407,11 +433,13 @@ impl LogJournal {
         forced
     }
 
-    /// The groups in which `me` has no vote, as far as this disk knows, with the log not open: what is here of them
-    /// is old, or not complete. Never that of shard 0, which every node follows.
+    /// Returns the groups in which, according to this disk, `me` is not a voter, so that their
+    /// local data is stale or incomplete. Shard 0, which every node follows, is never included. The
+    /// log must not be open.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    ///
+    /// The same as [`open`](Self::open).
     pub async fn left(
         config: LogConfig,
         env: Env,
@@ -423,13 +451,16 @@ impl LogJournal {
         Ok(left)
     }
 
-    /// Replaces a shard's content on this node by a copy from another replica, as when its files are
-    /// damaged. Its replica here is down meanwhile, and others lead. Reads that find damage start it by
-    /// themselves.
+    /// Replaces a shard's data on this node with a copy from another replica, for example because
+    /// its files are damaged.
+    ///
+    /// The local replica is stopped during the repair, and another node leads. Reads that find
+    /// damage start a repair automatically.
     ///
     /// # Errors
-    /// [`JournalError::Unavailable`] where no other replica can give one, or the others are no quorum
-    /// without this one.
+    ///
+    /// Returns [`JournalError::Unavailable`] if no other replica can supply a copy, or if the
+    /// others do not form a quorum without this one.
     pub async fn repair(&self, shard: ShardId) -> Result<(), JournalError> {
         self.log.check_open()?;
         self.known(shard)?;
@@ -437,46 +468,49 @@ impl LogJournal {
         repaired.map_err(|reason| JournalError::Unavailable { shard, reason })
     }
 
-    /// Seals the current segment, merges sealed files as far as their size allows, and leaves
-    /// deleted events behind, at once instead of when it is due.
+    /// Runs compaction immediately: seals the current segment, merges sealed files up to the size
+    /// limit, and drops deleted events.
     ///
     /// # Errors
-    /// As for an append; and where a file does not verify.
+    ///
+    /// Fails for the same reasons as an append, or if a file fails verification.
     pub async fn maintain(&self) -> Result<(), JournalError> {
         self.log.maintain().await
     }
 
-    /// Reads every byte that the log relies on and checks it, as a scrub that finds damage before
-    /// somebody needs what is damaged. Returns how many frames there are. Appends and reads go on.
+    /// Scrubs the log: reads and verifies every byte that it relies on, to find damage before the
+    /// data is needed. Returns the number of frames. Appends and reads continue meanwhile.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`] with the first damaged place.
+    ///
+    /// Returns [`JournalError::Corrupt`] with the first damaged location.
     pub async fn verify(&self) -> Result<u64, JournalError> {
         self.log.verify().await
     }
 
-    /// How long what is to be written waits until it is durable on this node's disk, in milliseconds:
-    /// for how long something waits now, or how long it took in the last 10 s, smoothed, whichever is
-    /// longer. 0 where nothing was written.
+    /// Returns the time in milliseconds that a write takes to become durable on this node's disk.
+    ///
+    /// This is the greater of the current wait and the smoothed latency over the last 10 seconds,
+    /// or 0 if nothing was written.
     #[must_use]
     pub fn delay_ms(&self) -> u64 {
         self.log.delay_ms()
     }
 
-    /// Says what the shortest [`election_max_ms`](crate::Timing::election_max_ms) of the other members is: a
-    /// leader on this node counts on nobody for longer than that. Until this is called it takes its own for
-    /// theirs.
+    /// Sets the shortest [`election_max_ms`](crate::Timing::election_max_ms) of the other members,
+    /// which caps the lease of any leader on this node. Until this is called, the node assumes that
+    /// they use its own value.
     pub fn limit_lease(&self, election_max_ms: u64) {
         self.hub.lease_limit.set(election_max_ms);
     }
 
-    /// How many sealed files and segments the log has, and how many bytes they take.
+    /// Returns the number and size of the log's sealed files and segments.
     #[must_use]
     pub fn usage(&self) -> LogUsage {
         self.log.usage()
     }
 
-    /// Hands a write to the shard's proposals.
+    /// Queues a write in the shard's proposals.
     fn propose(&self, shard: ShardId, write: Write) {
         let admitted = self.known(shard).and_then(|proposals| {
             let log = self.log.group(shard);
@@ -489,7 +523,7 @@ impl LogJournal {
         }
     }
 
-    /// A write whose end is awaited.
+    /// Proposes a write and returns a future for its outcome.
     fn ask(
         &self,
         shard: ShardId,
@@ -511,7 +545,7 @@ impl LogJournal {
         Box::pin(async move { rx.await.unwrap_or(Err(JournalError::Closed)) })
     }
 
-    /// Has damage that a read found repaired from other replicas.
+    /// Wraps a read stream so that any damage it finds is repaired from other replicas.
     fn mending(&self, chunks: RecordChunks, shard: ShardId) -> RecordChunks {
         let alarm = self.alarm.clone();
         let told = chunks.inspect_err(move |error| alarm.hear(shard, error));
@@ -533,20 +567,24 @@ impl Journal for LogJournal {
         Box::pin(async move {
             match claimed.await? {
                 Outcome::Claimed(term) => Ok(term),
-                _ => Err(JournalError::OutcomeUnknown { shard, reason: "no claim".into() }),
+                _ => Err(JournalError::OutcomeUnknown {
+                    shard,
+                    reason: "the outcome is not that of a claim".into(),
+                }),
             }
         })
     }
 
     fn shortage(&self, shard: ShardId) -> Option<Shortage> {
         let Some((room, error)) = self.log.shortage() else {
-            // The log gets a few entries of each shard at a time. What is not proposed waits for it, too.
+            // The log receives only a few entries per shard at a time, so writes that are not yet
+            // proposed count as queued too.
             let queued_bytes = self.log.queued_bytes() + self.all_waiting.load(Ordering::Relaxed);
             let is_busy = queued_bytes > self.log.config().queue_bytes;
             return is_busy
                 .then_some(Shortage { bytes: 0, error: JournalError::Busy { queued_bytes } });
         };
-        // What waits to be proposed comes first.
+        // Writes that are waiting to be proposed get the space first.
         let waiting = self.known(shard).map_or(0, |proposals| proposals.waiting_bytes());
         let bytes = room.saturating_sub(waiting as u64) as usize;
         Some(Shortage { bytes, error })
@@ -568,9 +606,10 @@ impl Journal for LogJournal {
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Appended(appended)) => Ok(appended),
-                    Ok(_) => {
-                        Err(JournalError::OutcomeUnknown { shard, reason: "no append".into() })
-                    }
+                    Ok(_) => Err(JournalError::OutcomeUnknown {
+                        shard,
+                        reason: "the outcome is not that of an append".into(),
+                    }),
                     Err(error) => Err(error),
                 });
             }),
@@ -596,7 +635,7 @@ impl Journal for LogJournal {
         let bound: Vec<_> = bound.collect();
         let write = Write {
             kind: Kind::Together,
-            // Each batch has its own.
+            // Each batch has its own epoch.
             epoch: Term(0),
             records: 1,
             frame: encode_together(bound.len()),
@@ -606,9 +645,10 @@ impl Journal for LogJournal {
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Together(appended)) => Ok(appended),
-                    Ok(_) => {
-                        Err(JournalError::OutcomeUnknown { shard, reason: "no append".into() })
-                    }
+                    Ok(_) => Err(JournalError::OutcomeUnknown {
+                        shard,
+                        reason: "the outcome is not that of an append".into(),
+                    }),
                     Err(error) => Err(error),
                 });
             }),
@@ -626,7 +666,7 @@ impl Journal for LogJournal {
         Box::pin(async move {
             let replica = replica?;
             replica.barrier().await?;
-            // After the barrier, so that every claim that came before it counts.
+            // Read the epoch after the barrier, so that it reflects every earlier claim.
             let current = replica.log.state().epoch;
             if current == epoch {
                 return Ok(());
@@ -645,7 +685,7 @@ impl Journal for LogJournal {
 
     fn ownerships(&self) -> Ownerships {
         if self.alone.load(Ordering::Acquire) {
-            // Nobody else can ever lead: reads need not make sure.
+            // No other node can ever lead, so reads need no confirmation.
             let mine = Ownership::Mine { term: Term(0) };
             let all: Vec<_> = (0..self.shards()).map(|n| (ShardId(n), mine)).collect();
             return stream::iter(all).chain(stream::pending()).boxed();
@@ -711,7 +751,7 @@ impl Journal for LogJournal {
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.hub.close();
         let (supervisor, log) = (self.supervisor.clone(), self.log.clone());
-        // From the call on nothing more is taken; what was taken is finished.
+        // Stop accepting writes as of this call, and complete the accepted ones.
         let mut drains: Vec<BoxFuture<'static, ()>> = Vec::new();
         for proposals in &self.proposals {
             let proposals = proposals.clone();
@@ -726,13 +766,13 @@ impl Journal for LogJournal {
         Box::pin(async move {
             let drained = futures_util::future::join_all(drains);
             if tokio::time::timeout(DRAIN_PATIENCE, drained).await.is_err() {
-                tracing::warn!("writes without a quorum are given up");
+                tracing::warn!("shutdown is abandoning writes that did not reach a quorum");
             }
             proposals.iter().for_each(|proposals| proposals.set_gate(Gate::Ended));
             supervisor.stop_children_and_wait(None, Some(STOP_PATIENCE)).await;
-            // On a full disk an engine may wait for room, and cannot be stopped before this.
+            // On a full disk, an engine may be waiting for space and cannot stop until the log has.
             log.shutdown().await;
-            // It may be stopped already.
+            // The supervisor may have stopped already.
             let _ = supervisor.stop_and_wait(None, None).await;
         })
     }
@@ -748,7 +788,7 @@ impl Drop for LogJournal {
     }
 }
 
-/// Starts replicas that other nodes ask for.
+/// Starts the replicas that other nodes send requests to.
 async fn start_wanted(
     mut wanted: mpsc::UnboundedReceiver<ShardId>,
     supervisor: ActorRef<SupervisorMessage>,
@@ -760,8 +800,8 @@ async fn start_wanted(
     }
 }
 
-/// Does what the log needs: Raft releases entries that stand in the way of sealing, and damage that was
-/// found in passing is reported.
+/// Serves the log's requests: has Raft release entries that block sealing, and reports damage found
+/// by background work.
 async fn fulfil(
     mut wishes: mpsc::UnboundedReceiver<Wish>,
     hub: Arc<Hub>,
@@ -774,7 +814,7 @@ async fn fulfil(
                 Some(replica) => {
                     tokio::spawn(async move { replica.purge(upto, must).await });
                 }
-                // An error means that the journal is going down.
+                // An error means that the journal is shutting down.
                 None => drop(supervisor.cast(SupervisorMessage::Release(shard))),
             },
             Wish::Mend(shard, error) => alarm.hear(shard, &error),
@@ -782,7 +822,7 @@ async fn fulfil(
     }
 }
 
-/// Ends all waiting when the log has failed.
+/// Fails all pending writes once the log has stopped.
 async fn end_with_log(log: Arc<NodeLog>, proposals: Vec<Arc<Proposals>>) {
     let why = log.stopped().await;
     proposals.iter().for_each(|proposals| proposals.end(why.clone()));

@@ -1,23 +1,25 @@
-//! A leader's lease: for how long it may count on nobody else having been elected.
+//! The leader lease: how long a leader can be sure that no other has been elected.
 //!
-//! A replica that answers a leader's request elects nobody else for one lease from when the request
-//! reached it. So the answers of a quorum tell the leader that it is the only one, until one lease
-//! after the requests that they answer were *sent*. The engine has such a clock too, but there the
-//! answer to entries also counts for an empty request that was sent after them and may still be on its
-//! way: a read could be answered on a word that nobody gave. Here each answer counts for its request.
+//! A replica that acknowledges a leader's request promises not to vote for another node for one
+//! lease period after receiving it. Acknowledgements from a quorum therefore guarantee sole
+//! leadership until one lease period after those requests were *sent*.
 //!
-//! # Reads that ask nobody
+//! The engine has a similar clock, but it also credits the response to an append to an empty
+//! request that was sent later and may still be in flight. A read could then rely on a promise that
+//! was never made. This lease credits each response only to its own request.
 //!
-//! A read that made sure of the lease notes when the quorum was heard of, and those after it count on the same
-//! until the lease ends, without asking the engine. Before that, another leader can come in three ways only,
-//! and each of them begins here:
+//! # Cached reads
 //!
-//! - this replica hands over: then the others need not keep their word;
-//! - it gives a vote itself, and it counts as one of the quorum;
-//! - the members change: then another quorum decides.
+//! A read that has validated the lease caches the time of the quorum's acknowledgement. Later reads
+//! rely on that until the lease expires, without asking the engine. Before expiry, another leader
+//! can emerge in only three ways, all of which start on this replica:
 //!
-//! So [`Lease::doubt`] is called before any of that leaves this replica. It also keeps a read that was under way
-//! from noting what it saw before.
+//! - It transfers leadership, which releases the others from their promise.
+//! - It grants a vote itself, although it counts as part of the quorum.
+//! - The membership changes, so a different quorum decides.
+//!
+//! [`Lease::doubt`] is therefore called before any of these is visible to other replicas. It also
+//! prevents a read in progress from caching what it saw earlier.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +37,7 @@ use tokio::{
 
 use super::{status::Timing, types::RaftMembership};
 
-/// What a replica heard as a leader.
+/// The acknowledgements that a replica has received as leader, and the lease derived from them.
 pub(crate) struct Lease {
     me: u64,
     length: Duration,
@@ -44,20 +46,20 @@ pub(crate) struct Lease {
     known: Mutex<Known>,
 }
 
-/// What reads noted.
+/// The lease state cached by reads.
 #[derive(Default)]
 struct Known {
-    /// How often it was doubted.
+    /// Number of times the cache has been invalidated.
     doubts: u64,
-    /// Until when a quorum saw no other leader.
+    /// The time up to which a quorum had seen no other leader.
     seen: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Heard {
-    /// As the leader of this term.
+    /// The leader term to which the acknowledgements belong.
     term: u64,
-    /// When the newest request was sent that a member has answered.
+    /// For each member, the send time of the latest request that it acknowledged.
     sent: BTreeMap<u64, Instant>,
 }
 
@@ -72,7 +74,8 @@ impl Lease {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A member has answered a request that this replica sent then, as the leader of a term.
+    /// Records that a member acknowledged a request that this replica sent at `sent` as the leader
+    /// of `term`.
     pub(crate) fn answered(&self, term: u64, by: u64, sent: Instant) {
         let mut heard = self.lock();
         if term > heard.term {
@@ -86,14 +89,14 @@ impl Lease {
         self.answered.notify_waiters();
     }
 
-    /// The next answer.
+    /// Returns a future that resolves on the next acknowledgement.
     pub(crate) fn next_answer(&self) -> Notified<'_> {
         self.answered.notified()
     }
 
-    /// Until when a quorum saw no other leader than this replica, which leads the group with these
-    /// members in this term. `None` where it has no vote itself: then whoever has one does not wait for
-    /// it.
+    /// Returns the time up to which a quorum of `members` had seen no leader other than this
+    /// replica in `term`. Returns `None` if this replica is not a voter, because the voters then do
+    /// not wait for it.
     pub(crate) fn seen_by_quorum(&self, term: u64, members: &RaftMembership) -> Option<Instant> {
         let heard = self.lock();
         let nothing = BTreeMap::new();
@@ -106,31 +109,33 @@ impl Lease {
         configs.map(|voters| quorum(self.me, voters, sent, now)).min().flatten()
     }
 
-    /// For how long nobody else can be elected from now on, where none of the others keeps its word for less
-    /// than `others_ms`.
+    /// Returns how much longer no other leader can be elected, given that every other member keeps
+    /// its promise for at least `others_ms`.
     pub(crate) fn left(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> Duration {
         let end = seen_by_quorum.map(|at| at + self.length.min(of(others_ms)));
         end.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 
-    /// Whether nobody else can have been elected by now.
+    /// Returns whether the lease is still valid.
     pub(crate) fn holds(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> bool {
         self.left(seen_by_quorum, others_ms) > Duration::ZERO
     }
 }
 
-/// Reads that ask nobody: see the module's page.
+/// Cached reads; see the module documentation.
 impl Lease {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What [`know`](Self::know) wants to hear: to be asked before a read makes sure.
+    /// Returns the cache generation to pass to [`know`](Self::know). Call this before validating
+    /// the lease.
     pub(crate) fn doubts(&self) -> u64 {
         self.known().doubts
     }
 
-    /// A read has made sure, and what was committed before it is applied here.
+    /// Caches a validated lease, unless it was invalidated in the meantime. Everything committed
+    /// before the read must have been applied locally.
     pub(crate) fn know(&self, seen_by_quorum: Option<Instant>, doubts: u64) {
         let mut known = self.known();
         if known.doubts == doubts {
@@ -138,26 +143,27 @@ impl Lease {
         }
     }
 
-    /// From now on another leader may come, whatever is known.
+    /// Invalidates the cached lease, because another leader may be elected from now on.
     pub(crate) fn doubt(&self) {
         let mut known = self.known();
         known.doubts += 1;
         known.seen = None;
     }
 
-    /// Whether nobody else can have been elected by now, as far as earlier reads know.
+    /// Returns whether the lease cached by earlier reads is still valid.
     pub(crate) fn is_known(&self, others_ms: u64) -> bool {
         let seen = self.known().seen;
         self.holds(seen, others_ms)
     }
 }
 
-/// A tenth less than what the others keep: so much may clocks run at different speeds.
+/// Returns the lease period, which is 10% shorter than the others' promise to allow for clock
+/// drift.
 fn of(election_max_ms: u64) -> Duration {
     Duration::from_millis(election_max_ms).mul_f64(0.9)
 }
 
-/// The newest instant that a majority of the voters has seen.
+/// Returns the latest send time that a majority of the voters has acknowledged.
 fn quorum(
     me: u64,
     voters: &BTreeSet<u64>,
@@ -211,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_majority_counts_from_when_its_requests_were_sent() {
+    async fn lease_starts_when_acknowledged_requests_were_sent() {
         let (lease, five) = (Lease::new(1, TIMING), members(&[&[1, 2, 3, 4, 5]]));
         let start = Instant::now();
         tokio::time::advance(ms(100)).await;
@@ -219,19 +225,22 @@ mod tests {
         assert_eq!(lease.seen_by_quorum(7, &five), None, "two of five");
         lease.answered(7, 3, start + ms(20));
         lease.answered(7, 9, start + ms(90));
-        assert_eq!(lease.seen_by_quorum(7, &five), Some(start), "who has no vote does not count");
+        assert_eq!(lease.seen_by_quorum(7, &five), Some(start), "a non-voter does not count");
         lease.answered(7, 2, start + ms(50));
         lease.answered(7, 2, start + ms(10));
         assert_eq!(lease.seen_by_quorum(7, &five), Some(start + ms(20)));
         tokio::time::advance(ms(189)).await;
         assert!(lease.holds(lease.seen_by_quorum(7, &five), u64::MAX));
-        assert!(!lease.holds(lease.seen_by_quorum(7, &five), 290), "another elects sooner");
+        assert!(
+            !lease.holds(lease.seen_by_quorum(7, &five), 290),
+            "another member has a shorter election timeout"
+        );
         tokio::time::advance(ms(1)).await;
         assert!(!lease.holds(lease.seen_by_quorum(7, &five), u64::MAX), "270 ms after it was sent");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_config_needs_its_majority_and_the_leader_a_vote() {
+    async fn lease_needs_majority_of_every_config_and_voting_leader() {
         let lease = Lease::new(1, TIMING);
         let start = Instant::now();
         tokio::time::advance(ms(10)).await;
@@ -242,14 +251,22 @@ mod tests {
         assert_eq!(lease.seen_by_quorum(7, &joint), None);
         lease.answered(7, 4, start);
         assert_eq!(lease.seen_by_quorum(7, &joint), Some(start));
-        assert_eq!(lease.seen_by_quorum(7, &members(&[&[2, 4]])), None, "it has no vote");
+        assert_eq!(
+            lease.seen_by_quorum(7, &members(&[&[2, 4]])),
+            None,
+            "the leader is not a voter"
+        );
         let leaving = members(&[&[1, 2], &[2]]);
-        assert_eq!(lease.seen_by_quorum(7, &leaving), Some(start + ms(5)), "it has one still");
+        assert_eq!(
+            lease.seen_by_quorum(7, &leaving),
+            Some(start + ms(5)),
+            "the leader is still a voter"
+        );
         assert_eq!(lease.seen_by_quorum(7, &members(&[&[1, 2], &[3]])), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_of_another_term_count_for_nothing() {
+    async fn acks_from_other_terms_are_ignored() {
         let (lease, three) = (Lease::new(1, TIMING), members(&[&[1, 2, 3]]));
         let now = Instant::now();
         lease.answered(7, 2, now);
@@ -261,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_read_notes_nothing_that_was_doubted_meanwhile() {
+    async fn read_does_not_cache_invalidated_lease() {
         let lease = Lease::new(1, TIMING);
         let (now, doubts) = (Some(Instant::now()), lease.doubts());
         lease.know(now, doubts);
@@ -269,12 +286,12 @@ mod tests {
         lease.doubt();
         assert!(!lease.is_known(u64::MAX));
         lease.know(now, doubts);
-        assert!(!lease.is_known(u64::MAX), "it began before the doubt");
+        assert!(!lease.is_known(u64::MAX), "the read began before the invalidation");
         lease.know(now, lease.doubts());
         assert!(lease.is_known(u64::MAX));
         tokio::time::advance(ms(200)).await;
         assert!(lease.is_known(u64::MAX));
-        assert!(!lease.is_known(200), "another elects sooner");
+        assert!(!lease.is_known(200), "another member has a shorter election timeout");
         tokio::time::advance(ms(100)).await;
         assert!(!lease.is_known(u64::MAX));
     }

@@ -1,4 +1,4 @@
-//! openraft's log: the group's part of the node's log.
+//! openraft's log store: the group's part of the node's log.
 
 use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
@@ -28,18 +28,18 @@ use crate::{
     },
 };
 
-/// Most bytes of entries that are read at a time: what a follower gets in one message.
+/// Maximum bytes of entries per read, and therefore per message to a follower.
 const READ_BYTES: usize = 1 << 20;
 
-/// A group's log, as openraft wants it.
+/// An adapter from a group's log to openraft's storage traits.
 #[derive(Clone)]
 pub(crate) struct Store {
     log: GroupLog,
     proposals: Arc<Proposals>,
     alarm: Alarm,
-    /// Hears of what another leader may come of.
+    /// Invalidated by any write that could lead to another leader.
     lease: Arc<Lease>,
-    /// The last vote that this engine waited for: it is on disk, and whatever was queued before it.
+    /// The last vote that this engine waited for. It is on disk, as is everything queued before it.
     promised: Option<RaftVote>,
 }
 
@@ -53,17 +53,22 @@ impl Store {
         Self { log, proposals, alarm, lease, promised: None }
     }
 
-    /// Whether a vote only adds to a promise on disk that who got it has won. A crash may take that back: the
-    /// promise holds all the same, a leader that restarts does not go on leading anyway, and no entry of the
-    /// term comes to the disk before the vote.
+    /// Returns whether a vote merely marks an already durable vote as having won its election.
+    ///
+    /// Such an update may safely be lost in a crash: the vote itself still holds, a restarted
+    /// leader does not resume leadership anyway, and no entry of the term reaches the disk before
+    /// the vote.
     fn only_wins(&self, vote: &RaftVote) -> bool {
         let promised = self.promised.is_some_and(|promised| promised.leader_id == vote.leader_id);
-        // Once a vote is saved, the engine takes all for durable that it gave to the log before.
+        // Once a vote is saved, the engine considers everything that it appended earlier to be
+        // durable.
         vote.committed && promised && self.log.durable() == self.log.state().last
     }
 
-    /// As many of these entries as one message holds. What a log that failed never took is not there,
-    /// and that is an error: were it nothing, the engine would believe that it was applied.
+    /// Reads as many of these entries as fit in one message.
+    ///
+    /// Entries that a failed log never accepted are missing, and this must be an error. Given an
+    /// empty result, the engine would assume that they had been applied.
     async fn read(&self, from: u64, to: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let read = self.log.read(from, to, READ_BYTES).await;
         let entries = read.map_err(|error| {
@@ -81,33 +86,33 @@ pub(crate) fn to_io(error: JournalError) -> io::Error {
     io::Error::other(error)
 }
 
-/// What a read of a shard's files came to that they did not stand.
+/// A report that reading a shard's files failed.
 pub(crate) struct Damage {
     pub(crate) shard: ShardId,
     pub(crate) found: Instant,
-    /// The disk did not read them, which may pass. Otherwise what it read is wrong.
+    /// `true` for an I/O error, which may be transient, and `false` for corrupt data.
     pub(crate) unread: bool,
 }
 
-/// Reports damage, so that the files are replaced.
+/// A handle for reporting damage, so that the files are replaced.
 #[derive(Clone)]
 pub(crate) struct Alarm(pub(crate) mpsc::UnboundedSender<Damage>);
 
 impl Alarm {
-    /// To be asked about every error that comes of reading a shard.
+    /// Reports `error` if it indicates damage. Call this for every error from reading a shard.
     pub(crate) fn hear(&self, shard: ShardId, error: &JournalError) {
         let unread = match error {
             JournalError::Corrupt(_) => false,
             JournalError::Read { .. } => true,
             _ => return,
         };
-        // Nobody mends where the journal is shut down.
+        // Sending fails only if the journal has shut down, and then no repair is needed.
         let _ = self.0.send(Damage { shard, found: Instant::now(), unread });
     }
 }
 
 fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the log holds a malformed {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("the log contains a malformed {what}"))
 }
 
 fn to_entries(entries: Vec<Entry>) -> Result<Vec<RaftEntry>, io::Error> {
@@ -165,7 +170,7 @@ impl RaftLogStorage<Group> for Store {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Group>, io::Error> {
-        // What an engine before this one gave to the log counts as durable from here on.
+        // From here on, the engine treats everything that a previous engine appended as durable.
         self.log.flushed().await.map_err(to_io)?;
         let state = self.log.state();
         Ok(LogState {
@@ -187,11 +192,12 @@ impl RaftLogStorage<Group> for Store {
         if crate::planted::is(crate::planted::Planted::VoteNotSynced) {
             return Ok(());
         }
-        // The engine stands still while it waits: a hand-over would take two fsyncs more.
+        // The engine stalls while it waits, so waiting here would add two fsyncs to a leadership
+        // transfer.
         if self.only_wins(vote) {
             return self.log.check_open().map_err(to_io);
         }
-        rx.await.map_err(|_| io::Error::other("the log is gone"))?.map_err(to_io)?;
+        rx.await.map_err(|_| io::Error::other("the log has shut down"))?.map_err(to_io)?;
         self.promised = Some(*vote);
         Ok(())
     }
@@ -234,7 +240,7 @@ impl RaftLogStorage<Group> for Store {
     }
 }
 
-/// The tag of an entry whose proposer wants to hear when it is on this node's disk.
+/// Returns the tag and index of an entry whose proposer wants to know when it is locally durable.
 fn tag(entry: &Entry) -> Option<(u64, u64)> {
     match &entry.body {
         Body::Ops(ops) if ops.tag() != 0 => Some((ops.tag(), entry.id.index)),

@@ -1,4 +1,4 @@
-//! Who belongs to a group, and who leads it: making a group, changing its members, handing it over.
+//! Group creation, membership changes and leadership transfer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,21 +31,22 @@ use crate::{
     transport::Member,
 };
 
-/// How long new members may take to catch up while nothing of it moves.
+/// How long to wait for new members that make no progress in catching up.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
-/// How often it is looked how much has been copied to them.
+/// Interval for polling the progress of checkpoints to new members.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// How long a quorum may take to agree to a change.
+/// Timeout for a quorum to commit a membership change.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
-/// How long another replica may take to take over.
+/// Timeout for a leadership transfer.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
-/// A member this many entries behind has caught up.
+/// A member that is at most this many entries behind has caught up.
 const CLOSE: u64 = 64;
-/// A group that goes on without the nodes that are lost leaves out so many terms: they may have known later
-/// ones than are known here, and a writer epoch, which fencing tokens are made of, must not come twice.
+/// Number of terms to skip when a group is forced to continue without its lost nodes. They may have
+/// seen later terms than this node has, and a writer epoch must never repeat, because fencing
+/// tokens are derived from it.
 const LEFT_OUT: u64 = 1 << 16;
 
-/// Who shall belong to a group.
+/// The desired membership of a group.
 pub(crate) struct Change {
     pub(crate) voters: BTreeSet<Member>,
     pub(crate) learners: BTreeSet<Member>,
@@ -59,13 +60,14 @@ fn refused(shard: ShardId, reason: impl ToString) -> JournalError {
     JournalError::Membership { shard, reason: reason.to_string() }
 }
 
-/// The engine has stopped, because its log did or the journal is closing.
+/// Returns the error for an engine that has stopped because its log failed or the journal is
+/// closing.
 fn stopped(shard: ShardId) -> JournalError {
-    JournalError::OutcomeUnknown { shard, reason: "its replica has stopped here".into() }
+    JournalError::OutcomeUnknown { shard, reason: "the local replica has stopped".into() }
 }
 
-/// The group's members and whether a quorum agreed to them, asked of the engine itself: what it tells
-/// by itself comes a little later.
+/// Returns the group's membership and whether it is committed. Queries the engine directly, because
+/// its metrics lag slightly.
 async fn now(replica: &Replica) -> Result<(RaftMembership, bool), Fatal<Group>> {
     let look = |state: &openraft::RaftState<Group>| {
         let (last, agreed) =
@@ -75,7 +77,7 @@ async fn now(replica: &Replica) -> Result<(RaftMembership, bool), Fatal<Group>> 
     replica.raft.with_raft_state(look).await
 }
 
-/// The group's voters; while they change, the old ones and the new ones.
+/// Returns the group's voters. During a change, this includes both the old and the new ones.
 pub(crate) async fn voters(replica: &Replica) -> Result<BTreeSet<Member>, JournalError> {
     match now(replica).await {
         Ok((found, _)) => Ok(members(found.voter_ids())),
@@ -83,7 +85,7 @@ pub(crate) async fn voters(replica: &Replica) -> Result<BTreeSet<Member>, Journa
     }
 }
 
-/// Makes a new group.
+/// Creates a new group.
 pub(crate) async fn initialize(
     replica: &Replica,
     voters: BTreeSet<Member>,
@@ -91,24 +93,24 @@ pub(crate) async fn initialize(
     match replica.raft.initialize(ids(&voters)).await {
         Ok(()) => Ok(()),
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
-            Err(refused(replica.shard, "the group was made already"))
+            Err(refused(replica.shard, "the group is already initialized"))
         }
         Err(error) => Err(refused(replica.shard, error)),
     }
 }
 
-/// Changes who belongs to a group.
+/// Changes a group's membership.
 pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), JournalError> {
     let shard = replica.shard;
     let status = replica.status();
     if !status.voters.is_empty() && !status.voters.contains(&replica.me()) {
-        // It is about to hand over to one that votes.
+        // This leader is about to transfer leadership to a voter.
         return Err(JournalError::NotLeader { shard, leader: None });
     }
     let known: BTreeSet<Member> = status.voters.union(&status.learners).copied().collect();
     let wanted: BTreeSet<Member> = change.voters.union(&change.learners).copied().collect();
     if change.voters.is_empty() {
-        return Err(refused(shard, "a group needs a voter"));
+        return Err(refused(shard, "a group needs at least one voter"));
     }
     let new: BTreeMap<u64, EmptyNode> =
         wanted.difference(&known).map(|m| (m.to_u64(), EmptyNode {})).collect();
@@ -118,8 +120,8 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
     let joining: BTreeSet<Member> = change.voters.difference(&status.voters).copied().collect();
     caught_up(replica, &joining).await?;
     let (found, agreed) = now(replica).await.map_err(|_| stopped(shard))?;
-    // An earlier attempt may have stopped half-way, where decisions take a quorum of the old voters
-    // and one of the new: then the voters are the wanted ones, and the change is not complete.
+    // An earlier attempt may have stopped in joint consensus. The voters then appear to be the
+    // desired ones, but the change is not complete.
     let complete = agreed && *found.get_joint_config() == [ids(&change.voters)];
     if !complete {
         apply(replica, ChangeMembers::ReplaceAllVoters(ids(&change.voters)), true).await?;
@@ -133,12 +135,12 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
     Ok(())
 }
 
-/// Finishes a change of voters that was left half-way.
+/// Completes a voter change that was left in joint consensus.
 pub(crate) async fn finish(replica: &Replica) -> Result<(), JournalError> {
     let (found, agreed) = now(replica).await.map_err(|_| stopped(replica.shard))?;
     match found.get_joint_config().as_slice() {
         [_, .., wanted] if agreed => {
-            tracing::info!(shard = %replica.shard, ?wanted, "a change of voters is finished");
+            tracing::info!(shard = %replica.shard, ?wanted, "completing an interrupted voter change");
             apply(replica, ChangeMembers::ReplaceAllVoters(wanted.clone()), true).await
         }
         _ => Ok(()),
@@ -153,7 +155,7 @@ async fn apply(
     let shard = replica.shard;
     let changed = replica.raft.change_membership(change, retain);
     let Ok(changed) = tokio::time::timeout(CHANGE_PATIENCE, changed).await else {
-        let reason = "no quorum agreed to the change in time".into();
+        let reason = "timed out waiting for a quorum to commit the change".into();
         return Err(JournalError::OutcomeUnknown { shard, reason });
     };
     match changed {
@@ -194,18 +196,18 @@ pub(crate) async fn caught_up(
             best = has;
             until = Instant::now() + CATCH_UP_PATIENCE;
         }
-        // What is copied changes no metrics.
+        // Poll, because checkpoint progress does not update the metrics.
         let look = until.min(Instant::now() + LOOK_AGAIN);
         match tokio::time::timeout_at(look, metrics.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(stopped(replica.shard)),
             Err(_) if Instant::now() < until => {}
-            Err(_) => return Err(refused(replica.shard, "a new member does not catch up")),
+            Err(_) => return Err(refused(replica.shard, "a new member is not catching up")),
         }
     }
 }
 
-/// Hands leadership over.
+/// Transfers leadership to `to`.
 pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), JournalError> {
     let shard = replica.shard;
     let status = replica.status();
@@ -216,12 +218,12 @@ pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), Journa
         return Err(JournalError::NotLeader { shard, leader: status.leader });
     }
     if !status.voters.contains(&to) {
-        return Err(refused(shard, format!("{to} does not vote in it")));
+        return Err(refused(shard, format!("{to} is not a voter")));
     }
-    let failed = || refused(shard, format!("{to} did not take over"));
+    let failed = || refused(shard, format!("{to} did not take over leadership"));
     let mut metrics = replica.raft.metrics();
     let until = Instant::now() + TRANSFER_PATIENCE;
-    // An error means that the engine has stopped; the wait below tells.
+    // An error means that the engine has stopped, which the wait below reports.
     let _ = replica.raft.trigger().transfer_leader(to.to_u64()).await;
     let mut may_vote = status.voters.contains(&replica.me()) && !replica.is_bound();
     loop {
@@ -232,13 +234,13 @@ pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), Journa
         if leader == Some(to) {
             return Ok(());
         }
-        // Whoever leads now, as this replica may again, serves the shard only when this has ended; and this
-        // replica must not vote that leadership away.
+        // The new leader, which may be this replica again, serves the shard only once this call has
+        // returned. This replica must also not vote that leader out.
         if leader.is_some() && term > status.term {
             return Err(failed());
         }
         if may_vote {
-            // A full disk may take no vote for long.
+            // On a full disk, saving the vote can block for a long time.
             let voted = tokio::time::timeout_at(until, vote_for(replica, to)).await;
             may_vote = matches!(voted, Ok(false));
         }
@@ -250,9 +252,11 @@ pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), Journa
     }
 }
 
-/// Votes for the next leader while the order to stand is on its way there. That one need not ask then, which
-/// would take a way there and back and an fsync after its own, with nobody leading. Who votes leads no more:
-/// so nothing may be under way, and the other must have the whole log. False where that is not so yet.
+/// Votes for the next leader while the transfer request is still on its way to it.
+///
+/// The successor then does not have to request the vote, which would add a round trip and a second
+/// fsync to the time without a leader. Voting ends this replica's leadership, so no entry may be in
+/// flight and the successor must have the whole log. Returns `false` if that is not yet the case.
 async fn vote_for(replica: &Replica, to: Member) -> bool {
     let request = {
         let metrics = replica.raft.metrics();
@@ -267,7 +271,7 @@ async fn vote_for(replica: &Replica, to: Member) -> bool {
         request.leadership_transfer = true;
         request
     };
-    // Where there are more entries by now, the engine refuses.
+    // The engine rejects the vote if more entries have been appended since.
     match replica.raft.vote(request).await {
         Ok(vote) if vote.vote_granted => {
             replica.peers.answer_unasked(to, replica.shard, &Answer::Vote(vote));
@@ -277,8 +281,9 @@ async fn vote_for(replica: &Replica, to: Member) -> bool {
     }
 }
 
-/// The groups in which this node has no vote any more, or none yet, as far as its disk knows: what it has of them is
-/// old or not complete. Everybody follows shard 0.
+/// Returns the groups in which, according to its disk, this node is no longer or not yet a voter,
+/// so that their local data is stale or incomplete. Shard 0 is excluded, because every node follows
+/// it.
 pub(crate) fn left(log: &std::sync::Arc<NodeLog>, me: Member) -> Vec<ShardId> {
     let is_left = |shard: &ShardId| {
         let Some(stored) = stored_membership(&log.group(*shard).state().membership) else {
@@ -290,8 +295,8 @@ pub(crate) fn left(log: &std::sync::Arc<NodeLog>, me: Member) -> Vec<ShardId> {
     (1..log.shards()).map(ShardId).filter(is_left).collect()
 }
 
-/// See [`LogJournal::force_single_voter`](super::LogJournal::force_single_voter): appends a
-/// membership of its own making to every group's log, under a term that nobody has seen.
+/// Implements [`LogJournal::force_single_voter`](super::LogJournal::force_single_voter) by
+/// appending a membership entry to every group's log, under a term that no node has seen.
 pub(crate) async fn force_single_voter(
     log: &std::sync::Arc<NodeLog>,
     me: Member,
@@ -301,8 +306,9 @@ pub(crate) async fn force_single_voter(
         let group = log.group(ShardId(n));
         let state = group.state();
         let Some(last) = state.last.or(state.purged) else {
-            // Of a copy that had only begun there is a promise to its leader and nothing else. The engine makes no
-            // new group where there is one, and nobody would ever lead the shard.
+            // A checkpoint transfer that had only just begun leaves a vote for its leader and
+            // nothing else. Reset it, because the engine does not initialize a group that has a
+            // vote, and the shard would never get a leader.
             if state.vote.is_some() {
                 let (done, saved) = tokio::sync::oneshot::channel();
                 let nobody = encode_vote(&RaftVote::new(0, me.to_u64()));

@@ -1,16 +1,17 @@
-//! Whether a replica still belongs to its group, where it hears nothing of it any more.
+//! A check of whether a replica that no longer receives messages still belongs to its group.
 //!
-//! Nobody sends anything to a replica that was taken out, not even the entry that says so: one that
-//! was cut off or restarting then goes by what it knew for ever. It would take a leader that is long
-//! gone for the present one, or stand for elections that it cannot win. So a replica that hears of no
-//! leader for a while asks who belongs to the group.
+//! A removed replica is sent nothing, not even the entry that removes it. If it was partitioned or
+//! restarting at the time, it would keep its old view forever, reporting a long-dead leader or
+//! starting elections that it cannot win. A replica that has had no contact with a leader for a
+//! while therefore asks its peers for the membership.
 //!
-//! What counts is the newest of the answers, and only where it is newer than what the replica itself
-//! goes by. An answer says how far its log is committed. Where that is beyond the entry that the
-//! asking replica has its members from, this entry is either part of what the other has, or will never
-//! be committed. So the word of one who lags behind changes nothing. It is no more than a word, either:
-//! it is shown to those who look, and as soon as a leader speaks, that counts. Elections take no
-//! account of it.
+//! Only the newest response counts, and only if it is newer than the replica's own view. Each
+//! response includes the responder's commit point. If that is beyond the entry that the asking
+//! replica's membership comes from, that entry is either in the responder's log or will never be
+//! committed. A response from a lagging replica therefore changes nothing.
+//!
+//! The result is only advisory. It is shown in the status, any message from a leader overrides it,
+//! and elections ignore it.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -26,18 +27,18 @@ use super::{
 };
 use crate::transport::Member;
 
-/// A replica that has not heard of a leader for so many of the longest election times goes by
-/// nothing that it knew of it.
+/// A replica discards its view of the leader after this many maximum election timeouts without
+/// contact.
 const SILENCE: u32 = 4;
-/// When a replica heard of its group, and of whom.
+/// A replica's record of its last contact with its group.
 pub(crate) struct Standing {
     pub(super) silence: Duration,
     contact: Mutex<Contact>,
-    /// The last one that spoke as a leader, and its term.
+    /// The last member that sent a request as leader, and its term.
     speaker: Mutex<Option<(u64, Member)>>,
-    /// Told when that is another one.
+    /// Notified when a leader with a newer term makes contact.
     pub(super) another: Notify,
-    /// When the newest request of a leader came that the engine took.
+    /// Arrival time of the latest leader request that the engine accepted.
     followed: Mutex<Option<Instant>>,
 }
 
@@ -54,7 +55,8 @@ impl Standing {
         Self { silence, contact, speaker, another: Notify::new(), followed: Mutex::default() }
     }
 
-    /// A leader speaks, and the engine will hear it. That takes as long as the engine writes a vote down.
+    /// Records a leader's request before the engine handles it, which can take as long as
+    /// persisting a vote.
     pub(crate) fn speaks(&self, vote: &RaftVote) {
         let mut speaker = self.speaker.lock().unwrap_or_else(PoisonError::into_inner);
         let term = vote.leader_id.term;
@@ -65,7 +67,7 @@ impl Standing {
         }
     }
 
-    /// Who leads, where the engine does not know it yet.
+    /// Returns the leader if the engine does not know about it yet.
     pub(super) fn newer_leader(&self, known: &RaftMetrics<Group>) -> Option<Member> {
         let speaker = *self.speaker.lock().unwrap_or_else(PoisonError::into_inner);
         let (term, leader) = speaker?;
@@ -77,25 +79,26 @@ impl Standing {
         self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A leader has spoken, and was listened to.
+    /// Records that a leader's request was accepted.
     pub(crate) fn heard(&self) {
         self.heard_at(Instant::now());
     }
 
-    /// The engine took a leader's request that came then. It may have been answered much later: a slow disk
-    /// holds the answers up, and not the engine's clock.
+    /// Records the arrival time of a leader request that the engine accepted. The response may be
+    /// much later, because a slow disk delays responses but not the engine's clock.
     pub(super) fn followed(&self, came: Instant) {
         let mut last = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         *last = (*last).max(Some(came));
     }
 
-    /// Whether the engine took a request of a leader that came within this time.
+    /// Returns whether the engine accepted a leader request that arrived within the last `within`.
     pub(super) fn follows(&self, within: Duration) -> bool {
         let last = *self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         last.is_some_and(|came| came.elapsed() < within)
     }
 
-    /// As a leader, a quorum has answered what was sent then.
+    /// Records contact at `at`. For a leader, this is the send time of the requests that a quorum
+    /// acknowledged.
     pub(super) fn heard_at(&self, at: Instant) {
         let mut contact = self.lock();
         if at > contact.heard {
@@ -103,23 +106,24 @@ impl Standing {
         }
     }
 
-    /// Whether nothing was heard of a leader for so long that it is not known who leads.
+    /// Returns whether there has been no contact with a leader for so long that the leader is
+    /// unknown.
     pub(crate) fn is_silent(&self) -> bool {
         let heard = self.lock().heard;
         self.is_past(heard)
     }
 
-    /// Whether what was heard then says nothing of now.
+    /// Returns whether contact at the given time is too old to be relevant.
     pub(super) fn is_past(&self, heard: Instant) -> bool {
         heard.elapsed() >= self.silence
     }
 
-    /// Whether the group has gone on without this replica, as others say.
+    /// Returns whether peers have reported that this replica was removed from the group.
     pub(crate) fn is_outside(&self) -> bool {
         self.lock().outside
     }
 
-    /// Others say so, who were asked then.
+    /// Records the result of a query made at `asked`, unless there has been contact since.
     pub(super) fn found(&self, outside: bool, asked: Instant) {
         let mut contact = self.lock();
         if contact.heard < asked {

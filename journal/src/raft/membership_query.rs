@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{log::format::entry::LogId, transport::Member};
 
-/// The longest pause between two rounds of questions; they grow up to it.
+/// Maximum backoff between rounds of membership queries.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Asks where nothing is heard, for as long as the replica runs.
+/// Queries the membership whenever the group is silent, for as long as the replica runs.
 pub(crate) async fn watch(replica: Arc<Replica>) {
     let standing = &replica.standing;
     let mut pause = standing.silence;
@@ -33,7 +33,8 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
         let asked = Instant::now();
         if let Some(outside) = ask(&replica).await {
             if outside && !standing.is_outside() {
-                tracing::info!(shard = %replica.shard, "the group has gone on without this replica");
+                tracing::info!(shard = %replica.shard, "this replica has been removed from its \
+                                                        Raft group");
             }
             standing.found(outside, asked);
         }
@@ -41,7 +42,7 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
     }
 }
 
-/// Whether the group has gone on without this replica. `None` where nobody knows more than it does.
+/// Asks peers whether this replica was removed. Returns `None` if no peer has a newer view.
 async fn ask(replica: &Replica) -> Option<bool> {
     let (known, members) = {
         let metrics = replica.raft.metrics();
@@ -52,7 +53,7 @@ async fn ask(replica: &Replica) -> Option<bool> {
     };
     let others: BTreeSet<Member> =
         replica.peers.linked().into_iter().filter(|peer| !members.contains(peer)).collect();
-    // They may all have gone since, and then anybody may have come in their place.
+    // All known members may have been replaced since, so fall back to the other connected peers.
     for some in [members, others] {
         if let Some(outside) = newest(replica, known, some).await {
             return Some(outside);
@@ -79,12 +80,12 @@ async fn newest(replica: &Replica, known: LogId, members: BTreeSet<Member>) -> O
     answers.into_iter().flatten().max_by_key(|(at, _)| *at).map(|(_, outside)| outside)
 }
 
-/// Who belongs to the group, as far as this replica knows.
+/// Responds with the membership as far as this replica knows it.
 pub(crate) fn answer(replica: &Replica) -> Answer {
     let state = replica.log.state();
     match (state.applied, state.membership) {
-        // Entries are applied when they are committed.
+        // Applied entries are committed.
         (Some(committed), Some((_, members))) => Answer::Members { committed, members },
-        _ => Answer::Refused("nothing of it is known here".into()),
+        _ => Answer::Refused("this node does not know the shard's membership".into()),
     }
 }

@@ -1,33 +1,34 @@
-//! Journal groups: the replicas of a shard's log on several nodes, kept equal by Raft.
+//! Raft groups, each of which replicates one shard's log across several nodes.
 //!
-//! The engine is openraft; nothing of it is seen outside this folder. From the bottom to the top:
+//! The Raft engine is openraft, which is not exposed outside this directory. The modules, from the
+//! lowest layer to the highest:
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `status.rs` | what others see of a group |
-//! | `runtime.rs` | openraft's runtime: tokio's, but deterministic |
-//! | `types.rs` | openraft's types for us, and ours for it |
-//! | `wire.rs` | messages between replicas, as bytes |
-//! | `peers.rs` | requests and answers over the transport |
-//! | `lease.rs` | for how long a leader may count on being the only one |
-//! | `votes.rs` | votes that were given, also unasked |
-//! | `behind.rs` | what a leader's log keeps for members that are behind, and whose disks forget |
-//! | `pipeline.rs` | the stream of a leader's entries to a follower, and where it begins |
-//! | `network.rs` | openraft's network: entries, votes, transfers |
-//! | `checkpoint.rs` | a shard's image on its way to another replica |
-//! | `repair.rs` | what is damaged is replaced by what another replica has, with no engine running |
-//! | `store.rs` | openraft's log: the group's part of the node's log |
-//! | `machine.rs` | openraft's state machine: applying entries |
-//! | `propose.rs` | writes that wait, put together into entries |
-//! | `hub.rs` | which replicas run, who owns the shards, and who listens |
-//! | `standing.rs` | whether a replica that hears nothing still belongs to its group |
-//! | `replica.rs` | one replica: its parts, how it is, reads |
-//! | `inbound.rs` | requests of other replicas |
-//! | `members.rs` | making a group, changing its members, handing it over |
-//! | `actor.rs` | the actor of a replica, and what goes on around its engine |
-//! | `supervisor.rs` | the actor above the replicas of a node |
-//! | `mender.rs` | damaged files that are reported get replaced |
-//! | `journal.rs` | `LogJournal`: the port on top of all that |
+//! | `status.rs` | the public status of a group |
+//! | `runtime.rs` | a deterministic, Tokio-based runtime for openraft |
+//! | `types.rs` | conversions between openraft's types and ours |
+//! | `wire.rs` | the encoding of messages between replicas |
+//! | `peers.rs` | requests and responses over the transport |
+//! | `lease.rs` | the leader lease: how long a leader can be sure that there is no other |
+//! | `votes.rs` | granted votes, including unsolicited ones |
+//! | `lagging.rs` | log retention for lagging members, and detection of disks that lose writes |
+//! | `pipeline.rs` | the replication stream from a leader to a follower, and its starting point |
+//! | `network.rs` | openraft's network: entries, votes, leadership transfers |
+//! | `checkpoint.rs` | transfer of a shard's image to another replica |
+//! | `repair.rs` | replacement of damaged data from another replica while the engine is stopped |
+//! | `log_store.rs` | openraft's log store: the group's part of the node's log |
+//! | `state_machine.rs` | openraft's state machine, which applies entries |
+//! | `propose.rs` | batching of pending writes into entries |
+//! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
+//! | `membership_check.rs` | the check that a replica that receives no messages is still a member |
+//! | `replica.rs` | a single replica: its components, status and reads |
+//! | `inbound.rs` | handling of requests from other replicas |
+//! | `members.rs` | group creation, membership changes and leadership transfer |
+//! | `actor.rs` | a replica's actor and the background tasks around its engine |
+//! | `supervisor.rs` | the supervisor of a node's replicas |
+//! | `repair_worker.rs` | the worker that replaces files reported as damaged |
+//! | `journal.rs` | `LogJournal`, the journal implementation built on all of these |
 
 pub(crate) mod checkpoint_receive;
 pub(crate) mod membership_query;

@@ -1,4 +1,4 @@
-//! openraft's network: what a leader sends to one other replica.
+//! openraft's network layer: the requests that one replica sends to another.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -31,14 +31,14 @@ use crate::{
     transport::{Class, Member},
 };
 
-/// Makes the links of a group's replica.
+/// A factory for the links of a group's replica.
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) log: GroupLog,
     pub(crate) shard: ShardId,
-    /// No answer for so long means that the other is not there.
+    /// How long to wait for a response before treating the peer as unreachable.
     pub(crate) patience: Duration,
-    /// Hears of what is answered.
+    /// The lease, which records acknowledgements.
     pub(crate) lease: Arc<Lease>,
     pub(crate) behind: Arc<Behind>,
     pub(crate) votes: Arc<Votes>,
@@ -62,7 +62,7 @@ impl RaftNetworkFactory<Group> for Network {
     }
 }
 
-/// To one other replica of a group.
+/// A link to one other replica of a group.
 pub(crate) struct Link {
     peers: Arc<Peers>,
     log: GroupLog,
@@ -88,7 +88,7 @@ impl Link {
     async fn ask_for_vote(&self, call: &Call) -> Result<VoteResponse<Group>, Failure> {
         match self.ask(call).await? {
             Answer::Vote(response) => Ok(response),
-            _ => Err(unreachable("an answer to something else")),
+            _ => Err(unreachable("unexpected response type")),
         }
     }
 }
@@ -111,7 +111,7 @@ impl RaftNetworkV2<Group> for Link {
                 return Err(unreachable("the follower is busy"));
             }
             Ok(_) => return Err(unreachable("the link was lost")),
-            Err(_) => return Err(unreachable("no answer in time")),
+            Err(_) => return Err(unreachable("timed out waiting for a response")),
         };
         sent.answered(&self.lease, self.to, &answer);
         Ok(match answer {
@@ -202,13 +202,13 @@ impl RaftNetworkV2<Group> for Link {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A peer that is back must be served within an election timeout.
+        // A peer that comes back must be served within an election timeout.
         let delays = [10, 20, 40, 80].into_iter().chain(std::iter::repeat(100));
         Some(Backoff::new(delays.map(Duration::from_millis)))
     }
 }
 
-/// What a leader's stream result is, out of openraft's response.
+/// Converts openraft's append response to a stream result.
 pub(crate) fn stream_result(
     response: AppendEntriesResponse<Group>,
     prev: Option<RaftLogId>,

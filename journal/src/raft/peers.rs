@@ -1,4 +1,4 @@
-//! Requests and answers over the transport, for all groups of a node.
+//! Requests and responses over the transport, shared by all groups of a node.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use crate::{
     transport::{Channel, Class, Event, Member, Receiver, SendError, Transport},
 };
 
-/// A request that arrived, which a replica has to answer; or an answer to what it has not asked yet.
+/// An incoming request for a replica, or an unsolicited response.
 #[derive(Debug)]
 pub(crate) struct Inbound {
     pub from: Member,
@@ -30,27 +30,28 @@ pub(crate) struct Inbound {
     pub body: Bytes,
 }
 
-/// So many requests for a replica wait until it has started; whoever sent more asks again. A leader has no more under
-/// way to a follower that has not answered yet.
+/// Maximum number of requests buffered for a replica that is still starting. Senders of further
+/// requests retry. A leader has at most this many in flight to a follower that has not yet
+/// responded.
 const EARLY: usize = 8;
 
-/// Takes requests for a shard's replica. False where there is none (any more).
+/// The request channel of a shard's replica. Sending fails if the replica has stopped.
 pub(crate) type Inbox = mpsc::UnboundedSender<Inbound>;
 
-/// Why a question has no answer.
+/// The reason that a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    #[error("not sent: {0}")]
+    #[error("request was not sent: {0}")]
     NotSent(#[from] SendError),
     #[error("the link to {0} was lost")]
     Lost(Member),
-    #[error("{0} did not answer in time")]
+    #[error("{0} did not respond in time")]
     Timeout(Member),
-    #[error("{0} sent something that is no answer")]
+    #[error("{0} sent a malformed response")]
     Malformed(Member),
 }
 
-/// What comes back on a stream of appends.
+/// An event on an append stream.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     Appended(u64, AppendResult),
@@ -65,23 +66,23 @@ struct State {
     calls: BTreeMap<u64, Waiting>,
     streams: BTreeMap<u64, Stream>,
     inboxes: BTreeMap<ShardId, Inbox>,
-    /// Requests for replicas that are only being started because of them.
+    /// Buffered requests for replicas that are being started because of them.
     early: BTreeMap<ShardId, Vec<Inbound>>,
 }
 
-/// The node's side of all conversations between replicas.
+/// The node's endpoint for all communication between replicas.
 pub(crate) struct Peers {
     transport: Arc<dyn Transport>,
     next: AtomicU64,
     state: Mutex<State>,
-    /// Told of shards that are asked for and have no replica here.
+    /// Receives the shards for which a request arrived but no local replica is running.
     wanted: mpsc::UnboundedSender<ShardId>,
     shards: u16,
 }
 
 impl Peers {
-    /// Listens from now on. The stream tells of shards that others have a replica of here, and this
-    /// node has not started.
+    /// Starts listening on the transport. The returned channel yields the shards for which other
+    /// nodes expect a replica that this node has not started.
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
         shards: u16,
@@ -106,22 +107,22 @@ impl Peers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who can be asked now.
+    /// Returns the currently connected peers.
     pub(crate) fn linked(&self) -> Vec<Member> {
         self.transport.peers()
     }
 
-    /// Requests for a shard go here from now on, those first that wait for it.
+    /// Routes a shard's requests to `inbox`, starting with the buffered ones.
     pub(crate) fn serve(&self, shard: ShardId, inbox: Inbox) {
         let mut state = self.lock();
         for request in state.early.remove(&shard).into_iter().flatten() {
-            // Who has stopped again needs none.
+            // The replica may already have stopped again.
             let _ = inbox.send(request);
         }
         state.inboxes.insert(shard, inbox);
     }
 
-    /// Asks a replica of a shard on another node.
+    /// Sends a request to a shard's replica on another node and waits for the response.
     pub(crate) async fn call(
         &self,
         to: Member,
@@ -142,22 +143,22 @@ impl Peers {
         }
     }
 
-    /// Answers a question.
+    /// Sends the response to a request.
     pub(crate) fn answer(&self, request: &Inbound, class: Class, answer: &Answer) {
         let header = Header { kind: Kind::Answer, ..request.header };
-        // A lost answer is a question asked again.
+        // If the response is lost, the requester retries.
         let frame = wire::finish(header, &answer.encode());
         let _ = self.send(request.from, class, frame);
     }
 
-    /// Gives an answer before the question has come. Nodes of earlier releases take no notice of it.
+    /// Sends a response before the request has arrived. Nodes that run earlier releases ignore it.
     pub(crate) fn answer_unasked(&self, to: Member, shard: ShardId, answer: &Answer) {
         let header = Header { kind: Kind::Answer, shard, id: UNASKED };
-        // Whoever misses it asks.
+        // If it is lost, the peer sends its request as usual.
         let _ = self.send(to, Class::Data, wire::finish(header, &answer.encode()));
     }
 
-    /// Sends a question or an answer. Where the lane of the entries is full, the other has room for it.
+    /// Sends a request or response, falling back to the control lane if the data lane is full.
     fn send(&self, to: Member, class: Class, frame: Bytes) -> Result<(), SendError> {
         match self.transport.send(to, Channel::Journal, class, frame.clone()) {
             Err(SendError::Full) if class == Class::Data => {
@@ -167,7 +168,7 @@ impl Peers {
         }
     }
 
-    /// Begins a stream of appends.
+    /// Opens an append stream.
     pub(crate) fn open_stream(
         self: &Arc<Self>,
         to: Member,
@@ -179,11 +180,12 @@ impl Peers {
         (AppendStream { peers: self.clone(), to, shard, id, next: 0 }, rx)
     }
 
-    /// Says what became of entries.
+    /// Sends the result of an append request.
     pub(crate) fn appended(&self, to: Member, header: Header, seq: u64, result: &AppendResult) {
         let header = Header { kind: Kind::Appended, ..header };
         let frame = wire::encode_appended(header, seq, result);
-        // On the lane of the entries: there are as many, and what is sent there costs the least.
+        // Use the data lane: these responses are as frequent as appends, and that lane is the
+        // cheapest.
         let _ = self.send(to, Class::Data, frame);
     }
 
@@ -192,10 +194,13 @@ impl Peers {
             Ok(parsed) => parsed,
             Err(Malformed::Version(version)) => {
                 let mine = wire::VERSION;
-                tracing::error!(%from, version, mine, "a journal message of another version");
+                tracing::error!(%from, version, mine, "received a journal message with an \
+                                                       unsupported version");
                 return;
             }
-            Err(Malformed::Frame) => return tracing::error!(%from, "a malformed journal message"),
+            Err(Malformed::Frame) => {
+                return tracing::error!(%from, "received a malformed journal message");
+            }
         };
         match header.kind {
             Kind::Append | Kind::Call => self.request(Inbound { from, header, body }),
@@ -204,12 +209,12 @@ impl Peers {
                 if let Some((to, stream)) = self.lock().streams.get(&header.id)
                     && *to == from
                 {
-                    // A leader that is gone does not care.
+                    // The leader may have closed the stream.
                     let _ = stream.send(StreamEvent::Appended(seq, result));
                 }
             }
             Kind::Answer if header.id == UNASKED => {
-                // Where there is no replica, nobody will ask.
+                // Without a replica, no request would ever need this response.
                 if let Some(inbox) = self.lock().inboxes.get(&header.shard) {
                     let _ = inbox.send(Inbound { from, header, body });
                 }
@@ -231,14 +236,15 @@ impl Peers {
     fn request(&self, request: Inbound) {
         let shard = request.header.shard;
         if shard.0 >= self.shards {
-            tracing::error!(from = %request.from, %shard, "a message for a shard that does not exist");
+            tracing::error!(from = %request.from, %shard, "received a journal message for a \
+                                                           shard that does not exist");
             return;
         }
         let mut state = self.lock();
         if !state.inboxes.contains_key(&shard) && Call::is_members(&request.body) {
-            // A replica that is started by it would know nothing either.
+            // A replica started for this request would not know the membership either.
             drop(state);
-            let answer = Answer::Refused("there is no replica of it here".into());
+            let answer = Answer::Refused("this node has no replica of the shard".into());
             return self.answer(&request, Class::Control, &answer);
         }
         let refused = match state.inboxes.get(&shard) {
@@ -247,7 +253,8 @@ impl Peers {
         };
         let Some(request) = refused else { return };
         state.inboxes.remove(&shard);
-        // Without them a new replica would hear nothing until its leader's patience is over.
+        // Without this buffer, a new replica would receive nothing until the leader's requests time
+        // out.
         let early = state.early.entry(shard).or_default();
         if early.len() < EARLY {
             early.push(request);
@@ -270,7 +277,7 @@ impl Peers {
     }
 }
 
-/// Takes a call back that nobody waits for any more.
+/// A guard that unregisters a call when its caller stops waiting.
 struct Forget<'a> {
     peers: &'a Peers,
     id: u64,
@@ -282,7 +289,7 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// Appends on their way to one follower.
+/// A stream of append requests to one follower.
 pub(crate) struct AppendStream {
     peers: Arc<Peers>,
     to: Member,
@@ -292,7 +299,7 @@ pub(crate) struct AppendStream {
 }
 
 impl AppendStream {
-    /// Sends entries, and says which number they have in the stream.
+    /// Sends an append request and returns its sequence number within the stream.
     pub(crate) fn send(
         &mut self,
         request: &AppendEntriesRequest<Group>,
@@ -306,7 +313,7 @@ impl AppendStream {
         Ok(seq)
     }
 
-    /// Sends a request without entries, for which there is room also where the link has none for entries.
+    /// Sends an empty append request, falling back to the control lane if the data lane is full.
     pub(crate) fn ask(&mut self, request: &AppendEntriesRequest<Group>) -> Result<u64, SendError> {
         match self.send(request, Class::Data) {
             Err(SendError::Full) => self.send(request, Class::Control),
@@ -321,7 +328,7 @@ impl Drop for AppendStream {
     }
 }
 
-/// What the transport tells.
+/// The receiver for transport events.
 struct Ear(std::sync::Weak<Peers>);
 
 impl Receiver for Ear {

@@ -1,5 +1,7 @@
-//! The stream of a leader's entries to one follower: several requests under way at once. Its first question, after
-//! an election, is how much of the log the follower has, unless that one has said so with its vote.
+//! Pipelined replication of a leader's entries to one follower.
+//!
+//! After an election, the stream first probes how much of the log the follower has, unless the
+//! follower reported that with its vote.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -24,24 +26,26 @@ use crate::{
     transport::{Class, Member, SendError},
 };
 
-/// Requests under way on one stream. More hide the time of an fsync at 16 to 64 writers; beyond
-/// this nothing is gained.
+/// Maximum number of in-flight requests per stream. This depth hides fsync latency with 16 to 64
+/// writers, and a greater one gains nothing.
 const PIPELINE: usize = 8;
 
-/// So long a request without entries waits for one with entries, which then takes its place. It only
-/// tells how far the log is committed; under load that is half of all requests, and an entry tells it
-/// as well. A follower applies so much later at most.
+/// How long an empty request is held back so that a request with entries can replace it.
+///
+/// An empty request carries only the commit index, as every other request does too, and under load
+/// half of all requests would be empty. This delays the follower's apply by at most this long.
 const QUIET: Duration = Duration::from_millis(2);
 
-/// So long a request for which the link has no room waits until it is tried again.
+/// Delay before retrying a request that did not fit into the link's buffer.
 const FULL: Duration = Duration::from_millis(10);
 
-/// Bytes that a slow line carries in a microsecond. What takes longer than this to arrive is not waited for, and would be
-/// sent again and again.
+/// Assumed throughput of a slow link, in bytes per microsecond. On a slower link, requests time out
+/// and are resent indefinitely.
 const SLOW_LINE: u64 = 4;
 
-/// With debug assertions the engine does not take an answer for more than what it sent. What it is told is true in
-/// both ways; without them it goes on at once from the last entry that the follower has.
+/// With debug assertions, the engine rejects an acknowledgement for more entries than it sent, so
+/// it is given only that much. Both values are true, but without the assertions the engine can skip
+/// straight to the follower's last entry.
 const TOLD_BY_HALVES: bool = cfg!(debug_assertions);
 
 pub(super) type Failure = RPCError<Group>;
@@ -50,8 +54,8 @@ pub(super) fn unreachable(error: impl ToString) -> Failure {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
-/// A request under way: its number in the stream, who sent it as the leader of which term, when, when it has arrived on
-/// a slow line, and whether it has entries.
+/// An in-flight request: its sequence number in the stream, the leader's term, its send time, its
+/// expected arrival time on a slow link, and whether it has entries.
 pub(super) struct UnderWay {
     pub(super) seq: u64,
     pub(super) term: u64,
@@ -61,7 +65,8 @@ pub(super) struct UnderWay {
 }
 
 impl UnderWay {
-    /// Whoever takes entries of a leader, or would if they fitted, knows no other.
+    /// Extends the lease unless the follower reports a higher vote. A follower that accepts
+    /// entries, or rejects them only because of a conflict, knows no other leader.
     pub(super) fn answered(&self, lease: &Lease, by: Member, answer: &StreamAppendResult<Group>) {
         if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
             lease.answered(self.term, by.to_u64(), self.since);
@@ -73,7 +78,7 @@ pub(super) fn term(request: &AppendEntriesRequest<Group>) -> u64 {
     request.vote.leader_id.term
 }
 
-/// How long the entries of a request take on a slow line.
+/// Returns how long a request's entries take to cross a slow link.
 fn on_a_slow_line(request: &AppendEntriesRequest<Group>) -> Duration {
     let bytes = |entry: &RaftEntry| match &entry.payload {
         EntryPayload::Normal(ops) => ops.bytes().len() as u64,
@@ -82,29 +87,31 @@ fn on_a_slow_line(request: &AppendEntriesRequest<Group>) -> Duration {
     Duration::from_micros(request.entries.iter().map(bytes).sum::<u64>() / SLOW_LINE)
 }
 
-/// A request for which there was no room: since when, and when it is tried again.
+/// A request that did not fit into the link's buffer, with the times of its first and next
+/// attempts.
 struct Refused {
     request: AppendEntriesRequest<Group>,
     since: Instant,
     again: Instant,
 }
 
-/// The two ends of a stream, as the link has them.
+/// The state that a stream takes from its link.
 pub(super) struct Side<'s> {
     pub(super) to: Member,
     pub(super) log: GroupLog,
     pub(super) lease: Arc<Lease>,
     pub(super) behind: Arc<Behind>,
     pub(super) votes: Arc<Votes>,
-    /// No answer for so long means that the other is not there.
+    /// How long to wait for a response before treating the follower as unreachable.
     pub(super) patience: Duration,
-    /// In which term the follower said how much of the log it has, and the last entry of that.
+    /// The term in which the follower reported how much of the log it has, and its last matching
+    /// entry.
     pub(super) found: &'s mut Option<(u64, Option<RaftLogId>)>,
 }
 
 impl Side<'_> {
-    /// Looks at what the follower said with its vote for this term. Where its last entry is here as well,
-    /// it has all that is before.
+    /// Uses the last entry that the follower reported with its vote in this term. If this log has
+    /// that entry too, the follower has everything before it.
     fn hear_vote(&mut self, term: u64) {
         if self.found.is_none_or(|(of, _)| of != term)
             && let Some(last) = self.votes.last(self.to, term)
@@ -115,36 +122,39 @@ impl Side<'_> {
     }
 }
 
-/// Requests going out and answers coming in, in the same order.
+/// A replication stream that sends requests and yields their responses in the same order.
 pub(super) struct Pipeline<'s, S> {
-    /// `None` when the engine has nothing more for this session.
+    /// `None` once the engine has no more requests for this session.
     input: Option<S>,
     stream: AppendStream,
     events: mpsc::UnboundedReceiver<StreamEvent>,
     under_way: VecDeque<UnderWay>,
-    /// Answers that came before those to earlier requests.
+    /// Responses that arrived before those to earlier requests.
     ready: VecDeque<(u64, AppendResult)>,
-    /// How far the follower said to have this leader's log, in this stream.
+    /// The last entry of this leader's log that the follower has acknowledged in this stream.
     matched: Option<RaftLogId>,
-    /// While the first request waits for what the follower has.
+    /// Set while the first request waits for the result of probing the follower's log.
     search: Option<Search>,
-    /// The answer to a request that was not sent, as the follower has its entries. The engine takes the answer for a sign
-    /// of life, which it is not; leases count what really came.
+    /// A synthetic response to a request that was not sent, because the follower already has its
+    /// entries. The engine wrongly treats it as a heartbeat, but the lease counts only real
+    /// responses.
     had: Option<RaftLogId>,
-    /// A request without entries, and when it is sent if nothing else comes.
+    /// A held-back empty request, and the time at which to send it if no other request arrives.
     held: Option<(AppendEntriesRequest<Group>, Instant)>,
-    /// A request for which the link had no room.
+    /// A request that did not fit into the link's buffer.
     refused: Option<Refused>,
     side: Side<'s>,
     ended: bool,
 }
 
-/// A new leader does not know how much of its log a follower has. The engine would find out by halves, a round
-/// trip each, and nothing is committed before; so the follower is asked for several entries at once.
+/// A search for how much of a new leader's log a follower has.
+///
+/// The engine would use a binary search with one round trip per step, and nothing can be committed
+/// until that finishes. This search probes several entries at once instead.
 struct Search {
-    /// What the engine wanted to send.
+    /// The request that the engine wanted to send.
     request: AppendEntriesRequest<Group>,
-    /// Those that it was asked for and has not answered for, the last of them first.
+    /// The probed entries that are awaiting a response, newest first.
     asked: VecDeque<LogId>,
 }
 
@@ -171,8 +181,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         }
     }
 
-    /// The next answer. `None` when every request that the engine had is answered: that is no
-    /// failure.
+    /// Returns the next response, or `None` once all of the engine's requests have been handled,
+    /// which is not a failure.
     pub(super) async fn next(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
         while !self.ended {
             if let Some(answer) = self.take_ready() {
@@ -211,7 +221,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             }
             Step::Event(_) => Err(unreachable("the link was lost")),
             Step::Again => self.send_refused(),
-            Step::Timeout => Err(unreachable("no answer in time")),
+            Step::Timeout => Err(unreachable("timed out waiting for a response")),
             Step::Quiet => self.send_held(),
             Step::Request(None) => {
                 self.input = None;
@@ -223,21 +233,21 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 Ok(())
             }
             Step::Request(Some(request)) => {
-                // It says all that the one that was held would have said.
+                // This request supersedes the held one.
                 self.held = None;
                 self.begin(request)
             }
         }
     }
 
-    /// Sends the entries that the follower does not have. Where that is not known yet, it is asked first.
+    /// Sends the entries that the follower lacks, probing its log first if necessary.
     fn begin(&mut self, mut request: AppendEntriesRequest<Group>) -> Result<(), Failure> {
         if self.matched.is_some() || !self.under_way.is_empty() {
             return self.send(request);
         }
         let to = self.side.to;
         if self.side.behind.forgetful().contains(&to) {
-            // What it said may not be so any more: the engine finds out by halves.
+            // What this follower reported may no longer be true, so leave the search to the engine.
             return self.send(request);
         }
         self.side.hear_vote(term(&request));
@@ -271,7 +281,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 leader_commit: None,
                 entries: Vec::new(),
             };
-            // First: the process may stand still in between, and the answer counts from here.
+            // Take the time before sending. The process may stall in between, and the lease is
+            // measured from this instant.
             let since = Instant::now();
             let seq = self.stream.ask(&question).map_err(unreachable)?;
             let arrives = since;
@@ -281,7 +292,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         Ok(())
     }
 
-    /// Takes in whether the follower has the entry that it was asked for first of those that are left.
+    /// Handles the response to the oldest outstanding probe.
     fn hear(&mut self, has: bool) -> Result<(), Failure> {
         let Some(mut search) = self.search.take() else { return Ok(()) };
         let id = search.asked.pop_front().filter(|_| has);
@@ -289,7 +300,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             self.search = Some(search);
             return Ok(());
         }
-        // It has what comes before, too.
+        // The follower also has all earlier entries, so the remaining probes are irrelevant.
         self.under_way.clear();
         *self.side.found = Some((term(&search.request), id.map(to_log_id)));
         self.begin(search.request)
@@ -320,22 +331,23 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     ) -> Result<(), Failure> {
         let now = Instant::now();
         let has_entries = !request.entries.is_empty();
-        // A leader must be heard of also where there is no room for entries. What follows entries of this stream
-        // stays behind them.
+        // Heartbeats must get through even if the data lane is full. However, a request must not
+        // overtake in-flight entries of this stream.
         let sent = if has_entries || !self.under_way.is_empty() {
             self.stream.send(&request, Class::Data)
         } else {
             self.stream.ask(&request)
         };
-        // Nothing is carried before what is under way has arrived, and there may be no room either.
+        // The link carries nothing else, and may stay full, until the in-flight requests have
+        // arrived.
         let clear = self.under_way.back().map_or(since, |last| last.arrives.max(since));
         match sent {
             Ok(seq) => {
                 let (term, arrives) = (term(&request), clear.max(now) + on_a_slow_line(&request));
                 self.under_way.push_back(UnderWay { seq, term, since: now, arrives, has_entries });
             }
-            // To fail at once would lose the answers to what is under way. The engine would send the
-            // same requests again then, and again more than the link takes.
+            // Failing immediately would discard the responses to the in-flight requests. The engine
+            // would then resend them and overload the link again.
             Err(SendError::Full) if now < clear + self.side.patience => {
                 self.refused = Some(Refused { request, since, again: now + FULL });
             }
@@ -344,7 +356,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         Ok(())
     }
 
-    /// The answer to the oldest request, if it is here.
+    /// Returns the response to the oldest request, if it has arrived.
     fn take_ready(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
         if let Some(had) = self.had.take() {
             return Some(Ok(Ok(Some(had))));
@@ -371,10 +383,11 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let answer = match result {
             None => Err(unreachable("the follower is busy")),
             Some(Err(StreamAppendError::Conflict(at))) if Some(at) <= self.matched => {
-                Err(unreachable("the follower took requests in another order"))
+                Err(unreachable("the follower processed requests out of order"))
             }
-            // The engine releases nothing that is being sent. Without entries an answer says where the engine
-            // takes the follower to be, which may be long ago.
+            // The engine does not release entries while it is sending them. The response to an
+            // empty request only echoes the engine's view of the follower, which may be long out of
+            // date.
             Some(Ok(Some(at))) if request.has_entries && !keeps_up(&at) => {
                 Err(unreachable("the follower is too far behind"))
             }
@@ -383,12 +396,12 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         if let Ok(answer) = &answer {
             self.note(request.term, answer);
         }
-        // After a conflict or a higher vote nothing that follows can be right.
+        // After a conflict or a higher vote, all later requests are invalid.
         self.ended = !matches!(answer, Ok(Ok(_)));
         Some(answer)
     }
 
-    /// Takes in what the follower has, or lacks.
+    /// Records which entries the follower has or lacks.
     fn note(&mut self, term: u64, answer: &StreamAppendResult<Group>) {
         let (to, behind) = (self.side.to, &self.side.behind);
         match answer {
@@ -398,7 +411,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             }
             Err(StreamAppendError::Conflict(at)) if behind.lacks(to, term, at.index) => {
                 let shard = self.side.log.shard();
-                tracing::error!(%shard, member = %to, "its disk has forgotten acknowledged entries");
+                tracing::error!(%shard, member = %to, "member's disk has lost entries that it \
+                                                       had acknowledged");
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! Writes that wait to be proposed, and those that were: what waits goes into one entry.
+//! Queued and in-flight write proposals. Queued writes are batched into one Raft entry.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -27,33 +27,34 @@ use crate::{
     wait::until,
 };
 
-/// Most records of an entry.
+/// Maximum number of records in an entry.
 const MAX_RECORDS: u32 = 1024;
-/// Most bytes of an entry, beside those of its last write.
+/// Maximum size of an entry in bytes, unless it consists of a single larger write.
 const MAX_BYTES: usize = 256 << 10;
-/// Entries under way at once. While they are, the next ones gather more writes.
+/// Maximum number of in-flight entries. At this limit, further writes accumulate for the next
+/// entry.
 const PIPELINE: usize = 8;
 
-/// Hears what became of a write.
+/// A callback that receives the outcome of a write.
 pub(crate) type Done = Box<dyn FnOnce(Result<Outcome, JournalError>) + Send>;
 
-/// A write that waits for its turn.
+/// A write that is waiting to be proposed.
 pub(crate) struct Write {
     pub kind: Kind,
     pub epoch: Term,
-    /// How many positions it takes.
+    /// The number of positions that the write occupies.
     pub records: u32,
-    /// The frame, with room for its header.
+    /// The encoded frame, with space reserved for its header.
     pub frame: Vec<u8>,
     pub ack: Ack,
-    /// Whose events, the expected sequence number before them: of a batch.
+    /// For a batch, its entity and expected sequence number.
     pub batch: Option<(EntityId, Seq)>,
-    /// The batches that it binds together; they come after it in the same entry.
+    /// For an atomic append, its batches. They follow this write in the same entry.
     pub bound: Vec<Bound>,
     pub done: Done,
 }
 
-/// A batch that takes effect together with others.
+/// A batch that is part of an atomic append.
 pub(crate) struct Bound {
     pub epoch: Term,
     pub records: u32,
@@ -63,50 +64,51 @@ pub(crate) struct Bound {
 }
 
 impl Write {
-    /// How many positions it takes, with what it binds.
+    /// Returns the number of positions occupied, including linked batches.
     fn all_records(&self) -> u32 {
         self.records + self.bound.iter().map(|bound| bound.records).sum::<u32>()
     }
 
-    /// The bytes of its frames, with those that it binds.
+    /// Returns the size of the frames, including linked batches.
     pub(crate) fn bytes(&self) -> usize {
         self.frame.len() + self.bound.iter().map(|bound| bound.frame.len()).sum::<usize>()
     }
 }
 
-/// A write that was proposed.
+/// A write that has been proposed.
 struct Proposed {
     ack: Ack,
     /// The offset of its last record in the entry.
     last_offset: u32,
     mark: Mark,
     entity: Option<EntityId>,
-    /// Whose batches it bound together.
+    /// The entities of its linked batches.
     bound: Vec<EntityId>,
-    /// `None` when it was answered.
+    /// `None` once the write has been acknowledged.
     done: Option<Done>,
 }
 
-/// What was foreseen of a write when it was submitted.
+/// The prediction made for a write at submission.
 #[derive(Debug, Clone, Copy, Default)]
 struct Mark {
-    /// It is counted in [`Predicted::heads`].
+    /// Whether the write is counted in [`Predicted::heads`].
     counted: bool,
-    /// It may be acknowledged as soon as it is durable here: with this as its last sequence number.
+    /// If set, the write may be acknowledged with this last sequence number as soon as it is
+    /// locally durable.
     early: Option<Seq>,
 }
 
-/// Whose writes are taken.
+/// The state that determines which writes are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Gate {
-    /// This replica leads.
+    /// This replica is the leader.
     Open,
-    /// It was elected, and has not applied yet all that came before. Claims are taken, as they are applied after
-    /// that.
+    /// This replica was elected but has not yet applied all earlier entries. Claims are accepted,
+    /// because they are applied after those entries.
     Elected,
-    /// It does not; who does, if known.
+    /// This replica is not the leader. Holds the current leader, if known.
     Closed { leader: Option<Member> },
-    /// It led, and finishes what it took.
+    /// This replica was the leader and is completing the writes that it accepted.
     Draining,
     /// The journal is shut down or has failed.
     Ended,
@@ -114,26 +116,26 @@ pub(crate) enum Gate {
 
 struct State {
     gate: Gate,
-    /// The last leadership of this replica.
+    /// The last term in which this replica was the leader.
     led: Term,
-    /// Why the gate is at its end, where that is a failure.
+    /// The error that ended the gate, if any.
     failed: Option<JournalError>,
     waiting: VecDeque<(Write, Mark)>,
     waiting_bytes: usize,
-    /// By tag, so in the order in which they were proposed.
+    /// In-flight entries by tag, and therefore in proposal order.
     proposed: BTreeMap<u64, Vec<Proposed>>,
     next_tag: u64,
-    /// Committed, and waiting for all voters to have the entry with this index.
+    /// Committed writes that are waiting for all voters to have the entry at this index.
     for_all: Vec<(u64, Done, Outcome)>,
-    /// Sequence numbers as they will be when what is under way is committed. Kept from the first
-    /// write on that asks to be acknowledged by the leader alone.
+    /// The sequence numbers that entities will have once all pending writes commit. Tracked only
+    /// after the first write that requests leader-only acknowledgement.
     predicted: Option<Predicted>,
 }
 
 /// See [`State::predicted`].
 #[derive(Default)]
 struct Predicted {
-    /// Writes that were under way before anything was predicted.
+    /// Number of writes that were already pending when prediction started.
     uncounted: usize,
     heads: HashMap<EntityId, (Seq, u32)>,
 }
@@ -142,15 +144,15 @@ struct Predicted {
 pub(crate) struct Proposals {
     shard: ShardId,
     state: Mutex<State>,
-    /// Bytes that wait to be proposed in all groups of the node.
+    /// Bytes waiting to be proposed across all groups of the node.
     all_waiting: Arc<AtomicUsize>,
     work: Notify,
-    /// Woken when something was answered.
+    /// Notified when a write completes.
     answered: Notify,
 }
 
 impl Proposals {
-    /// `all_waiting` counts the bytes that wait in all groups of a node.
+    /// Creates the queue. `all_waiting` counts the waiting bytes of all groups of the node.
     pub(crate) fn new(shard: ShardId, all_waiting: Arc<AtomicUsize>) -> Arc<Self> {
         let state = State {
             gate: Gate::Closed { leader: None },
@@ -176,7 +178,7 @@ impl Proposals {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a write, or says at once why not.
+    /// Queues a write, or rejects it immediately through its callback.
     pub(crate) fn submit(&self, write: Write, log: &GroupLog) {
         let mut state = self.lock();
         if let Err(error) = self.check(&state, write.kind) {
@@ -194,7 +196,7 @@ impl Proposals {
         }
     }
 
-    /// Bytes that wait to be proposed.
+    /// Returns the number of bytes waiting to be proposed.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.lock().waiting_bytes
     }
@@ -212,14 +214,15 @@ impl Proposals {
         }
     }
 
-    /// This replica leads in `term`; `complete` says whether it has applied all that came before.
+    /// Records that this replica leads in `term`. `complete` is whether it has applied all earlier
+    /// entries.
     pub(crate) fn lead(&self, term: Term, complete: bool) {
         let mut state = self.lock();
         let before = state.gate;
         let anew = std::mem::replace(&mut state.led, term) != term;
         drop(state);
         if anew && matches!(before, Gate::Open | Gate::Elected) {
-            // What it took as the leader of another term is not this one's.
+            // Writes accepted in an earlier term do not carry over.
             self.set_gate(Gate::Closed { leader: None });
         }
         if complete {
@@ -229,12 +232,12 @@ impl Proposals {
         }
     }
 
-    /// Opens or closes the gate. When it closes, what waits is refused, and what is under way has an
-    /// unknown outcome: another leader may commit it.
+    /// Opens or closes the gate. Closing it rejects queued writes, and fails in-flight ones with an
+    /// unknown outcome because another leader may still commit them.
     pub(crate) fn set_gate(&self, gate: Gate) {
         let mut state = self.lock();
         let before = state.gate;
-        // From the end there is no way back.
+        // Draining and ending are irreversible.
         let leads = |gate| matches!(gate, Gate::Open | Gate::Elected | Gate::Draining);
         if before == Gate::Ended || (before == Gate::Draining && leads(gate)) {
             return;
@@ -253,7 +256,7 @@ impl Proposals {
             Some(JournalError::Failed { cause }) => {
                 JournalError::FailedUnderWay { cause: cause.clone() }
             }
-            _ => self.unknown("this node does not lead any more"),
+            _ => self.unknown("this node is no longer the leader"),
         };
         drop(state);
         self.answered.notify_waiters();
@@ -268,13 +271,13 @@ impl Proposals {
         }
     }
 
-    /// The log has stopped, and why.
+    /// Ends the gate because the log has stopped with the given error.
     pub(crate) fn end(&self, why: JournalError) {
         self.lock().failed.get_or_insert(why);
         self.set_gate(Gate::Ended);
     }
 
-    /// Takes no more writes, and waits until those that were taken are answered.
+    /// Stops accepting writes and waits until the accepted ones have completed.
     pub(crate) async fn drain(&self) {
         {
             let mut state = self.lock();
@@ -295,7 +298,7 @@ impl Proposals {
         JournalError::OutcomeUnknown { shard: self.shard, reason: reason.into() }
     }
 
-    /// Proposes what waits, for as long as `raft` works.
+    /// Proposes queued writes until `raft` stops.
     pub(crate) async fn run<M: RaftStateMachine<Group>>(self: Arc<Self>, raft: Raft<Group, M>) {
         let mut builder = OpsBuilder::new(self.shard);
         loop {
@@ -308,12 +311,12 @@ impl Proposals {
             if raft.client_write_ff(ops.tagged(tag), Some(reply)).await.is_err() {
                 return;
             }
-            // Let those who were just answered add their next writes to the next entry.
+            // Let callers whose writes just completed add their next writes to the next entry.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Puts what waits into one entry, if another may be under way.
+    /// Batches the queued writes into one entry, unless the pipeline is full.
     fn next_entry(
         &self,
         builder: &mut OpsBuilder,
@@ -352,7 +355,8 @@ impl Proposals {
         Some((tag, builder.take()))
     }
 
-    /// The entry with this tag is on this node's disk: whoever asked for no more is answered.
+    /// Acknowledges the leader-only writes of the entry with this tag, which has become locally
+    /// durable.
     pub(crate) fn durable(&self, tag: u64, index: u64) {
         let mut ready = Vec::new();
         let mut state = self.lock();
@@ -371,7 +375,7 @@ impl Proposals {
         }
     }
 
-    /// What became of a proposal.
+    /// Handles the result of a proposal.
     fn complete(&self, tag: u64, result: ClientWriteResult<Group>) {
         let mut state = self.lock();
         let Some(proposed) = state.proposed.remove(&tag) else { return };
@@ -383,11 +387,11 @@ impl Proposals {
                 let mut outcomes = response.data.into_iter();
                 for write in proposed {
                     let Some(outcome) = outcomes.next() else { break };
-                    // What binds batches says for all of them what they came to.
+                    // The outcome of the linking record covers all of its batches.
                     outcomes.by_ref().take(write.bound.len()).for_each(drop);
                     let Some(done) = write.done else { continue };
                     if matches!(outcome, Outcome::Claimed(_)) && state.gate == Gate::Elected {
-                        // Whoever claimed writes at once.
+                        // The claimant will write immediately.
                         state.gate = Gate::Open;
                     }
                     match outcome {
@@ -415,7 +419,7 @@ impl Proposals {
 
     fn error(&self, error: ClientWriteError<Group>) -> JournalError {
         match error {
-            // Refused before anything was appended.
+            // Rejected before anything was appended.
             ClientWriteError::ForwardToLeader(to) => JournalError::NotLeader {
                 shard: self.shard,
                 leader: to.leader_id.map(Member::from_u64),
@@ -424,7 +428,7 @@ impl Proposals {
         }
     }
 
-    /// All voters have the entries up to this index.
+    /// Completes the writes that were waiting for all voters to reach an index up to `index`.
     pub(crate) fn on_all(&self, index: u64) {
         let mut state = self.lock();
         if state.for_all.is_empty() {
@@ -441,14 +445,14 @@ impl Proposals {
         self.answered.notify_waiters();
     }
 
-    /// Whether somebody waits for all voters.
+    /// Returns whether any write is waiting for all voters.
     pub(crate) fn wants_all(&self) -> bool {
         !self.lock().for_all.is_empty()
     }
 }
 
 impl State {
-    /// What the write's sequence number will be, where it may be told before it is committed.
+    /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.
     fn predict(&mut self, write: &Write, log: &GroupLog) -> Mark {
         if self.predicted.is_none() {
             if write.ack != Ack::Leader {
@@ -472,7 +476,7 @@ impl State {
         Mark { counted: true, early }
     }
 
-    /// These writes are not under way any more.
+    /// Removes completed writes from the prediction.
     fn settle(&mut self, proposed: &[Proposed]) {
         let Some(predicted) = &mut self.predicted else { return };
         for write in proposed {
@@ -493,24 +497,24 @@ impl State {
 }
 
 impl Predicted {
-    /// What the entity's sequence number will be before a write that is submitted now, if that can be
-    /// said.
+    /// Returns the entity's sequence number just before a write submitted now, if it can be
+    /// predicted.
     fn before(&self, entity: &EntityId, log: &GroupLog) -> Option<Seq> {
         match self.heads.get(entity) {
             Some((seq, _)) => Some(*seq),
-            // Nothing of this entity is under way: what is applied counts.
+            // No write of this entity is pending, so use the applied state.
             None if self.uncounted == 0 => log.head_of(entity).ok().map(|h| h.last_seq),
             None => None,
         }
     }
 
-    /// One more write of the entity is under way, and this is what its sequence number will be.
+    /// Records another pending write of the entity, after which its sequence number will be `head`.
     fn add(&mut self, entity: &EntityId, head: Seq) {
         let under_way = self.heads.get(entity).map_or(0, |(_, n)| *n);
         self.heads.insert(entity.clone(), (head, under_way + 1));
     }
 
-    /// Batches that go together: all of them fit, or the numbers stay as they are.
+    /// Predicts an atomic append. Sequence numbers advance only if all of its batches are valid.
     fn together(&mut self, bound: &[Bound], log: &GroupLog) {
         let epoch = log.state().epoch;
         let before: Vec<_> = bound.iter().map(|b| self.before(&b.entity, log)).collect();

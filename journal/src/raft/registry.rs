@@ -1,5 +1,4 @@
-//! What a node's replicas tell, and who listens: which replicas run, who owns the shards, what
-//! changed.
+//! The registry of a node's running replicas and shard owners, with subscriptions to their changes.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -20,12 +19,12 @@ use crate::{
     transport::Member,
 };
 
-/// What of a group's status is worth telling.
+/// The parts of a group's status whose changes are published.
 type Seen = (Role, Option<Member>, Term, usize, u64);
 
 struct Slot {
     replica: Option<Arc<Replica>>,
-    /// Why the last one failed, until there is another.
+    /// The reason that the last replica failed, until a new one starts.
     problem: Option<String>,
     ownership: Ownership,
     seen: Option<(Seen, GroupStatus)>,
@@ -38,13 +37,13 @@ struct State {
     watchers: Vec<mpsc::UnboundedSender<ShardId>>,
 }
 
-/// One node's.
+/// The replica registry of one node.
 pub(crate) struct Hub {
     state: Mutex<State>,
     closing: AtomicBool,
     /// See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
     pub(crate) lease_limit: Arc<LeaseLimit>,
-    /// Woken when a replica starts or stops, or an ownership changes.
+    /// Notified when a replica starts or stops, or ownership changes.
     pub(crate) moved: Notify,
 }
 
@@ -65,7 +64,7 @@ impl Hub {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From here on replicas that end are not started anew.
+    /// Marks the journal as closing, so that stopped replicas are not restarted.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
     }
@@ -74,7 +73,7 @@ impl Hub {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// The replica of a shard, if it runs here.
+    /// Returns the shard's replica if it is running on this node.
     pub(crate) fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.lock().slots.get(usize::from(shard.0))?.replica.clone()
     }
@@ -86,19 +85,19 @@ impl Hub {
         self.moved.notify_waiters();
     }
 
-    /// The replica of a shard does not work, and will be started anew.
+    /// Records that a shard's replica has failed and will be restarted.
     pub(crate) fn failed(&self, shard: ShardId, why: String) {
         if let Some(slot) = self.lock().slots.get_mut(usize::from(shard.0)) {
             slot.problem = Some(why);
         }
     }
 
-    /// Why there is no replica of a shard where there should be one.
+    /// Returns the reason that a shard's replica is not running, if it failed.
     pub(crate) fn problem(&self, shard: ShardId) -> Option<String> {
         self.lock().slots.get(usize::from(shard.0))?.problem.clone()
     }
 
-    /// False where another was started in its place already.
+    /// Unregisters a replica. Returns `false` if it has already been replaced.
     pub(crate) fn stopped(&self, replica: &Arc<Replica>) -> bool {
         let shard = replica.shard;
         let ended = match self.lock().slots.get_mut(usize::from(shard.0)) {
@@ -112,7 +111,7 @@ impl Hub {
         ended.is_some()
     }
 
-    /// Who owns a shard.
+    /// Returns the owner of a shard.
     pub(crate) fn ownership(&self, shard: ShardId) -> Ownership {
         let state = self.lock();
         state
@@ -128,13 +127,13 @@ impl Hub {
             return;
         }
         slot.ownership = ownership;
-        tracing::debug!(%shard, ?ownership, "ownership changed");
+        tracing::debug!(%shard, ?ownership, "shard ownership changed");
         state.owners.retain(|owner| owner.send((shard, ownership)).is_ok());
         drop(state);
         self.moved.notify_waiters();
     }
 
-    /// Tells watchers, where something changed that they care for.
+    /// Notifies watchers if the role, leader, term or membership has changed.
     pub(crate) fn changed(&self, shard: ShardId, status: &GroupStatus) {
         let members = status.voters.iter().chain(&status.learners);
         let sum = members.fold(0, |sum: u64, m| sum.rotate_left(5) ^ m.to_u64());

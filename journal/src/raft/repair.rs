@@ -1,12 +1,12 @@
-//! Replacing a shard's files that are damaged by what another replica has.
+//! Replacement of a shard's damaged files with a copy from another replica.
 //!
 //! ```text
-//! here: RepairBegin ─► there: where it is now
-//!       RepairChunk ─► a piece of the image that is cut there, again and again
-//!       all of it is installed, or nothing
+//! local: RepairBegin ─► remote: its current cut
+//!        RepairChunk ─► the next chunk of the image at that cut (repeated)
+//!        the image is installed atomically
 //! ```
-//! No engine may run on the shard here meanwhile: it knows by heart where its log begins and what is
-//! applied, and both change.
+//! The shard's local engine must be stopped during the repair, because it caches the start of its
+//! log and the applied index, and both change.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -34,12 +34,12 @@ use crate::{
     transport::Member,
 };
 
-/// An image that nobody asked a piece of for so long is given up: it keeps files on the disk.
+/// An image is closed if no chunk of it is requested for this long, because it pins files on disk.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// Puts what another replica has of a shard in the place of what is here. No engine may run on it.
+/// Replaces the shard's local data with another replica's. The local engine must be stopped.
 pub(crate) async fn replace(log: &GroupLog, peers: &Peers) -> Result<(), String> {
-    // What the last engine was about to apply must not come after the files.
+    // Prevent the previous engine from applying entries after the new files are installed.
     let _applier = log.take_over().await;
     let mut why = "the shard has no other replica".to_owned();
     for peer in others(log, peers) {
@@ -47,7 +47,7 @@ pub(crate) async fn replace(log: &GroupLog, peers: &Peers) -> Result<(), String>
             Ok((staged, term)) => {
                 promise(log, peers.me(), term).await.map_err(|error| error.to_string())?;
                 log.install(staged).await.map_err(|error| error.to_string())?;
-                tracing::warn!(shard = %log.shard(), from = %peer, "damaged files are replaced");
+                tracing::warn!(shard = %log.shard(), from = %peer, "replaced damaged shard files from another replica");
                 return Ok(());
             }
             Err(error) => why = format!("{peer}: {error}"),
@@ -56,8 +56,9 @@ pub(crate) async fn replace(log: &GroupLog, peers: &Peers) -> Result<(), String>
     Err(why)
 }
 
-/// No log may be of a newer term than its replica has heard of: it would take entries of an older one
-/// behind these. Nobody gets a vote by it.
+/// Raises the stored vote to `term` without voting for another node. A log must not have a newer
+/// term than its replica's vote, or the replica would accept entries from an older term after
+/// these.
 async fn promise(log: &GroupLog, me: Member, term: u64) -> Result<(), JournalError> {
     let known = log.state().vote.as_deref().and_then(decode_vote);
     if known.is_some_and(|vote| vote.leader_id.term >= term) {
@@ -69,25 +70,25 @@ async fn promise(log: &GroupLog, me: Member, term: u64) -> Result<(), JournalErr
     saved.await.unwrap_or(Err(JournalError::Closed))
 }
 
-/// The other replicas of a shard.
+/// Returns the other replicas of a shard.
 pub(crate) fn others(log: &GroupLog, peers: &Peers) -> Vec<Member> {
     let stored = stored_membership(&log.state().membership);
     let all = stored.map(|stored| members(stored.membership().nodes().map(|(id, _)| *id)));
     all.into_iter().flatten().filter(|member| *member != peers.me()).collect()
 }
 
-/// Where another replica is now.
+/// Asks another replica for its current cut.
 pub(crate) async fn ask(log: &GroupLog, peers: &Peers, peer: Member) -> Result<GroupCut, String> {
     let asked = peers.call(peer, log.shard(), &Call::RepairBegin, CHUNK_PATIENCE);
     match asked.await.map_err(|error| error.to_string())? {
         Answer::Cut(cut) => Ok(cut),
         Answer::Refused(why) => Err(why),
-        _ => Err("an answer to something else".into()),
+        _ => Err("unexpected response type".into()),
     }
 }
 
-/// Where another replica is that has all that is applied here. One that led until just now is ahead of
-/// those that followed it.
+/// Polls another replica until its cut covers everything that is applied locally. A replica that
+/// was the leader until just now is ahead of its followers.
 async fn ask_until_ahead(log: &GroupLog, peers: &Peers, peer: Member) -> Result<GroupCut, String> {
     for _ in 0..RETRIES {
         let cut = ask(log, peers, peer).await?;
@@ -100,20 +101,23 @@ async fn ask_until_ahead(log: &GroupLog, peers: &Peers, peer: Member) -> Result<
 }
 
 fn behind(log: &GroupLog) -> JournalError {
-    JournalError::Unavailable { shard: log.shard(), reason: "it has not applied as much".into() }
+    JournalError::Unavailable {
+        shard: log.shard(),
+        reason: "the source replica has not applied enough entries".into(),
+    }
 }
 
-/// The content, and the term in which it is cut.
+/// Fetches the image and returns it with the term of its cut.
 async fn fetch(log: &GroupLog, peers: &Peers, peer: Member) -> Result<(Staged, u64), String> {
     let cut = ask_until_ahead(log, peers, peer).await?;
     let mut intake = log.intake(cut.at, cut.epoch).map_err(|error| error.to_string())?;
     while let Some(bytes) = ask_chunk(log, peers, peer, &cut, &intake).await? {
         let job = move || intake.take(&bytes).map(|()| intake);
-        let taken = log.env().offload(job).await.ok_or("the replica is going down")?;
+        let taken = log.env().offload(job).await.ok_or("the replica is shutting down")?;
         intake = taken.map_err(|error| error.to_string())?;
     }
     let finish = move || intake.finish(cut.members);
-    let finished = log.env().offload(finish).await.ok_or("the replica is going down")?;
+    let finished = log.env().offload(finish).await.ok_or("the replica is shutting down")?;
     finished.map(|staged| (staged, cut.at.term)).map_err(|error| error.to_string())
 }
 
@@ -127,13 +131,14 @@ async fn ask_chunk(
     let call = Call::RepairChunk { at: cut.at, epoch: cut.epoch.0, cursor: intake.cursor() };
     let mut tries = 0_u32;
     loop {
-        // An answer that comes later is lost, and a long batch takes a while on a slow line.
+        // Increase the timeout with each attempt: late responses are dropped, and a large batch
+        // takes a while on a slow link.
         let patience = CHUNK_PATIENCE * (1 << tries.min(3));
         match peers.call(peer, log.shard(), &call, patience).await {
             Ok(Answer::Chunk(bytes)) => return Ok(bytes),
             Ok(Answer::Refused(why)) => return Err(why),
             Ok(_) | Err(CallError::Malformed(_)) => {
-                return Err("an answer to something else".into());
+                return Err("unexpected response type".into());
             }
             Err(error) if tries == RETRIES => return Err(error.to_string()),
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -142,7 +147,7 @@ async fn ask_chunk(
     }
 }
 
-/// An image that is given to a replica whose files are damaged.
+/// The image that is being served to a replica whose files are damaged, if any.
 #[derive(Default)]
 pub(crate) struct Giving(Mutex<Option<Open>>);
 
@@ -154,7 +159,7 @@ struct Open {
 }
 
 impl Giving {
-    /// The next piece after a cursor, of the image that is cut at `at`.
+    /// Returns the chunk after `cursor` of the image that is cut at `at`.
     pub(crate) async fn chunk(
         &self,
         log: &GroupLog,
@@ -166,7 +171,7 @@ impl Giving {
         let read = async {
             let image = match open {
                 Some(open) => open.image,
-                // It may have been restarted, and be behind where it was.
+                // This replica may have restarted and be behind the cut that it reported.
                 None if log.state().applied < Some(at) => return Err(behind(log)),
                 None => log.image(at, epoch).await?,
             };
@@ -178,7 +183,7 @@ impl Giving {
                 if let Some(piece) = &bytes {
                     let open = Open { to, at, image, used: Instant::now() };
                     *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(open);
-                    // Whoever waits for it asks again after `CHUNK_PATIENCE`.
+                    // The requester retries after `CHUNK_PATIENCE`, so cap the delay below that.
                     let wait = log.turn_to_copy(piece.len()).min(CHUNK_PATIENCE / 2);
                     if !wait.is_zero() {
                         tokio::time::sleep(wait).await;
@@ -190,7 +195,7 @@ impl Giving {
         }
     }
 
-    /// To be called now and then.
+    /// Closes an idle image. Call this periodically.
     pub(crate) fn forget_idle(&self) {
         drop(self.take_if(|open| open.used.elapsed() > IDLE));
     }

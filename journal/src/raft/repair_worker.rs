@@ -1,4 +1,5 @@
-//! Damaged files: whoever finds them reports their shard, and one after the other gets new ones.
+//! The repair worker, which replaces the files of shards that are reported as damaged, one shard at
+//! a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,21 +29,21 @@ use crate::{
     transport::Member,
 };
 
-/// So long a shard is not repaired again after the last time. Twice as long each time, up to the second;
-/// and from the beginning where the last time is longer ago than that.
+/// Initial and maximum pause between repairs of a shard. The pause doubles after each repair, and
+/// resets if the last repair was longer ago than the maximum.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// What the disk does not read counts as damage where that comes again: not earlier than this after the
-/// first time, for the disk may have been away for a moment, and not later than the second.
+/// The window after a first read error in which another one counts as damage. An earlier repeat may
+/// just be a brief outage of the disk.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
 
-/// The last repair of a shard.
+/// The most recent repair of a shard.
 struct Last {
     ended: Instant,
     pause: Duration,
 }
 
-/// One node's.
+/// The repair worker of one node.
 #[derive(Clone)]
 pub(crate) struct Mender {
     pub(crate) log: Arc<NodeLog>,
@@ -52,8 +53,10 @@ pub(crate) struct Mender {
 }
 
 impl Mender {
-    /// Repairs what is reported, as long as the journal is open. What is found too soon after the last
-    /// repair will be found again: where new files do not help, a shard must not be copied without end.
+    /// Repairs reported shards until the journal closes.
+    ///
+    /// Reports that arrive too soon after a repair are ignored, because the damage will be found
+    /// again. This keeps a shard from being copied endlessly if new files do not help.
     pub(crate) async fn run(self, mut damaged: mpsc::UnboundedReceiver<Damage>) {
         let mut repairs: BTreeMap<ShardId, Last> = BTreeMap::new();
         let mut unread = BTreeMap::new();
@@ -69,16 +72,16 @@ impl Mender {
             }
             let again = last.filter(|last| last.ended.elapsed() < PAUSE.1);
             let pause = again.map_or(PAUSE.0, |last| (last.pause * 2).min(PAUSE.1));
-            tracing::error!(%shard, "files are damaged: replacing them by another replica's");
+            tracing::error!(%shard, "shard files are damaged; replacing them from another replica");
             if let Err(error) = self.repair(shard).await {
-                tracing::error!(%shard, error, "damaged files are not replaced");
+                tracing::error!(%shard, error, "failed to replace damaged shard files");
             }
             repairs.insert(shard, Last { ended: Instant::now(), pause });
             unread.remove(&shard);
         }
     }
 
-    /// Has a shard's files replaced. Its replica is down meanwhile, as if its node had failed.
+    /// Replaces a shard's files. Its replica is down during the repair, as if the node had failed.
     pub(crate) async fn repair(&self, shard: ShardId) -> Repaired {
         self.check_others(shard).await?;
         let (done, repaired) = oneshot::channel();
@@ -87,8 +90,8 @@ impl Mender {
         repaired.await.unwrap_or_else(gone)
     }
 
-    /// Whether others can give new files, and can do without this replica. Without either it is better to
-    /// go on with the files that there are.
+    /// Checks that other replicas can supply new files and can operate without this one. Otherwise
+    /// it is better to keep running on the existing files.
     async fn check_others(&self, shard: ShardId) -> Repaired {
         let log = self.log.group(shard);
         let others = repair::others(&log, &self.peers);
@@ -97,7 +100,8 @@ impl Mender {
         let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| **peer);
         let up: BTreeSet<Member> = up.collect();
         let leads = self.hub.replica(shard).is_some_and(|it| it.status().role == Role::Leader);
-        // Of two voters neither can do without the other; but one that follows is of little use as it is.
+        // With two voters, neither has a quorum alone, but a damaged follower is of little use
+        // anyway.
         let all = !up.is_empty() && up.len() == others.len() && !leads;
         if all || is_quorum(&log, &up) {
             return Ok(());
@@ -105,11 +109,12 @@ impl Mender {
         let silent =
             answers.iter().filter_map(|(peer, answer)| Some((peer, answer.as_ref().err()?)));
         let silent: Vec<_> = silent.map(|(peer, error)| format!("{peer}: {error}")).collect();
-        Err(format!("the others are no quorum without this replica {silent:?}"))
+        Err(format!("the other replicas do not form a quorum without this one {silent:?}"))
     }
 }
 
-/// Whether the disk did not read a shard's files some time ago either. Notes the first time.
+/// Returns whether an earlier read error for this shard falls within the repeat window. Records the
+/// time of the first error.
 fn comes_again(first: &mut BTreeMap<ShardId, Instant>, shard: ShardId, now: Instant) -> bool {
     let known = first.entry(shard).or_insert(now);
     let since = now.saturating_duration_since(*known);

@@ -1,4 +1,4 @@
-//! One replica of a group: its parts, how it is, and reads.
+//! A single replica of a group: its components, its status and linearizable reads.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -40,7 +40,7 @@ use crate::{
 
 type Raft = openraft::Raft<Group, Machine>;
 
-/// A replica's parts.
+/// The components of a running replica.
 pub(crate) struct Replica {
     pub(crate) shard: ShardId,
     pub(crate) raft: Raft,
@@ -51,19 +51,19 @@ pub(crate) struct Replica {
     pub(super) lease: Arc<Lease>,
     pub(super) behind: Arc<Behind>,
     pub(super) votes: Arc<Votes>,
-    /// Told when all is applied that was before a leadership.
+    /// Notified once all entries from before the current term have been applied.
     pub(super) begun: Arc<Notify>,
     pub(crate) standing: Standing,
-    /// A checkpoint that is being received.
+    /// The checkpoint that is being received, if any.
     pub(crate) receiving: Receiving,
-    /// What a replica gets whose files are damaged.
+    /// The image that is being served to a replica with damaged files, if any.
     pub(crate) giving: Giving,
-    /// Before this, no vote is given, and none is asked for: see [`bound`].
+    /// Until this time the replica neither grants nor requests votes; see [`bound`].
     pub(super) bound_until: Instant,
     lease_limit: Arc<LeaseLimit>,
 }
 
-/// What a replica is made from.
+/// The dependencies from which a replica is built.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) log: GroupLog,
@@ -74,16 +74,18 @@ pub(crate) struct Parts {
     pub(crate) alarm: Alarm,
 }
 
-/// Where to read, and when a quorum last saw no other leader, where that is known.
+/// A read index, and the time at which a quorum last saw no other leader, if known.
 type Read = (Linearizer<Group>, Option<Instant>);
 
-/// Whether a leader may count on this replica that it heard of before its process was restarted. A leader
-/// that was answered reads without asking for as long as its lease runs, on the word of those who
-/// answered that they elect nobody else meanwhile. They must keep it over a restart; as it is not on
-/// disk, everybody who votes with others and has a vote on disk waits for one lease.
+/// Returns whether a leader's lease may still depend on a promise that this replica made before it
+/// restarted.
+///
+/// A leader serves reads locally during its lease, because the replicas that acknowledged it
+/// promised not to elect another. The promise must hold across a restart, but it is not stored.
+/// Every replica that has a vote on disk and is not the sole voter therefore waits for one lease
+/// period.
 fn bound(log: &GroupLog, me: u64) -> bool {
-    // A vote that was not synced is hardly ever missed by one who waits: that bug is planted without
-    // the wait.
+    // The wait would almost always mask an unsynced vote, so skip it when that bug is planted.
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::VoteNotSynced)
         || crate::planted::is(crate::planted::Planted::PromiseForgotten)
@@ -96,8 +98,10 @@ fn bound(log: &GroupLog, me: u64) -> bool {
     !(own && votes_alone(stored_membership(&state.membership), me))
 }
 
-/// Whether a replica was its group's only voter, as far as its disk knows. What is applied is on disk a while later:
-/// one that followed a single voter may vote itself by now, and one that voted alone may have voted for another.
+/// Returns whether, according to its disk, this replica was its group's only voter.
+///
+/// Applied state reaches the disk with a delay. A replica that followed a single voter may since
+/// have become a voter, and a former sole voter may have voted for another node.
 fn votes_alone(stored: Option<StoredMembership>, me: u64) -> bool {
     stored.is_some_and(|stored| stored.membership().voter_ids().eq([me]))
 }
@@ -157,13 +161,13 @@ impl Replica {
         self.peers.me()
     }
 
-    /// How the group is, as this replica sees it.
+    /// Returns the group's status as seen by this replica.
     pub(crate) fn status(&self) -> GroupStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let nobody = RaftMembership::default();
         let outside = self.standing.is_outside();
-        // Who belonged to it when this replica did, nobody needs to know.
+        // A removed replica's view of the membership is obsolete, so hide it.
         let membership = if outside { &nobody } else { metrics.membership_config.membership() };
         let voters = members(membership.voter_ids());
         let mut status = GroupStatus::outside(self.shard);
@@ -198,8 +202,8 @@ impl Replica {
         status
     }
 
-    /// Who leads. The engine goes on naming the last one that it heard of, however long ago that was; and
-    /// itself, whether a quorum hears it or not.
+    /// Returns the current leader, if there has been recent contact. The engine keeps reporting the
+    /// last leader indefinitely, and keeps reporting itself even without a quorum.
     fn leader(&self, metrics: &RaftMetrics<Group>) -> Option<Member> {
         let leader = metrics.current_leader.map(Member::from_u64)?;
         let heard = self.heard_of_quorum(metrics);
@@ -207,7 +211,7 @@ impl Replica {
         (!silent && !self.standing.is_outside()).then_some(leader)
     }
 
-    /// As the leader: when a quorum was last heard of.
+    /// Returns when a quorum last acknowledged this replica, if it is the leader.
     pub(crate) fn led_at(&self) -> Option<Instant> {
         let metrics = self.raft.metrics();
         self.heard_of_quorum(&metrics.borrow_watched())
@@ -219,13 +223,14 @@ impl Replica {
         leading.then(|| self.lease.seen_by_quorum(metrics.current_term, members)).flatten()
     }
 
-    /// Whether this replica has applied all that came before the term that it knows.
+    /// Returns whether this replica has applied all entries from before its current term.
     pub(super) fn is_complete(&self) -> bool {
         let term = self.raft.metrics().borrow_watched().current_term;
         self.log.state().applied.is_some_and(|id| id.term == term)
     }
 
-    /// Whether this replica leads and owns the shard, see [`owns_for`](Self::owns_for); and who leads else.
+    /// Returns whether this replica leads and owns the shard (see [`owns_for`](Self::owns_for)), or
+    /// else which member leads.
     pub(super) fn ownership(&self, complete: bool) -> Ownership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -247,15 +252,18 @@ impl Replica {
         }
     }
 
-    /// For how long this leader owns the shard, if it hears no more: for as long as it can count on being the
-    /// only one.
+    /// Returns how much longer this leader owns the shard without further acknowledgements, which
+    /// is as long as it is sure to be the only leader.
     ///
-    /// Before it is `complete` it owns the shard too, so that the claim goes with the first entry of the
-    /// leadership. That waits for no lease, as a quorum must take it anyway; but for the engine, which
-    /// takes nothing before it has heard of a quorum. What the link answers itself (`pipeline.rs`) counts for
-    /// that. Only where the log has fewer than eight entries from before the election, the claim waits for a
-    /// real answer: the engine's first request has the new entry as well then. And who votes alone waits for
-    /// nobody, and may go on under an epoch that it has.
+    /// The leader also owns the shard before it is `complete`, so that the claim can travel with
+    /// the first entry of its term. The claim needs no lease, because a quorum must accept it
+    /// anyway. It does wait for the engine, which accepts no writes until a quorum has acknowledged
+    /// it, and the link's synthetic responses (`pipeline.rs`) count for that.
+    ///
+    /// The claim waits for a real response only if the log has fewer than eight entries from before
+    /// the election, because the engine's first request then includes the new entry too. A sole
+    /// voter does not own the shard early: it has no one to wait for, and may continue under its
+    /// existing epoch.
     pub(super) fn owns_for(&self, metrics: &RaftMetrics<Group>, complete: bool) -> Duration {
         let members = metrics.membership_config.membership();
         if complete {
@@ -287,7 +295,7 @@ impl Replica {
                     (Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), None), None)
                 }
                 Ok(Answer::Refused(why)) => return Err(self.unavailable(&why)),
-                Ok(_) => return Err(self.unavailable("an answer to something else")),
+                Ok(_) => return Err(self.unavailable("unexpected response type")),
                 Err(error) => return Err(self.unavailable(&error.to_string())),
             }
         };
@@ -297,7 +305,7 @@ impl Replica {
                 self.lease.know(seen, doubts);
                 Ok(position_of(ready.applied().map(|id| id.index)))
             }
-            Ok(Err(_)) => Err(self.unavailable("this replica lags behind")),
+            Ok(Err(_)) => Err(self.unavailable("this replica is lagging")),
             Err(fatal) => Err(self.unavailable(&fatal.to_string())),
         }
     }
@@ -309,7 +317,8 @@ impl Replica {
             && !buggify("lease_unused")
     }
 
-    /// Where to read at the leader; an error where this replica is not, or nobody says that it still is.
+    /// Returns the read index on the leader. Fails if this replica is not the leader or cannot
+    /// confirm its leadership.
     pub(crate) async fn leader_read(&self) -> Result<Read, JournalError> {
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::StaleLeaderRead) {
@@ -318,7 +327,7 @@ impl Replica {
             let applied = Some(super::types::to_log_id(applied));
             return Ok((Linearizer::new(self.me().to_u64(), at, applied), None));
         }
-        // The lease costs nothing; asking a quorum costs a round trip.
+        // The lease is free, whereas asking a quorum costs a round trip.
         if !buggify("lease_unused")
             && let Ok(read) = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await
         {
@@ -331,11 +340,12 @@ impl Replica {
         match tokio::time::timeout(patience, self.ask_quorum()).await {
             Ok(Ok(read)) => Ok(read),
             Ok(Err(error)) => Err(self.unavailable(&error)),
-            Err(_) => Err(self.unavailable("no quorum answers")),
+            Err(_) => Err(self.unavailable("timed out waiting for a quorum")),
         }
     }
 
-    /// Where to read, once a quorum has seen requests that were sent after this was called.
+    /// Returns the read index once a quorum has acknowledged requests that were sent after this
+    /// call.
     async fn ask_quorum(&self) -> Result<Read, String> {
         let since = Instant::now();
         let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
@@ -350,11 +360,14 @@ impl Replica {
         }
     }
 
-    /// See [`Lease::seen_by_quorum`], in the term of a read and with the members of the engine's, asked
-    /// after it. A leader that is leaving has no vote, and then the only voter that stays is elected at
-    /// once, without waiting for anybody: seen in simulation as a stale read.
+    /// Calls [`Lease::seen_by_quorum`] with the read's term and the engine's membership, queried
+    /// after the read.
+    ///
+    /// A leader that is being removed is no longer a voter, so a sole remaining voter is elected
+    /// immediately, without waiting for any lease. With an outdated membership, this causes a stale
+    /// read.
     async fn seen_by_quorum(&self, read: &Linearizer<Group>) -> Option<Instant> {
-        // What a leader reads up to is always of its own term.
+        // A leader's read index is always in its own term.
         let (lease, term) = (self.lease.clone(), read.read_log_id().committed_leader_id().term);
         let look = move |state: &openraft::RaftState<Group>| {
             lease.seen_by_quorum(term, state.membership_state.effective().membership())
@@ -366,8 +379,8 @@ impl Replica {
         JournalError::Unavailable { shard: self.shard, reason: reason.to_owned() }
     }
 
-    /// Lets the engine forget entries up to `upto`, as far as no member needs them that is up; but up to `must`
-    /// whoever does.
+    /// Lets the engine purge entries up to `upto` that no live member needs, and entries up to
+    /// `must` in any case.
     pub(crate) async fn purge(&self, upto: u64, must: u64) {
         let sent_to = |member: u64| {
             let metrics = self.raft.metrics();
@@ -391,15 +404,15 @@ impl Replica {
                 _ => break,
             }
         }
-        // The engine forgets nothing after that.
+        // The engine purges nothing beyond its snapshot.
         let cut = self.raft.metrics().borrow_watched().snapshot;
-        // An error means that the engine has stopped: there is nothing to purge.
+        // An error means that the engine has stopped, so there is nothing to purge.
         let _ = self.raft.trigger().purge_log(upto).await;
         self.behind.release(cut.map_or(0, |cut| must.min(cut.index)));
     }
 }
 
-/// The last position that an entry with this index can have.
+/// Returns the last position that an entry with this index can have.
 fn position_of(index: Option<u64>) -> Position {
     index.map_or(Position::ZERO, |index| Position::new(index, u16::MAX))
 }
@@ -410,11 +423,12 @@ mod tests {
 
     use super::*;
 
-    /// Cause: a replica did not wait after a restart where its disk knew of one voter, whoever that was.
-    /// Consequence: one that had become a voter since could help to elect another leader while the first still
-    /// answered reads on its lease. Fix: only who votes alone need not wait.
+    /// Cause: a restarted replica did not wait if its disk recorded a single voter, even if that
+    /// was another node. Consequence: a replica that had since become a voter could help elect a
+    /// new leader while the old one still served reads under its lease. Fix: only the sole voter
+    /// itself skips the wait.
     #[test]
-    fn only_who_votes_alone_owes_nobody_a_promise() {
+    fn only_sole_voter_skips_restart_wait() {
         let stored = |voters: &[u64]| {
             let nodes = BTreeMap::from([(1, EmptyNode {}), (2, EmptyNode {})]);
             let voters = voters.iter().copied().collect();

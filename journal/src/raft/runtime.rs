@@ -1,6 +1,7 @@
-//! openraft's runtime: tokio's, with two exceptions that a seed needs. Random numbers come from a
-//! seeded generator, and the watch channel is our own: tokio's draws from the runtime's random
-//! numbers which waiter it wakes first.
+//! openraft's runtime: Tokio's, with two changes for deterministic simulation.
+//!
+//! Random numbers come from a seeded generator. The watch channel is our own, because Tokio's uses
+//! the runtime's random numbers to choose which waiter to wake first.
 
 use std::{
     cell::RefCell,
@@ -26,12 +27,12 @@ thread_local! {
     static RNG: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// From here on this thread's random numbers follow from `seed`.
+/// Seeds this thread's random number generator.
 pub(crate) fn seed(seed: u64) {
     RNG.set(Some(SmallRng::seed_from_u64(seed)));
 }
 
-/// The generator of the thread that asks it.
+/// A handle to the calling thread's random number generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ThreadRng;
 
@@ -39,8 +40,9 @@ fn draw<T>(draw: impl FnOnce(&mut SmallRng) -> T) -> T {
     RNG.with_borrow_mut(|rng| draw(rng.get_or_insert_with(|| SmallRng::seed_from_u64(fresh()))))
 }
 
-/// A seed for a thread that was given none: only in production, where nothing is replayed.
-#[allow(clippy::disallowed_types, reason = "never asked in a simulation, which seeds its threads")]
+/// Returns a seed for an unseeded thread. This happens only in production, where runs are not
+/// replayed.
+#[allow(clippy::disallowed_types, reason = "never called in a simulation, which seeds its threads")]
 fn fresh() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(std::thread::current().id())
@@ -62,7 +64,7 @@ impl TryRng for ThreadRng {
     }
 }
 
-/// See the module's page.
+/// The deterministic runtime; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -84,7 +86,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // Boxed, so that the runtime's part of a task is not compiled for each type of future.
+        // Box the future, so that the runtime's task code is not compiled for each future type.
         let future: BoxFuture<'static, T::Output> = Box::pin(future);
         tokio::spawn(future)
     }
@@ -131,14 +133,14 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// A watch channel that wakes its waiters in the order in which they began to wait.
+/// A watch channel that wakes its waiters in FIFO order.
 #[derive(Debug)]
 pub(crate) struct FairWatch;
 
 struct State<T> {
     value: T,
     version: u64,
-    /// By the number of the wait, so in order of time.
+    /// Sorted by wait number, and therefore by arrival.
     waiting: Vec<(u64, Waker)>,
     next_wait: u64,
 }
@@ -161,13 +163,13 @@ impl<T> Shared<T> {
 }
 
 impl<T> State<T> {
-    /// Where a wait is among those that wait, or belongs.
+    /// Returns the index of a waiter, or the index at which to insert it.
     fn place(&self, number: u64) -> Result<usize, usize> {
         self.waiting.binary_search_by_key(&number, |(number, _)| *number)
     }
 }
 
-/// The value of a watch channel, locked while it is looked at.
+/// A borrow of a watch channel's value, which holds the channel's lock.
 pub(crate) struct Ref<'a, T>(MutexGuard<'a, State<T>>);
 
 impl<T> Deref for Ref<'_, T> {
@@ -214,7 +216,7 @@ impl<T> Drop for Sender<T> {
 
 impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        // The receivers are those who hold the channel and do not send.
+        // Every reference to the channel that is not a sender is a receiver.
         if Arc::strong_count(&self.0) <= self.0.senders.load(Ordering::Acquire) {
             return Err(SendError(value));
         }
@@ -254,7 +256,7 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-/// Takes a wait back when it is given up.
+/// A guard that unregisters a waiter when its wait is cancelled.
 struct Wait<'a, T> {
     shared: &'a Shared<T>,
     number: Option<u64>,
@@ -274,7 +276,8 @@ impl<T> Drop for Wait<'_, T> {
 impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         let mut wait = Wait { shared: &self.shared, number: None };
-        // By reference: a closure that moves takes copies of its fields, and what is dropped knows no number.
+        // Capture by reference. A `move` closure would copy the fields, so the guard would not know
+        // its number when it is dropped.
         let (wait, seen) = (&mut wait, &mut self.seen);
         std::future::poll_fn(move |cx| {
             let mut state = wait.shared.lock();
@@ -315,7 +318,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes down that it was woken.
+    /// A waker that records that it was woken.
     struct Note(usize, Arc<Mutex<Vec<usize>>>);
 
     impl Wake for Note {
@@ -324,22 +327,23 @@ mod tests {
         }
     }
 
-    /// Cause: a wait that was given up stayed among those that wait, until the value changed. Consequence: where
-    /// it seldom does, each turn of a loop that also waits for something else left one more. Fix: it goes.
+    /// Cause: a cancelled wait stayed registered until the value changed. Consequence: if the value
+    /// rarely changed, each iteration of a `select!` loop leaked a waiter. Fix: cancelled waits are
+    /// unregistered.
     #[test]
-    fn who_waits_is_woken_in_the_order_of_coming() {
+    fn waiters_are_woken_in_fifo_order() {
         let (sender, receiver) = FairWatch::channel(0);
         let mut receivers = vec![receiver; 4];
         let mut waits: Vec<_> = receivers.iter_mut().map(|one| Box::pin(one.changed())).collect();
         let woken = Arc::<Mutex<Vec<usize>>>::default();
-        // Whoever asks again keeps its place.
+        // A waiter that is polled again keeps its place.
         for n in [2, 0, 3, 1, 2] {
             let waker = Waker::from(Arc::new(Note(n, woken.clone())));
             assert!(waits[n].as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         }
-        // The last one gives up.
+        // Cancel the last wait.
         waits.pop();
-        sender.send(1).expect("somebody listens");
+        sender.send(1).expect("a receiver exists");
         assert_eq!(*woken.lock().expect("lock"), [2, 0, 1]);
     }
 }

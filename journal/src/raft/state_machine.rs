@@ -1,4 +1,4 @@
-//! openraft's state machine: applying entries to the group's part of the log.
+//! openraft's state machine, which applies entries to the group's part of the log.
 
 use std::{io, sync::Arc};
 
@@ -19,16 +19,17 @@ use super::{
 };
 use crate::log::group_log::{Applier, GroupLog};
 
-/// Most entries that are applied at a time.
+/// Maximum number of entries applied at a time.
 const BATCH: usize = 64;
 
-/// Applies a group's entries.
+/// The state machine that applies a group's entries.
 pub(crate) struct Machine {
     log: GroupLog,
     applier: Applier,
-    /// The term of the last one.
+    /// The term of the last applied entry.
     term: u64,
-    /// Told when the first entry of a term is applied: then its leader has all that was before.
+    /// Notified when the first entry of a term is applied, at which point its leader has applied
+    /// all earlier entries.
     begun: Arc<Notify>,
     alarm: Alarm,
 }
@@ -42,7 +43,7 @@ impl Machine {
 fn applied(log: &GroupLog) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
     let state = log.state();
     let membership = stored_membership(&state.membership).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, "the log holds malformed members")
+        io::Error::new(io::ErrorKind::InvalidData, "the log contains a malformed membership")
     })?;
     Ok((state.applied.map(to_log_id), membership))
 }
@@ -106,13 +107,13 @@ impl RaftStateMachine<Group> for Machine {
     }
 }
 
-/// Makes checkpoints: each is cut at what is applied now, and read when it is sent.
+/// A builder of checkpoints. Each is cut at the last applied entry, and read only when it is sent.
 pub(crate) struct Builder(GroupLog);
 
 fn snapshot(log: &GroupLog) -> Result<Option<SnapshotOf<Group, Content>>, io::Error> {
     let content = Content::now(log);
     let (last_log_id, last_membership) = content.meta().ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, "the log holds malformed members")
+        io::Error::new(io::ErrorKind::InvalidData, "the log contains a malformed membership")
     })?;
     let meta = SnapshotMeta { last_log_id, last_membership };
     Ok(Some(SnapshotOf::<Group, Content> { meta, snapshot: content }))
@@ -122,6 +123,6 @@ impl RaftSnapshotBuilder<Group> for Builder {
     type SnapshotData = Content;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Group, Content>, io::Error> {
-        snapshot(&self.0)?.ok_or_else(|| io::Error::other("nothing is applied yet"))
+        snapshot(&self.0)?.ok_or_else(|| io::Error::other("no entries have been applied yet"))
     }
 }

@@ -1,4 +1,4 @@
-//! What others see of a group: how replication is set up, and how a group is.
+//! Public types for configuring replication and reporting a group's status.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,17 +10,17 @@ use crate::{
     transport::{Member, Transport},
 };
 
-/// How fast a group notices that its leader is gone.
+/// Heartbeat and election timing, which determines how quickly a group detects a failed leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// A leader is heard of this often, in milliseconds: 50 unless set.
+    /// The leader's heartbeat interval in milliseconds. Defaults to 50.
     pub heartbeat_ms: u64,
-    /// A replica that has not heard of its leader for a random time between this and
-    /// [`election_max_ms`](Self::election_max_ms) asks to be elected. 150 ms unless set; at least
-    /// three heartbeats.
+    /// The minimum election timeout. A replica starts an election after a random time between this
+    /// and [`election_max_ms`](Self::election_max_ms) without contact from its leader. Must be at
+    /// least three heartbeats. Defaults to 150 ms.
     pub election_min_ms: u64,
-    /// 300 ms unless set. It is also the leader's lease: one that has not heard of a quorum for so
-    /// long serves nothing.
+    /// The maximum election timeout, which is also the leader's lease: a leader that no quorum has
+    /// acknowledged for this long stops serving. Defaults to 300 ms.
     pub election_max_ms: u64,
 }
 
@@ -30,79 +30,83 @@ impl Default for Timing {
     }
 }
 
-/// How a journal is replicated.
+/// The replication settings of a journal.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Replication {
-    /// How the replicas talk; who this node is follows from it.
+    /// The transport between replicas, which also determines this node's identity.
     pub transport: Arc<dyn Transport>,
-    /// Heartbeats and elections.
+    /// Heartbeat and election timing.
     pub timing: Timing,
 }
 
 impl Replication {
-    /// Over this transport, with the default timing.
+    /// Creates settings with the given transport and the default timing.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         Self { transport, timing: Timing::default() }
     }
 }
 
-/// What a replica is in its group.
+/// A replica's role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// It takes writes.
+    /// The replica accepts writes.
     Leader,
-    /// It votes and follows.
+    /// The replica votes and follows the leader.
     Follower,
-    /// It asks to be elected.
+    /// The replica is requesting votes.
     Candidate,
-    /// It follows and has no vote.
+    /// The replica follows the leader but does not vote.
     Learner,
-    /// It does not belong to the group (yet).
+    /// The replica is not, or not yet, a member of the group.
     Outside,
 }
 
-/// A shard's group, as its replica on this node sees it.
+/// The status of a shard's group, as seen by this node's replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
     /// The shard.
     pub shard: ShardId,
-    /// What this node's replica is.
+    /// The role of this node's replica.
     pub role: Role,
-    /// Who leads, as far as known. A leader that has heard of no quorum for long names nobody.
+    /// The leader, if known. A leader that has long been out of contact with a quorum reports
+    /// `None`.
     pub leader: Option<Member>,
     /// The Raft term.
     pub term: Term,
-    /// The replicas that vote; while they are changed, the old ones and the new ones.
+    /// The voters. During a membership change, this includes both the old and the new ones.
     pub voters: BTreeSet<Member>,
-    /// The replicas that only follow.
+    /// The non-voting replicas.
     pub learners: BTreeSet<Member>,
-    /// Whether a change of its members is under way. Until it is complete, whatever the group decides
-    /// may take a quorum of the old voters and one of the new.
+    /// Whether a membership change is in progress. Until it completes, decisions may need quorums
+    /// of both the old and the new voters.
     pub changing: bool,
     /// The index of the last entry in this replica's log.
     pub last_index: Option<u64>,
-    /// The last entry that is applied here.
+    /// The index of the last entry applied on this node.
     pub applied_index: Option<u64>,
-    /// What stale reads on this node reflect.
+    /// The position that stale reads on this node reflect.
     pub applied: Position,
-    /// At the leader: up to where each other replica has the log.
+    /// On the leader, the last log index that each other replica has.
     pub replicated: BTreeMap<Member, Option<u64>>,
-    /// At the leader: to whom a copy of the whole shard is sent, and how many bytes of it were.
+    /// On the leader, the members that are receiving a checkpoint of the whole shard, with the
+    /// bytes sent to each.
     pub copied: BTreeMap<Member, u64>,
-    /// Members whose disks have forgotten entries that they had acknowledged. This replica has noticed it as
-    /// the leader, since it was started. They are caught up, and had better be replaced: what is acknowledged
-    /// is safe as long as the disks of a majority keep it.
+    /// Members whose disks have lost entries that they had acknowledged, as detected by this
+    /// replica while leading since it started.
+    ///
+    /// They are caught up automatically but should be replaced, because acknowledged writes are
+    /// safe only while a majority of disks keeps them.
     pub forgetful: BTreeSet<Member>,
-    /// Why the replica does not work, where it does not. One that failed is [`Role::Outside`] until it is
-    /// started anew.
+    /// The reason that the replica has failed, if it has. A failed replica is [`Role::Outside`]
+    /// until it is restarted.
     pub problem: Option<String>,
 }
 
 impl GroupStatus {
-    /// A replica that belongs to no group yet.
+    /// Returns the status of a replica that is not yet a member of a group.
     #[must_use]
     pub fn outside(shard: ShardId) -> Self {
         Self {

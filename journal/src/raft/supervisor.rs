@@ -1,5 +1,5 @@
-//! The actor above a node's replicas: starts them, starts them anew when their engine failed, and has
-//! damaged files replaced in between.
+//! The supervisor of a node's replicas. It starts them, restarts them after engine failures, and
+//! has damaged files replaced while they are stopped.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -18,29 +18,28 @@ use super::{
 };
 use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog};
 
-/// How long a replica rests before it is started anew: so long at first, and twice as long each
-/// time, up to the second.
+/// Initial and maximum delay of the exponential backoff for restarting a replica.
 const RESTART: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
-/// What the supervisor is told.
+/// A message to the supervisor.
 pub(crate) enum SupervisorMessage {
-    /// Start the replica of this shard, unless it runs.
+    /// Start this shard's replica unless it is running.
     Start(ShardId),
-    /// Replace the files of this shard, without its replica, and say how that went.
+    /// Stop this shard's replica, replace its files, and report the result.
     Repair(ShardId, oneshot::Sender<Repaired>),
-    /// That is done.
+    /// A repair has finished.
     Repaired(ShardId, Repaired),
-    /// Entries of this shard keep segments of all shards from being sealed.
+    /// This shard's entries are preventing shared segments from being sealed.
     Release(ShardId),
 }
 
-/// Whether files were replaced, or why not.
+/// The result of a repair.
 pub(crate) type Repaired = Result<(), String>;
 
 // Local only: never sent to another node.
 impl ractor::Message for SupervisorMessage {}
 
-/// What all replicas of a node are made from.
+/// The dependencies shared by all replicas of a node.
 pub(crate) struct Common {
     pub(crate) log: Arc<NodeLog>,
     pub(crate) peers: Arc<Peers>,
@@ -50,32 +49,32 @@ pub(crate) struct Common {
     pub(crate) alarm: Alarm,
 }
 
-/// See the module's page.
+/// The supervisor actor; see the module documentation.
 pub(crate) struct Supervisor;
 
-/// Which replicas run.
+/// The supervisor's record of its replicas.
 pub(crate) struct State {
     common: Arc<Common>,
-    /// Looked up, never iterated.
+    /// Used only for lookups, never iterated.
     running: HashMap<ActorId, ShardId>,
     lives: Vec<Life>,
-    /// End with the supervisor.
+    /// Running repairs, which are aborted when the supervisor stops.
     repairs: JoinSet<()>,
 }
 
-/// What there is of one shard's replica.
+/// The supervision state of one shard's replica.
 #[derive(Default)]
 struct Life {
     now: Now,
-    /// How often it failed.
+    /// Number of failures so far.
     failures: u32,
-    /// Who waits for its files to be replaced.
+    /// Callers that are waiting for its files to be replaced.
     waiting: Vec<oneshot::Sender<Repaired>>,
 }
 
 #[derive(Default)]
 enum Now {
-    /// Not started, or not yet again.
+    /// Not started, or waiting to be restarted.
     #[default]
     Down,
     Runs(ActorRef<ReplicaMessage>),
@@ -115,14 +114,14 @@ impl State {
                 life.now = Now::Runs(replica);
             }
             Err(error) => {
-                tracing::error!(%shard, %error, "a replica could not be started");
+                tracing::error!(%shard, %error, "failed to start a replica");
                 common.hub.failed(shard, error.to_string());
                 self.later(myself, shard);
             }
         }
     }
 
-    /// After a failure.
+    /// Schedules a restart after a failure, with exponential backoff.
     fn later(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
         let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
         let delay = RESTART.0 * 2u32.pow(life.failures.min(7));
@@ -130,11 +129,11 @@ impl State {
         myself.send_after(delay.min(RESTART.1), move || SupervisorMessage::Start(shard));
     }
 
-    /// Lets go of what is applied, where no engine runs that would do it: it may be down for hours.
+    /// Purges applied entries if no engine is running to do so. The replica may be down for hours.
     fn release(&self, shard: ShardId) {
         let is_down = |life: &Life| match &life.now {
             Now::Runs(_) => false,
-            // One that never failed is about to start, and others may need its entries.
+            // A replica that has never failed is about to start, and others may need its entries.
             Now::Down => life.failures > 0,
             Now::Repaired => true,
         };
@@ -146,11 +145,11 @@ impl State {
         }
     }
 
-    /// Somebody waits for new files: they come as soon as the replica is down.
+    /// Stops the replica if it is running, and starts the requested repair once it is down.
     fn repair(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
         let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
         match &life.now {
-            Now::Runs(replica) => replica.stop(Some("its files are to be replaced".into())),
+            Now::Runs(replica) => replica.stop(Some("stopped to replace its files".into())),
             Now::Repaired => {}
             Now::Down => {
                 life.now = Now::Repaired;
@@ -158,7 +157,7 @@ impl State {
                 let myself = myself.clone();
                 self.repairs.spawn(async move {
                     let repaired = repair::replace(&log, &peers).await;
-                    // The supervisor is gone only where the journal is shut down.
+                    // Sending fails only if the journal has shut down.
                     let _ = myself.cast(SupervisorMessage::Repaired(shard, repaired));
                 });
             }
@@ -174,12 +173,12 @@ impl State {
         let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
         life.now = Now::Down;
         for waiting in life.waiting.drain(..) {
-            // Who does not wait any more does not care.
+            // The caller may have stopped waiting.
             let _ = waiting.send(repaired.clone());
         }
         match repaired {
             Ok(()) => self.start(myself, shard).await,
-            // It may be such damage as a replica fails with at once.
+            // Back off, because the damage may make the replica fail immediately.
             Err(_) => self.later(myself, shard),
         }
     }
@@ -231,7 +230,7 @@ impl Actor for Supervisor {
         let (actor, why) = match event {
             SupervisionEvent::ActorFailed(actor, error) => (actor.get_id(), error.to_string()),
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
-                (actor.get_id(), reason.unwrap_or_else(|| "it was stopped".into()))
+                (actor.get_id(), reason.unwrap_or_else(|| "the replica was stopped".into()))
             }
             _ => return Ok(()),
         };
@@ -241,7 +240,7 @@ impl Actor for Supervisor {
         state.common.hub.failed(shard, why.clone());
         let open = state.common.log.check_open();
         if state.common.hub.is_closing() || open.is_err() {
-            // They hear that nothing comes any more.
+            // Dropping the senders notifies the callers that there will be no repair.
             life.waiting.clear();
         }
         let awaited = !life.waiting.is_empty();
@@ -249,11 +248,11 @@ impl Actor for Supervisor {
             _ if state.common.hub.is_closing() => {}
             Ok(()) if awaited => state.repair(&myself, shard),
             Ok(()) => {
-                tracing::error!(%shard, why, "a replica failed and is started anew");
+                tracing::error!(%shard, why, "replica failed and will be restarted");
                 state.later(&myself, shard);
             }
             Err(JournalError::Closed) => {}
-            Err(error) => tracing::error!(%shard, %error, "a replica ended with the log"),
+            Err(error) => tracing::error!(%shard, %error, "replica stopped because the log failed"),
         }
         Ok(())
     }

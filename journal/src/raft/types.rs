@@ -1,4 +1,4 @@
-//! openraft's types as we use it, and ours turned into them.
+//! openraft's type configuration, and conversions between its types and ours.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use crate::{
     transport::Member,
 };
 
-/// A journal group, as openraft's types have it.
+/// The openraft type configuration of a journal group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Group;
 
@@ -59,7 +59,7 @@ pub(crate) type RaftEntry = openraft::alias::EntryOf<Group>;
 pub(crate) type RaftMembership = Membership<u64, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Group>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Group>;
-/// Hears of the end of a proposal.
+/// A callback that receives the result of a proposal.
 pub(crate) struct Reply<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Reply<T> {
@@ -142,13 +142,13 @@ pub(crate) fn put_log_id(out: &mut Vec<u8>, id: Option<LogId>) {
 pub(crate) fn read_log_id(reader: &mut Reader<'_>) -> Option<Option<LogId>> {
     Some(match reader.varint()? {
         0 => None,
-        // No position could be made from it.
+        // The index is too large to form a position.
         next if next - 1 > Position::MAX_INDEX => return None,
         next => Some(LogId { index: next - 1, term: reader.varint()? }),
     })
 }
 
-/// Who belongs to a group, as bytes: `configs { voters }* nodes`.
+/// Encodes a group's membership as `configs { voters }* nodes`.
 pub(crate) fn encode_membership(members: &RaftMembership) -> Bytes {
     let mut out = Vec::new();
     put_varint(&mut out, members.get_joint_config().len() as u64);
@@ -193,7 +193,8 @@ pub(crate) fn members(ids: impl IntoIterator<Item = u64>) -> BTreeSet<Member> {
     ids.into_iter().map(Member::from_u64).collect()
 }
 
-/// How openraft is set up; with `elect` it may stand for election from the start.
+/// Returns the openraft configuration. If `elect` is set, the replica may start elections
+/// immediately.
 pub(crate) fn raft_config(
     timing: super::Timing,
     elect: bool,
@@ -203,24 +204,26 @@ pub(crate) fn raft_config(
         heartbeat_interval: timing.heartbeat_ms,
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
-        // Entries hold up to 256 KiB: more of them a message would hold up what follows.
+        // Entries hold up to 256 KiB, so more of them per message would delay later messages.
         max_payload_entries: 8,
-        // Checkpoints are made when the log asks to be purged, not by count.
+        // Checkpoints are created when the log requests a purge, not by entry count.
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        // Nor are entries purged by count: the engine would set its mind on what was applied last, of
-        // which under load a follower always lacks something, and purge nothing at all.
+        // Entries are not purged by count either. The engine would target the last applied entry,
+        // which under load some follower always lacks, and would never purge anything.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
         install_snapshot_timeout: 3_600_000,
-        // Times of entries. This build of the engine takes none, and keeps 144 KiB for them otherwise.
+        // Per-entry timing data. This build of the engine records none, but would otherwise reserve
+        // 144 KiB for it.
         log_stage_capacity: Some(1),
         enable_pre_vote: Some(true),
         enable_elect: elect,
-        // A leader that restarts must be elected anew: entries that it sent before its own fsync may
-        // have been committed by others, and it would write other ones under the same term.
+        // A restarted leader must be re-elected. Entries that it sent before its own fsync may have
+        // been committed by others, and it would write different ones in the same term.
         enable_leader_restore: Some(leader_restore()),
-        // A follower that lacks what it has acknowledged (see `behind.rs`) is caught up from where it is.
-        // Otherwise it would be sent what follows again and again, or the engine would panic.
+        // A follower that has lost acknowledged entries (see `behind.rs`) is caught up from its
+        // current position. Otherwise the later entries would be resent indefinitely, or the engine
+        // would panic.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     };

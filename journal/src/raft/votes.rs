@@ -1,10 +1,11 @@
-//! Votes that a replica was given, also those that it has not asked for yet.
+//! The votes that a replica has been granted, including those that it has not yet requested.
 //!
-//! A leader that hands over votes for the next one while its order is on the way (`members.rs`). That one
-//! counts the vote when it stands, and need not ask.
+//! During a leadership transfer, the old leader votes for its successor while the transfer request
+//! is in flight (`members.rs`). The successor counts that vote when it starts its election, without
+//! having to request it.
 //!
-//! And whoever votes says which entry is its last. So a new leader knows where the entries begin that it
-//! sends.
+//! Each vote also includes the voter's last entry, so a new leader knows where to start
+//! replicating.
 
 use std::{
     collections::BTreeMap,
@@ -17,10 +18,10 @@ use tokio::sync::Notify;
 use super::types::{Group, RaftLogId};
 use crate::{transport::Member, wait::until};
 
-/// Those of one replica.
+/// The votes granted to one replica.
 #[derive(Default)]
 pub(crate) struct Votes {
-    /// The last one of each voter.
+    /// The latest vote from each voter.
     given: Mutex<BTreeMap<Member, VoteResponse<Group>>>,
     came: Notify,
 }
@@ -30,7 +31,7 @@ impl Votes {
         self.given.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A voter has answered, or speaks unasked.
+    /// Records a vote response, solicited or not.
     pub(crate) fn note(&self, by: Member, answer: &VoteResponse<Group>) {
         if answer.vote_granted {
             self.lock().insert(by, answer.clone());
@@ -38,8 +39,8 @@ impl Votes {
         }
     }
 
-    /// Waits until a voter has given what this request asks for. It gives that to nobody who lacks entries
-    /// that it has.
+    /// Waits until a voter has granted the vote that `request` asks for. The vote counts only if
+    /// the candidate's log is at least as up to date as the voter's.
     pub(crate) async fn unasked(
         &self,
         by: Member,
@@ -51,7 +52,8 @@ impl Votes {
         until(&self.came, || self.lock().get(&by).filter(fits).cloned()).await
     }
 
-    /// The last entry that a voter had when it gave its vote for this term. It is on disk there.
+    /// Returns the last entry that a voter had when it voted in `term`. That entry is durable on
+    /// the voter.
     pub(crate) fn last(&self, by: Member, term: u64) -> Option<RaftLogId> {
         let given = self.lock();
         given.get(&by).filter(|answer| answer.vote.leader_id.term == term)?.last_log_id
@@ -69,7 +71,7 @@ mod tests {
     };
 
     #[test]
-    fn a_vote_counts_for_whom_it_was_given_and_for_a_log_as_long() {
+    fn vote_counts_only_for_its_candidate_with_up_to_date_log() {
         let (votes, by) = (Votes::default(), Member::new(2, 1));
         let last = |index| Some(to_log_id(LogId { term: 1, index }));
         let counts = |term, index| {
@@ -77,7 +79,7 @@ mod tests {
             votes.unasked(by, &request).now_or_never().is_some()
         };
         votes.note(by, &VoteResponse::new(RaftVote::new(2, 7), last(5), false));
-        assert!(!counts(2, 5), "it was refused");
+        assert!(!counts(2, 5), "the vote was not granted");
         votes.note(by, &VoteResponse::new(RaftVote::new(2, 7), last(5), true));
         assert!(counts(2, 5) && counts(2, 6));
         assert!(!counts(2, 4), "an entry is missing");

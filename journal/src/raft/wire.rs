@@ -1,12 +1,12 @@
-//! Messages between the replicas of a group, as bytes.
+//! The wire encoding of messages between the replicas of a group.
 //!
 //! ```text
 //! frame  = version kind shard:u16 id:u64 body
 //! append = seq vote prev commit entry_count { index term kind [len bytes] }*
 //! ```
-//! Numbers are LEB128 varints where no width is given, fixed ones are little-endian. `id` is the
-//! stream of an append and its reply, the call of a call and its answer: chosen by who asks. An answer
-//! that nobody has asked for yet has 0.
+//! Numbers without a stated width are LEB128 varints, and fixed-width numbers are little-endian.
+//! The requester chooses `id`, which identifies the stream of an append and its response, or
+//! matches a call to its response. An unsolicited response has id 0.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{
@@ -27,28 +27,28 @@ use crate::{
     transport::Class,
 };
 
-/// The version of these messages. Nodes of other versions are refused where links are made; this
-/// one guards against what gets past that.
+/// The protocol version. Nodes with other versions are rejected when a link is established; this
+/// check catches any that get past that.
 pub(crate) const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 12;
-/// The `id` of an answer that nobody has asked for yet. Calls and streams have others.
+/// The `id` of an unsolicited response. Calls and streams never use it.
 pub(crate) const UNASKED: u64 = 0;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// Entries of a leader's stream.
+    /// An append request in a leader's stream.
     Append = 1,
-    /// What became of them.
+    /// The response to an append request.
     Appended = 2,
-    /// A question of another kind.
+    /// Any other request.
     Call = 3,
-    /// Its answer.
+    /// The response to a call.
     Answer = 4,
 }
 
-/// The fixed part of a frame.
+/// The fixed-size header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub kind: Kind,
@@ -56,7 +56,7 @@ pub(crate) struct Header {
     pub id: u64,
 }
 
-/// A frame that has its header and still lacks its body.
+/// Returns a buffer that contains a frame's header, ready for the body to be appended.
 pub(crate) fn begin(header: Header, capacity: usize) -> BytesMut {
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + capacity);
     frame.put_u8(VERSION);
@@ -66,14 +66,14 @@ pub(crate) fn begin(header: Header, capacity: usize) -> BytesMut {
     frame
 }
 
-/// Why bytes are no message.
+/// The reason that a frame could not be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Malformed {
     Version(u8),
     Frame,
 }
 
-/// A frame's header and body.
+/// Splits a frame into its header and body.
 pub(crate) fn parse(frame: Bytes) -> Result<(Header, Bytes), Malformed> {
     if frame.len() < HEADER_BYTES {
         return Err(Malformed::Frame);
@@ -92,7 +92,7 @@ pub(crate) fn parse(frame: Bytes) -> Result<(Header, Bytes), Malformed> {
     Ok((header, frame.slice(HEADER_BYTES..)))
 }
 
-/// Entries, on their way to a follower.
+/// Encodes an append request to a follower.
 pub(crate) fn encode_append(
     header: Header,
     seq: u64,
@@ -132,7 +132,7 @@ pub(crate) fn encode_append(
     frame.freeze()
 }
 
-/// Entries from a leader, with their place in its stream.
+/// Decodes an append request and its sequence number in the leader's stream.
 pub(crate) fn decode_append(
     shard: ShardId,
     body: &Bytes,
@@ -158,7 +158,8 @@ pub(crate) fn decode_append(
     (reader.remaining() == 0).then_some((seq, request))
 }
 
-/// What became of entries. `None`: the follower cannot take them now (a full disk, a busy log).
+/// The result of an append request. `None` means that the follower cannot accept entries now,
+/// because its disk is full or its log is busy.
 pub(crate) type AppendResult = Option<Result<Option<RaftLogId>, StreamAppendError<Group>>>;
 
 pub(crate) fn encode_appended(header: Header, seq: u64, result: &AppendResult) -> Bytes {
@@ -201,7 +202,7 @@ pub(crate) fn finish(header: Header, body: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// Where a shard's image is cut, and what holds there.
+/// The entry at which a shard's image is cut, with the epoch and membership at that point.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupCut {
     pub(crate) at: LogId,
@@ -224,54 +225,56 @@ fn read_cut(reader: &mut Reader<'_>, body: &Bytes) -> Option<GroupCut> {
     Some(GroupCut { at, epoch, members: id.map(|id| (id, bytes)) })
 }
 
-/// What a replica asks another, beside taking entries.
+/// A request between replicas, other than an append.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
     Vote(VoteRequest<Group>),
     PreVote(VoteRequest<Group>),
-    /// The leader hands over: its vote, to whom, and what that one must have first.
+    /// A leadership transfer: the leader's vote, the target, and the entry that the target must
+    /// have first.
     Transfer {
         from: super::types::RaftVote,
         to: u64,
         last: Option<RaftLogId>,
     },
-    /// Up to where must a read on a follower wait to be linearizable?
+    /// Asks for the index that a follower must apply before a read is linearizable.
     ReadIndex,
-    /// A checkpoint begins.
+    /// Starts or resumes a checkpoint transfer.
     CheckpointBegin {
         vote: super::types::RaftVote,
         cut: GroupCut,
     },
-    /// A piece of the checkpoint that is cut there.
+    /// A chunk of the checkpoint that is cut at `at`.
     CheckpointChunk {
         at: LogId,
         bytes: Bytes,
     },
-    /// That was all of it.
+    /// Ends a checkpoint transfer.
     CheckpointEnd {
         vote: super::types::RaftVote,
         at: LogId,
     },
-    /// A replica whose files are damaged wants its shard's content: where is it cut now?
+    /// Asks for the current cut of the shard, to repair the requester's damaged files.
     RepairBegin,
-    /// The next piece after this cursor of the content that is cut there.
+    /// Asks for the chunk after `cursor` of the image that is cut at `at`.
     RepairChunk {
         at: LogId,
         epoch: u64,
         cursor: Bytes,
     },
-    /// Who belongs to the group, as far as is known there?
+    /// Asks for the group's membership as far as the receiver knows it.
     Members,
 }
 
 impl Call {
-    /// Whether a body is that of [`Call::Members`], which a node without a replica has no answer to.
+    /// Returns whether a body encodes [`Call::Members`], which a node without a replica must
+    /// reject.
     pub(crate) fn is_members(body: &[u8]) -> bool {
         body == [9]
     }
 
-    /// The class of it and its answer. Nobody serves the shard during a hand-over: that takes the lane of the
-    /// entries, which is the shortest way between two nodes.
+    /// Returns the priority of the call and its response. The shard is unavailable during a
+    /// leadership transfer, so those messages use the data lane, which has the lowest latency.
     pub(crate) fn class(&self) -> Class {
         match self {
             Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Class::Bulk,
@@ -370,25 +373,25 @@ fn read_vote_request(reader: &mut Reader<'_>) -> Option<VoteRequest<Group>> {
     Some(request)
 }
 
-/// What a replica answers.
+/// The response to a call.
 #[derive(Debug, Clone)]
 pub(crate) enum Answer {
     Vote(VoteResponse<Group>),
-    /// Done, or seen.
+    /// The request was handled or noted.
     Done,
-    /// Read up to this entry.
+    /// The entry up to which a read must wait.
     ReadIndex(Option<RaftLogId>),
-    /// The checkpoint goes on after this.
+    /// The cursor from which the checkpoint continues.
     Cursor(Bytes),
-    /// The checkpoint was taken, or is refused because of this vote.
+    /// The checkpoint was accepted, or was rejected because of this vote.
     Installed(super::types::RaftVote),
-    /// For a repair: where the shard's content is cut.
+    /// The cut of the shard's image for a repair.
     Cut(GroupCut),
-    /// A piece for a repair, none at the end.
+    /// A chunk for a repair, or `None` at the end.
     Chunk(Option<Bytes>),
-    /// It cannot be done (now): why.
+    /// The request was rejected, possibly temporarily, for the given reason.
     Refused(String),
-    /// Up to here the log is committed, and so these belong to the group.
+    /// The responder's commit point and the membership as of that entry.
     Members {
         committed: LogId,
         members: Bytes,
@@ -473,10 +476,10 @@ mod tests {
     use super::*;
     use crate::id::Position;
 
-    /// Cause: an entry's index was taken as it came. Consequence: above 2^48 it gave another entry's
-    /// positions in the log. Fix: such a message is malformed.
+    /// Cause: an entry's index was not validated. Consequence: an index above 2^48 aliased another
+    /// entry's positions in the log. Fix: such a message is malformed.
     #[test]
-    fn an_index_that_has_no_positions_is_refused() {
+    fn index_beyond_position_range_is_rejected() {
         let read = |index| {
             let mut body = vec![8, 3, 7, 1, 0, 0, 1];
             put_varint(&mut body, index);
@@ -487,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn who_belongs_to_a_group_is_golden() {
+    fn membership_messages_match_golden_bytes() {
         assert_eq!(Call::Members.encode(), [9]);
         assert!(matches!(Call::decode(&Bytes::from_static(&[9])), Some(Call::Members)));
         assert!(Call::is_members(&[9]) && !Call::is_members(&Call::ReadIndex.encode()));
@@ -499,7 +502,7 @@ mod tests {
         let Some(Answer::Members { committed: at, members }) =
             Answer::decode(&Bytes::copy_from_slice(&bytes))
         else {
-            panic!("it does not come back");
+            panic!("the response did not round-trip");
         };
         assert_eq!((at, &members[..]), (committed, &[1, 1, 7, 1, 7][..]));
     }

@@ -1,6 +1,6 @@
-//! The suite that every implementation of the [`Transport`] port passes.
+//! Contract tests that every [`Transport`] implementation must pass.
 //!
-//! A test file implements [`Provider`] and makes one test of each case:
+//! A test file implements [`Provider`] and generates one test per case:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -30,8 +30,8 @@
 //! # fn main() {}
 //! ```
 //!
-//! A case panics where the implementation breaks a promise. Cases wait for events, never for time;
-//! one that waits for ever is ended after [`GIVE_UP_AFTER`].
+//! A case panics if the implementation violates the contract. Cases wait for events rather than for
+//! fixed times. A case that hangs fails after [`GIVE_UP_AFTER`].
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -42,40 +42,42 @@ mod kit;
 
 pub use cases::*;
 
-/// How long a case may take before it counts as hanging, on tokio's clock.
+/// Timeout for one case, measured on Tokio's clock.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
 
-/// Makes the nodes that the suite connects. Each case has a provider of its own.
+/// Creates the nodes that the suite connects. Each case gets its own provider.
 ///
-/// Control frames of up to 1 KiB, and at least 64 KiB of them, must be able to be under way; of Data
-/// and Bulk, at least 1 MiB and at most 256 MiB.
+/// The transport must accept Control frames of up to 1 KiB and allow at least 64 KiB of them in
+/// flight. For Data and Bulk, the in-flight limit must be between 1 MiB and 256 MiB.
 pub trait Provider: Send + Sync {
-    /// Starts the node `node.1`, the first time or after [`stop`](Self::stop).
+    /// Starts member `node.1`, either for the first time or after [`stop`](Self::stop).
     fn start(&self, node: u32) -> impl Future<Output = Arc<dyn Transport>> + Send;
 
-    /// Ends a node as if its process ended. Its address stays.
+    /// Stops a node as if its process exited. The node keeps its address.
     fn stop(&self, node: u32) -> impl Future<Output = ()> + Send;
 
-    /// The address to reach a node that was started at some time.
+    /// Returns the address of a node that has been started at least once.
     fn address(&self, node: u32) -> String;
 
-    /// Makes a node read nothing that comes from whoever reached it by [`address`](Self::address), or
-    /// read again. The session must outlast the time in which it reads nothing.
+    /// Pauses or resumes a node's reading from peers that connected to its
+    /// [`address`](Self::address). Sessions must survive the pause.
     fn hold(&self, node: u32, held: bool);
 }
 
-/// Runs a case, and panics where it hangs.
+/// Runs a case with a timeout.
 ///
 /// # Panics
-/// After [`GIVE_UP_AFTER`].
+///
+/// Panics if the case has not finished after [`GIVE_UP_AFTER`].
 pub async fn guard(name: &str, case: impl Future<Output = ()>) {
     let in_time = tokio::time::timeout(GIVE_UP_AFTER, case).await;
-    assert!(in_time.is_ok(), "{name} waits for something that does not come");
+    assert!(in_time.is_ok(), "{name} timed out");
 }
 
-/// Makes one test of each case of the [suite](crate::transport::contract), in the module where it
-/// stands. The argument makes a [`Provider`](crate::transport::contract::Provider); it is evaluated
-/// once for each test. Attributes before it take the place of `#[tokio::test]`.
+/// Generates one test per case of the [suite](crate::transport::contract) in the current module.
+///
+/// The argument is an expression that creates a [`Provider`](crate::transport::contract::Provider)
+/// and is evaluated once per test. Attributes before it replace `#[tokio::test]`.
 #[macro_export]
 macro_rules! transport_contract {
     ($(#[$attribute:meta])+ $provider:expr) => {

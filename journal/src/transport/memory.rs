@@ -1,7 +1,8 @@
-//! The port in memory: nodes of one process, for tests.
+//! An in-memory transport that connects nodes within one process, for tests.
 //!
-//! Nothing is lost while a session lasts, and nothing is delayed beyond the runtime's own turns. Each
-//! node has one task that hands out what arrives: first who came and went, then Control, Data, Bulk.
+//! No frame is lost while a session lasts, and the only delay is task scheduling. Each node has one
+//! task that delivers events in priority order: session changes, then Control, Data and Bulk
+//! frames.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,16 +17,16 @@ use tokio::sync::Notify;
 
 use super::{Channel, Class, Event, Member, Receiver, SendError, Transport};
 
-/// Bytes of one class that may be under way to a peer. One frame alone may be longer.
+/// Maximum bytes in flight to a peer, per class. A single frame may exceed it.
 const WINDOW: usize = 4 << 20;
-/// The longest frame.
+/// Maximum frame size.
 const MAX_FRAME: usize = 64 << 20;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A network in memory. Cheap to clone; all clones are the same network.
+/// An in-memory network. Clones are cheap and share the same network.
 #[derive(Clone, Default)]
 pub struct MemoryNetwork(Arc<Net>);
 
@@ -37,11 +38,11 @@ struct Net {
 
 #[derive(Default)]
 struct World {
-    /// Who is at an address.
+    /// Nodes by address.
     nodes: BTreeMap<String, Arc<Node>>,
-    /// Who wants a link with whom: the member, and the address.
+    /// Requested links: the requesting member and the target address.
     wishes: BTreeSet<(Member, String)>,
-    /// Who does not reach whom.
+    /// Pairs of members whose link is cut.
     cut: BTreeSet<(Member, Member)>,
 }
 
@@ -54,7 +55,7 @@ struct Node {
 #[derive(Default)]
 struct Inbox {
     stopped: bool,
-    /// Frames wait.
+    /// Whether frame delivery is paused.
     held: bool,
     receivers: BTreeMap<u8, Arc<dyn Receiver>>,
     sessions: BTreeMap<Member, Session>,
@@ -64,19 +65,19 @@ struct Inbox {
 
 struct Session {
     number: u64,
-    /// Whether its beginning was announced.
+    /// Whether the `Up` event has been delivered.
     up: bool,
     peer: Weak<Node>,
-    /// Whose wish it was, and for which address.
+    /// The address that this node requested, if it initiated the session.
     wish: Option<String>,
-    /// Bytes on their way to the peer.
+    /// Bytes in flight to the peer, per class.
     under_way: Arc<[AtomicU64; 3]>,
 }
 
 enum News {
     Up(Member, u64),
     Down(Member, u64),
-    /// To a new receiver only.
+    /// An `Up` event for a newly registered receiver only.
     Announce(u8, Member, u64),
 }
 
@@ -89,13 +90,13 @@ struct Arrived {
 }
 
 impl MemoryNetwork {
-    /// A network without nodes.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Starts a node at an address, in place of the one that is there. Needs a tokio runtime.
+    /// Starts a node at an address, replacing any node already there. Requires a Tokio runtime.
     #[must_use]
     pub fn start(&self, me: Member, address: &str) -> Arc<MemoryTransport> {
         self.stop(address);
@@ -106,7 +107,7 @@ impl MemoryNetwork {
         Arc::new(MemoryTransport { net: self.0.clone(), node })
     }
 
-    /// Ends the node at an address, as if its process died.
+    /// Stops the node at an address as if its process died.
     pub fn stop(&self, address: &str) {
         let mut world = lock(&self.0.world);
         let Some(node) = world.nodes.remove(address) else { return };
@@ -119,13 +120,13 @@ impl MemoryNetwork {
         node.arrived.notify_one();
     }
 
-    /// Whether a node runs.
+    /// Returns whether a node is running.
     #[must_use]
     pub fn is_up(&self, member: Member) -> bool {
         lock(&self.0.world).nodes.values().any(|node| node.me == member)
     }
 
-    /// Two nodes do not reach each other any more, until [`mend`](Self::mend).
+    /// Cuts the link between two nodes until [`mend`](Self::mend) is called.
     pub fn cut(&self, one: Member, other: Member) {
         let mut world = lock(&self.0.world);
         world.cut.extend([(one, other), (other, one)]);
@@ -134,18 +135,18 @@ impl MemoryNetwork {
         }
     }
 
-    /// All nodes reach each other again.
+    /// Restores all cut links.
     pub fn mend(&self) {
         lock(&self.0.world).cut.clear();
         self.0.connect_all();
     }
 
-    /// Makes frames to the node at an address wait, until [`release`](Self::release).
+    /// Holds back frames to the node at an address until [`release`](Self::release) is called.
     pub fn hold(&self, address: &str) {
         self.set_held(address, true);
     }
 
-    /// Lets frames through again.
+    /// Resumes frame delivery to the node at an address.
     pub fn release(&self, address: &str) {
         self.set_held(address, false);
     }
@@ -159,7 +160,7 @@ impl MemoryNetwork {
 }
 
 impl Net {
-    /// Begins every session that somebody wishes for and that is not there.
+    /// Starts every requested session that does not exist yet.
     fn connect_all(&self) {
         let world = lock(&self.world);
         for (member, address) in &world.wishes {
@@ -188,7 +189,7 @@ impl Node {
         self.arrived.notify_one();
     }
 
-    /// Ends the session with a peer, on both sides. What is under way is lost.
+    /// Ends the session with a peer on both sides. Frames in flight are lost.
     fn end(&self, peer: Member) {
         let other = self.forget(peer).and_then(|session| session.peer.upgrade());
         if let Some(other) = other {
@@ -212,7 +213,7 @@ impl Node {
         Some(session)
     }
 
-    /// What is to be handed out next, and to whom.
+    /// Returns the next event to deliver and its receivers.
     fn next(&self) -> Option<Due> {
         let mut inbox = lock(&self.inbox);
         if let Some(news) = inbox.news.pop_front() {
@@ -245,10 +246,10 @@ impl Node {
     }
 }
 
-/// An event, to whom it goes, and what it held under way.
+/// An event's receivers, the event, and the guard for its in-flight bytes.
 type Due = (Vec<Arc<dyn Receiver>>, Event, Option<Spent>);
 
-/// Bytes that are under way until this is dropped.
+/// A guard that counts bytes as in flight until it is dropped.
 struct Spent {
     under_way: Arc<[AtomicU64; 3]>,
     class: usize,
@@ -277,7 +278,7 @@ async fn hand_out(node: Arc<Node>) {
     }
 }
 
-/// A node's transport in memory.
+/// The in-memory transport of one node.
 pub struct MemoryTransport {
     net: Arc<Net>,
     node: Arc<Node>,
@@ -335,7 +336,7 @@ impl Transport for MemoryTransport {
             .filter(|(_, session)| session.up)
             .map(|(peer, session)| News::Announce(channel as u8, *peer, session.number))
             .collect();
-        // Before the end of a session that is about to be announced.
+        // Announce the sessions ahead of any pending event that ends one.
         for news in up.into_iter().rev() {
             inbox.news.push_front(news);
         }
@@ -358,7 +359,7 @@ impl Transport for MemoryTransport {
         drop(world);
         if let Some(peer) = peer {
             self.node.end(peer);
-            // The peer may wish for a link itself.
+            // The peer may have requested a link itself.
             self.net.connect_all();
         }
     }

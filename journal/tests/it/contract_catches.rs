@@ -1,7 +1,7 @@
-//! The contract suite can fail: each way of breaking the port here is caught by the case meant for
-//! it, and the unbroken journal passes all cases, those of restarts included.
+//! Mutation tests for the journal contract suite: each injected bug is caught by the case meant for
+//! it, and the correct journal passes all cases, including those with restarts.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
     collections::BTreeMap,
@@ -24,10 +24,10 @@ use futures_util::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// A way of breaking the port.
+/// A violation of the journal contract.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// None: the journal as it is.
+    /// The correct journal.
     None,
     AcceptsWrongSeq,
     AppendIgnoresEpoch,
@@ -77,7 +77,7 @@ enum Bug {
     TogetherIsOnlyOrdered,
 }
 
-/// What is kept over reopening.
+/// State that survives reopening.
 struct Store {
     journal: Arc<MemoryJournal>,
     bug: Bug,
@@ -86,7 +86,7 @@ struct Store {
     terms: Mutex<BTreeMap<u16, Term>>,
 }
 
-/// One opening of the store.
+/// The store from one open to the next shutdown.
 struct Session {
     store: Arc<Store>,
     closed: Arc<(AtomicBool, Notify)>,
@@ -211,7 +211,7 @@ impl Session {
         }
     }
 
-    /// Loses or adds records on the way out.
+    /// Returns a function that drops or alters records as they are read.
     fn break_records(&self) -> impl Fn(Vec<EventRecord>) -> Vec<EventRecord> + Send + use<> {
         let store = self.store.clone();
         move |mut records| {
@@ -240,7 +240,7 @@ impl Session {
     }
 }
 
-/// Commits what is held and completes it backwards.
+/// Commits the held batches and runs their callbacks in reverse order.
 fn finish_held(journal: &MemoryJournal, held: &Mutex<Vec<(AppendBatch, AppendDone)>>) {
     let batches = std::mem::take(&mut *held.lock().unwrap());
     let results = Arc::new(Mutex::new(Vec::new()));
@@ -256,8 +256,8 @@ fn finish_held(journal: &MemoryJournal, held: &Mutex<Vec<(AppendBatch, AppendDon
     }
 }
 
-/// What a future of the journal in memory gives: it is there at once, unless tokio makes the task
-/// pause, which must not be here.
+/// Returns the output of an in-memory journal future. Such a future is always ready unless Tokio's
+/// cooperative scheduling forces a yield, which is disabled here.
 fn now<T>(future: BoxFuture<'static, T>) -> T {
     tokio::task::unconstrained(future).now_or_never().unwrap()
 }
@@ -288,7 +288,8 @@ impl Journal for Session {
         if self.is_closed() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
-        // Claims and deletes of the journal below are there at once only where nothing is held.
+        // Claims and deletes on the inner journal complete immediately only if commits are not
+        // held.
         self.store.journal.release();
         let claimed = now(self.store.journal.claim(shard));
         let term = match claimed {
@@ -332,7 +333,7 @@ impl Journal for Session {
                 journal.submit(
                     batch,
                     Box::new(move |result| {
-                        // Heard only where it is refused at once.
+                        // This result is only read if the batch is rejected immediately.
                         let _ = tx.send(result);
                     }),
                 );
@@ -387,7 +388,7 @@ impl Journal for Session {
         let journal = &self.store.journal;
         match self.store.bug {
             Bug::TogetherWritesWhatFits => {
-                // All that are refused are left out, and the others are written.
+                // Skip the batches that would be rejected and write the others.
                 let fits = |batch: &AppendBatch| {
                     batch.expected_seq == self.head_now(&batch.entity).last_seq
                         && batch.epoch >= self.term_now(batch.entity.shard(self.shards()))
@@ -446,7 +447,7 @@ impl Journal for Session {
         let head = self.head_now(&entity);
         let chunks = map(self.store.journal.replay(&entity, range), self.break_records());
         if undelete && head.deleted_to > Seq::ZERO && range.max > 0 {
-            // A deleted event comes back as one of the others' copies with its number.
+            // Resurrect a deleted event as a fake record with its sequence number.
             let ghost = EventRecord {
                 entity: entity.clone(),
                 seq: head.deleted_to,
@@ -572,7 +573,7 @@ impl Journal for Session {
     }
 }
 
-/// The cases that fail for a bug. Time is paused, so that a case that hangs gives up at once.
+/// Returns the cases that fail for a bug. Time is paused, so a hanging case times out immediately.
 async fn caught(bug: Bug) -> Vec<&'static str> {
     let mut caught = Vec::new();
     for case in cases::<Broken>() {
@@ -601,7 +602,7 @@ macro_rules! catches {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_unbroken_journal_passes() {
+async fn correct_journal_passes() {
     assert_eq!(caught(Bug::None).await, [""; 0]);
 }
 

@@ -1,4 +1,4 @@
-//! The contract suite on the journal in files.
+//! Runs the contract suite against the file-based journal.
 
 use std::sync::{
     Arc,
@@ -8,7 +8,7 @@ use std::sync::{
 use duractor_journal::{Env, Journal, Limits, LogConfig, LogJournal, contract::Provider};
 use tempfile::TempDir;
 
-/// Opens logs in one folder; `reopen` closes in good order first.
+/// Opens logs in one directory. `reopen` shuts the log down gracefully first.
 struct Log {
     dir: TempDir,
     small: bool,
@@ -18,7 +18,7 @@ struct Log {
 
 impl Log {
     fn new(small: bool) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         Self { dir, small, opened: AtomicUsize::new(0), current: std::sync::Mutex::new(None) }
     }
 
@@ -63,7 +63,7 @@ mod large_segments {
     duractor_journal::journal_contract!(super::Log::new(false));
 }
 
-/// Segments so small that every case seals and merges.
+/// Uses segments small enough that every case seals and merges.
 mod small_segments {
     duractor_journal::journal_contract!(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

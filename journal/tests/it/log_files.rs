@@ -1,4 +1,4 @@
-//! The log's files: golden bytes, damage, torn tails, the lock.
+//! Tests of the log's files: golden bytes, corruption, torn tails and the directory lock.
 
 use std::{
     fs, io,
@@ -21,11 +21,11 @@ use futures_util::StreamExt;
 
 const HEADER: usize = 64;
 const FRAME_HEADER: usize = 32;
-/// Where a frame says what it is, and what a batch of events says.
+/// Offset of the kind byte in a frame, and its value for an event batch.
 const KIND: usize = 12;
 const BATCH: u8 = 1;
 
-/// Counts, so that files come out the same each time.
+/// A counter used as entropy, so that the files are reproducible.
 struct Counter(AtomicU64);
 
 impl Entropy for Counter {
@@ -34,7 +34,7 @@ impl Entropy for Counter {
     }
 }
 
-/// The operating system's files, but every third read from memory finds that it would wait.
+/// The real file system, except that every third cached read reports a cache miss.
 struct Forgetful(StdDisk);
 
 struct ForgetfulFile(Arc<dyn DiskFile>, AtomicU64);
@@ -100,12 +100,12 @@ impl DiskFile for ForgetfulFile {
     }
 }
 
-/// Cause: a replay that met data outside of memory went back to where it began, and forgot where
-/// the entity's events end. Consequence: it read to the end and then missed events. Fix: what was
-/// found out about the files is kept.
+/// Cause: a replay that hit a cache miss restarted from the beginning and forgot where the entity's
+/// events end. Consequence: it read to the end and then missed events. Fix: the replay keeps what
+/// it has learned about the files.
 #[tokio::test]
-async fn a_replay_goes_on_where_memory_ends() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn replay_continues_after_cache_miss() {
+    let dir = tempfile::tempdir().expect("a directory");
     let env = Env { disk: Arc::new(Forgetful(StdDisk)), ..env() };
     let journal = LogJournal::open(config(dir.path()), env).await.expect("the log opens");
     claim_all(&journal).await;
@@ -183,8 +183,9 @@ async fn probe(dir: &Path) -> Probe {
     Probe::open(config(dir), env()).await.expect("the log opens")
 }
 
-/// Members, a vote, claims, appends to two entities, a deletion, and a sealed file. One at a time, without
-/// Raft: what shares a group commit would depend on how fast it is.
+/// Writes memberships, votes, claims, appends to two entities, a deletion and a sealed file. The
+/// writes are sequential and bypass Raft, because group commit boundaries would otherwise depend on
+/// timing.
 async fn write_sample(dir: &Path) {
     let log = probe(dir).await;
     for shard in (0..2).map(ShardId) {
@@ -213,15 +214,15 @@ fn segment(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016}.log"))
 }
 
-/// What these files hold is on users' disks: a difference means that a log of theirs may not open.
-/// A new format gets a new version and a folder of its own beside this one, which must go on
-/// opening. `DURACTOR_WRITE_GOLDEN=1` writes the files.
+/// Users have this format on disk, so a difference means that their logs may not open. A new format
+/// gets a new version and its own directory next to this one, which must remain readable. Set
+/// `DURACTOR_WRITE_GOLDEN=1` to write the files.
 #[tokio::test]
-async fn the_files_are_golden() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn files_match_golden_bytes() {
+    let dir = tempfile::tempdir().expect("a directory");
     write_sample(dir.path()).await;
     let mut names: Vec<_> = fs::read_dir(dir.path())
-        .expect("a folder")
+        .expect("a directory")
         .map(|entry| entry.expect("an entry").file_name().into_string().expect("a name"))
         .filter(|name| name != "LOCK")
         .collect();
@@ -229,26 +230,26 @@ async fn the_files_are_golden() {
     let write = std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some();
     for name in &names {
         let made = fs::read(dir.path().join(name)).expect("a file");
-        // Segments end in zeros: those are not kept.
+        // Golden files omit a segment's trailing zeros.
         let kept = match name.ends_with(".log") {
             true => made.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1),
             false => made.len(),
         };
         let golden = golden_dir().join(name);
         if write {
-            fs::create_dir_all(golden_dir()).expect("a folder");
+            fs::create_dir_all(golden_dir()).expect("a directory");
             fs::write(&golden, &made[..kept]).expect("written");
         }
         let golden = fs::read(&golden).unwrap_or_default();
-        assert!(golden == made[..kept], "{name} is not what it was");
+        assert!(golden == made[..kept], "{name} differs from its golden file");
     }
     let golden = fs::read_dir(golden_dir()).expect("golden files").count();
-    assert_eq!(golden, names.len(), "as many files as there were");
+    assert_eq!(golden, names.len(), "the number of files differs from the golden set");
 }
 
 #[tokio::test]
 async fn golden_files_open() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     for entry in fs::read_dir(golden_dir()).expect("golden files") {
         let path = entry.expect("an entry").path();
         let mut bytes = fs::read(&path).expect("a file");
@@ -273,13 +274,13 @@ async fn golden_files_open() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_not_closed_opens_again() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn log_reopens_after_unclean_shutdown() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     claim_all(&journal).await;
     append(&journal, "a", 0, b"first").await;
-    let copy = tempfile::tempdir().expect("a folder");
-    for entry in fs::read_dir(dir.path()).expect("a folder") {
+    let copy = tempfile::tempdir().expect("a directory");
+    for entry in fs::read_dir(dir.path()).expect("a directory") {
         let path = entry.expect("an entry").path();
         fs::copy(&path, copy.path().join(path.file_name().expect("a name"))).expect("copied");
     }
@@ -287,21 +288,21 @@ async fn a_log_that_was_not_closed_opens_again() {
     assert_eq!(replay(&reopened, "a").await.expect("readable"), [b"first"]);
 }
 
-/// Cause: where the files of a log were deleted, a new one was made. Consequence: a replica came back that
-/// had forgotten what it had acknowledged and for whom it had voted. Fix: whoever remembers the log's id is
-/// told.
+/// Cause: if a log's files were deleted, a new log was created. Consequence: a replica rejoined
+/// having forgotten its acknowledged entries and its vote. Fix: opening fails if the caller expects
+/// a specific log id.
 #[tokio::test]
-async fn a_log_that_is_remembered_is_not_made_anew() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn missing_log_with_known_id_is_not_recreated() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     let mut config = config(dir.path());
     config.log_id = Some(journal.log_id());
     journal.shutdown().await;
-    let journal = LogJournal::open(config.clone(), env()).await.expect("it is there");
+    let journal = LogJournal::open(config.clone(), env()).await.expect("the log exists");
     journal.shutdown().await;
-    // First all but META is gone, then that as well.
+    // Delete everything except META first, then META as well.
     for left in ["META", ""] {
-        for entry in fs::read_dir(dir.path()).expect("a folder") {
+        for entry in fs::read_dir(dir.path()).expect("a directory") {
             let entry = entry.expect("an entry");
             if entry.file_name() != left {
                 fs::remove_file(entry.path()).expect("removed");
@@ -312,12 +313,12 @@ async fn a_log_that_is_remembered_is_not_made_anew() {
     }
 }
 
-/// Cause: where one node was made the only voter, its groups went on with the next term that it knew of, and
-/// the lost nodes may have known later ones. Consequence: writer epochs came twice, and fencing tokens went
-/// back. Fix: many terms are left out.
+/// Cause: a node forced to be the only voter continued with the next term that it knew, while the
+/// lost nodes may have used later ones. Consequence: writer epochs were reused and fencing tokens
+/// went backwards. Fix: many terms are skipped.
 #[tokio::test]
-async fn epochs_are_above_those_of_lost_nodes() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn forced_single_voter_skips_epochs_of_lost_nodes() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     let before = journal.claim(ShardId(0)).await.expect("a claim");
     journal.shutdown().await;
@@ -326,10 +327,10 @@ async fn epochs_are_above_those_of_lost_nodes() {
     assert_eq!(forced.expect("forced"), [ShardId(0), ShardId(1)]);
     let journal = open(dir.path()).await;
     let after = journal.claim(ShardId(0)).await.expect("a claim");
-    assert!(after.0 > before.0 + 50_000, "{before:?}, and then {after:?}");
+    assert!(after.0 > before.0 + 50_000, "{before:?} before, {after:?} after");
 }
 
-/// The frames of a segment, as ranges of bytes.
+/// Returns the byte ranges of a segment's frames.
 fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut at, mut found) = (HEADER, Vec::new());
     while bytes[at..at + 4] != [0; 4] {
@@ -351,12 +352,12 @@ async fn three_events(dir: &Path) -> Vec<u8> {
     fs::read(segment(dir, 1)).expect("the segment")
 }
 
-/// A crash in the middle of a write leaves part of a frame: it was never acknowledged.
+/// A crash during a write leaves a partial frame, which was never acknowledged.
 #[tokio::test]
-async fn a_torn_tail_is_cut_off() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn torn_tail_is_discarded() {
+    let dir = tempfile::tempdir().expect("a directory");
     let whole = three_events(dir.path()).await;
-    // Without what was written when the log was closed, the last event is in the last group commit.
+    // Without the frames written at shutdown, the last event is in the last group commit.
     let batch = |frame: &&std::ops::Range<usize>| whole[frame.start + KIND] == BATCH;
     let last = frames(&whole).iter().rfind(batch).expect("a batch").clone();
     for cut in [last.start + 1, last.start + 20, last.end - 1] {
@@ -373,11 +374,11 @@ async fn a_torn_tail_is_cut_off() {
     }
 }
 
-/// Damage in front of records that were written later is no torn tail: cutting there would lose
+/// Corruption followed by later records is not a torn tail: truncating there would lose
 /// acknowledged events.
 #[tokio::test]
-async fn damage_is_refused_and_nothing_is_cut_off() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn corruption_fails_open_without_truncating() {
+    let dir = tempfile::tempdir().expect("a directory");
     let whole = three_events(dir.path()).await;
     let frames = frames(&whole);
     for frame in &frames[..frames.len() - 1] {
@@ -390,7 +391,7 @@ async fn damage_is_refused_and_nothing_is_cut_off() {
                     assert_eq!(found.offset, frame.start as u64, "{found}");
                 }
                 Err(other) => panic!("byte {at}: {other}"),
-                Ok(_) => panic!("byte {at}: opened"),
+                Ok(_) => panic!("byte {at}: the corrupted log opened"),
             }
             assert_eq!(fs::read(segment(dir.path(), 1)).expect("the segment"), bytes, "untouched");
         }
@@ -401,8 +402,8 @@ async fn damage_is_refused_and_nothing_is_cut_off() {
 }
 
 #[tokio::test]
-async fn damage_in_a_sealed_file_is_an_error_for_whom_it_concerns() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn corruption_in_sealed_file_affects_only_its_entity() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     claim_all(&journal).await;
     append(&journal, "a", 0, b"first event of a").await;
@@ -413,7 +414,7 @@ async fn damage_in_a_sealed_file_is_an_error_for_whom_it_concerns() {
     let mut bytes = fs::read(&sealed).expect("the sealed file");
     let found = bytes.windows(16).position(|w| w == b"first event of b").expect("the event");
     let journal = open(dir.path()).await;
-    assert!(journal.verify().await.expect("all is well") > 4);
+    assert!(journal.verify().await.expect("the log verifies") > 4);
     journal.shutdown().await;
     bytes[found] ^= 1;
     fs::write(&sealed, bytes).expect("written");
@@ -426,8 +427,8 @@ async fn damage_in_a_sealed_file_is_an_error_for_whom_it_concerns() {
 }
 
 #[tokio::test]
-async fn a_missing_file_is_noticed() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn missing_file_is_detected() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     claim_all(&journal).await;
     append(&journal, "a", 0, b"first").await;
@@ -441,8 +442,8 @@ async fn a_missing_file_is_noticed() {
 }
 
 #[tokio::test]
-async fn another_number_of_shards_is_refused() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn different_shard_count_is_rejected() {
+    let dir = tempfile::tempdir().expect("a directory");
     open(dir.path()).await.shutdown().await;
     let mut other = config(dir.path());
     other.shards = 3;
@@ -451,8 +452,8 @@ async fn another_number_of_shards_is_refused() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn newer_format_is_rejected() {
+    let dir = tempfile::tempdir().expect("a directory");
     open(dir.path()).await.shutdown().await;
     let meta = dir.path().join("META");
     let mut bytes = fs::read(&meta).expect("META");
@@ -465,12 +466,12 @@ async fn a_newer_format_is_refused() {
     assert!(refused.to_string().contains("it has format version 9"), "{refused}");
 }
 
-/// Cause: a frame of a kind that is not known counted as one that does not verify. Consequence: who went
-/// back to an older release after a crash lost what the newer one had written last, as a torn tail. Fix: its
-/// checksum tells, and the log does not open.
+/// Cause: a frame of an unknown kind was treated as failing verification. Consequence: downgrading
+/// after a crash discarded the newer release's last writes as a torn tail. Fix: the valid checksum
+/// identifies the frame, and opening the log fails.
 #[tokio::test]
-async fn a_frame_of_a_later_release_is_no_torn_tail() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn frame_from_later_release_is_not_a_torn_tail() {
+    let dir = tempfile::tempdir().expect("a directory");
     let mut bytes = three_events(dir.path()).await;
     let last = frames(&bytes).pop().expect("a frame");
     bytes[last.start + KIND] = 99;
@@ -484,7 +485,7 @@ async fn a_frame_of_a_later_release_is_no_torn_tail() {
     assert_eq!(fs::read(segment(dir.path(), 1)).expect("the segment"), bytes, "untouched");
 }
 
-/// Runs this test's program again as a second process.
+/// Runs this test binary again as a second process.
 #[tokio::test]
 async fn a_second_process_is_told_that_the_log_is_in_use() {
     const DIR: &str = "DURACTOR_TEST_LOCKED_DIR";
@@ -493,7 +494,7 @@ async fn a_second_process_is_told_that_the_log_is_in_use() {
         assert!(matches!(refused, JournalError::Locked { .. }), "{refused}");
         return;
     }
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     let run = || {
         Command::new(std::env::current_exe().expect("this program"))
@@ -505,55 +506,57 @@ async fn a_second_process_is_told_that_the_log_is_in_use() {
     let second = run();
     assert!(second.status.success(), "{}", String::from_utf8_lossy(&second.stdout));
     journal.shutdown().await;
-    assert!(!run().status.success(), "the lock is given up at shutdown");
+    assert!(!run().status.success(), "shutdown should release the lock");
 }
 
-/// Cause: a segment was made on a full disk again and again, until there was no byte left. Consequence:
-/// others had none either, for a moment each second. Fix: the system is asked first.
+/// Cause: on a full disk, segment creation was repeated and wrote until no space was left.
+/// Consequence: other writers briefly had no space either, once per second. Fix: free space is
+/// checked first.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_system_says_that_a_disk_has_no_room() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let full = StdDisk.check_room(dir.path(), u64::MAX).expect_err("no disk has that much");
+fn free_space_check_reports_full_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let full = StdDisk.check_room(dir.path(), u64::MAX).expect_err("no disk has that much space");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-    StdDisk.check_room(dir.path(), 1).expect("a byte");
+    StdDisk.check_room(dir.path(), 1).expect("one byte is free");
 }
 
-/// Cause: each file of a log stays open, and mostly a process may have 1024 unless it asks for more.
-/// Consequence: a log of about 230 GB took no more writes, and did not open again. Fix: it asks for as many
-/// as it may have.
+/// Cause: the log keeps all its files open, and the usual soft limit is 1,024 per process.
+/// Consequence: a log of about 230 GB stopped accepting writes and could not be reopened. Fix: the
+/// soft limit is raised to the hard limit.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_log_may_have_as_many_files_as_the_system_allows() {
+async fn opening_raises_the_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = Some(maximum.map_or(1024, |most| most.min(1024)));
-    setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("fewer are always possible");
-    let dir = tempfile::tempdir().expect("a folder");
+    setrlimit(Resource::Nofile, Rlimit { current, maximum })
+        .expect("lowering the limit is always allowed");
+    let dir = tempfile::tempdir().expect("a directory");
     open(dir.path()).await.shutdown().await;
     assert_eq!(getrlimit(Resource::Nofile).current, maximum);
 }
 
-/// Cause: folder and files were made as the system makes them by itself. Consequence: every user of the
-/// machine could read all events. Fix: they are for their owner.
+/// Cause: the directory and files were created with default permissions. Consequence: every user on
+/// the machine could read all events. Fix: only the owner has access.
 #[tokio::test]
-async fn events_are_for_their_owners_eyes_only() {
+async fn log_files_are_accessible_only_to_their_owner() {
     use std::os::unix::fs::PermissionsExt;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (data, log) = (dir.path().join("data"), dir.path().join("data/log"));
     let journal = open(&log).await;
     claim_all(&journal).await;
     append(&journal, "a", 0, b"first").await;
     journal.shutdown().await;
     for (path, wanted) in [(data, 0o700), (log.clone(), 0o700), (segment(&log, 1), 0o600)] {
-        let mode = fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = fs::metadata(&path).expect("the path exists").permissions().mode();
         assert_eq!(mode & 0o777, wanted, "{}", path.display());
     }
 }
 
 #[tokio::test]
-async fn deleted_events_give_their_space_back() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn deletion_reclaims_disk_space() {
+    let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;
     claim_all(&journal).await;
     for seq in 0..200 {

@@ -1,5 +1,5 @@
-//! All tests from outside of the crate, in one program: it is built once, and tests of all files run side by
-//! side.
+//! All integration tests in one binary, so that it is built once and tests from all files run in
+//! parallel.
 
 mod contract_catches;
 mod log_contract;

@@ -1,4 +1,4 @@
-//! The contract suite on the journal in memory.
+//! Runs the contract suite against the in-memory journal.
 
 use std::sync::Arc;
 

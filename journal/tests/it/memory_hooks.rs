@@ -1,6 +1,6 @@
-//! The in-memory journal's own hooks: held commits, failing appends, lost acknowledgements.
+//! Tests of the in-memory journal's hooks: held commits, failed appends and lost acknowledgements.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::{Arc, Mutex};
 
@@ -37,11 +37,11 @@ async fn seqs(journal: &MemoryJournal, key: &str) -> Vec<u64> {
 }
 
 fn failure() -> JournalError {
-    JournalError::DiskFull { message: "none left".into() }
+    JournalError::DiskFull { message: "no space left".into() }
 }
 
 #[tokio::test]
-async fn held_commits_are_unseen_until_released() {
+async fn held_commits_are_invisible_until_released() {
     let journal = journal().await;
     let mut tail = journal.tail(ShardId(0), Default::default());
     journal.hold();
@@ -63,7 +63,7 @@ async fn held_commits_are_unseen_until_released() {
 }
 
 #[tokio::test]
-async fn a_failed_append_takes_the_pipelined_ones_with_it() {
+async fn failed_append_fails_pipelined_appends() {
     let journal = journal().await;
     journal.hold();
     let failing = journal.append(batch("a", 0, 1));
@@ -79,7 +79,7 @@ async fn a_failed_append_takes_the_pipelined_ones_with_it() {
 }
 
 #[tokio::test]
-async fn a_lost_acknowledgement_leaves_the_events_there() {
+async fn lost_acknowledgement_keeps_the_events() {
     let journal = journal().await;
     journal.hold();
     let lost = journal.append(batch("a", 0, 1));
@@ -93,7 +93,7 @@ async fn a_lost_acknowledgement_leaves_the_events_there() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_before_it_refuses() {
+async fn full_disk_signals_backpressure_and_rejects_appends() {
     let journal = journal().await;
     assert!(journal.append(batch("a", 0, 1)).await.is_ok());
     assert!(journal.shortage(ShardId(0)).is_none());
@@ -107,7 +107,7 @@ async fn a_full_disk_is_told_before_it_refuses() {
     for refused in refused {
         assert!(matches!(refused, Err(JournalError::DiskFull { .. })), "{refused:?}");
     }
-    assert_eq!(seqs(&journal, "a").await, [1], "reads go on");
+    assert_eq!(seqs(&journal, "a").await, [1], "reads should still succeed");
     journal.set_full(false);
     assert!(journal.append(batch("a", 1, 1)).await.is_ok());
 }
@@ -123,7 +123,7 @@ async fn reads_fail_on_demand() {
 }
 
 #[tokio::test]
-async fn a_completion_may_submit_and_completions_keep_the_order() {
+async fn callbacks_can_submit_and_stay_ordered() {
     let journal = journal().await;
     let heard = Arc::new(Mutex::new(Vec::new()));
     journal.hold();
@@ -149,7 +149,7 @@ async fn a_completion_may_submit_and_completions_keep_the_order() {
 }
 
 #[tokio::test]
-async fn shutdown_commits_what_was_held() {
+async fn shutdown_commits_held_writes() {
     let journal = journal().await;
     journal.hold();
     let held = journal.append(batch("a", 0, 1));

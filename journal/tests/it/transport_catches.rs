@@ -1,5 +1,6 @@
-//! The transport's suite catches what it is meant to: one bug at a time, on the transport in memory.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Mutation tests for the transport contract suite: injects one bug at a time into the in-memory
+//! transport.
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
     collections::HashMap,
@@ -21,7 +22,7 @@ use duractor_journal::{
 };
 use futures_util::FutureExt;
 
-/// What is wrong with the transport.
+/// A violation of the transport contract.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     None,
@@ -158,7 +159,7 @@ impl Transport for Broken {
 #[derive(Default)]
 struct State {
     begun: HashMap<Member, u64>,
-    /// The first frame of each peer.
+    /// The first frame from each peer.
     held: HashMap<Member, Event>,
     early: Vec<Event>,
 }
@@ -166,7 +167,7 @@ struct State {
 struct Relay {
     to: Arc<dyn Receiver>,
     bug: Bug,
-    /// Whether it took the place of another.
+    /// Whether this receiver replaced another.
     newer: bool,
     state: Mutex<State>,
 }
@@ -212,7 +213,7 @@ impl Receiver for Relay {
 
 macro_rules! catches {
     ($($test:ident: $bug:ident by $case:ident;)+) => {$(
-        /// Hanging counts as caught: the clock is paused, so that it takes no time.
+        /// A hang counts as caught. The clock is paused, so the timeout takes no real time.
         #[tokio::test(start_paused = true)]
         async fn $test() {
             let sound = Nodes(MemoryNetwork::new(), Bug::None);

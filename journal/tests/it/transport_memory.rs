@@ -1,4 +1,4 @@
-//! The transport in memory passes the suite of its port.
+//! Runs the transport contract suite against the in-memory transport.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Provider for Memory {
 
 duractor_journal::transport_contract!(Memory(MemoryNetwork::new()));
 
-/// Links are announced in the next turns of the nodes' tasks.
+/// Yields until the nodes' tasks have announced any new links.
 async fn turns() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
@@ -38,7 +38,7 @@ async fn turns() {
 }
 
 #[tokio::test]
-async fn a_link_that_is_cut_comes_back() {
+async fn cut_link_can_be_restored() {
     let network = MemoryNetwork::new();
     let (one, two) = (Member::new(1, 1), Member::new(2, 1));
     let (first, second) = (network.start(one, "a:1"), network.start(two, "b:1"));
@@ -54,7 +54,7 @@ async fn a_link_that_is_cut_comes_back() {
     turns().await;
     first.forget("b:1");
     turns().await;
-    assert_eq!(first.peers(), [two], "the other one wants it still");
+    assert_eq!(first.peers(), [two], "the other node still requests the link");
     network.stop("b:1");
     assert!(network.is_up(one) && !network.is_up(two));
 }

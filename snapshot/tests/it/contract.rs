@@ -1,4 +1,4 @@
-//! Both stores run the same suite.
+//! Runs the contract suite against both stores.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ struct Redb(tempfile::TempDir);
 
 impl Subject for Redb {
     fn new() -> Self {
-        Redb(tempfile::tempdir().expect("a folder"))
+        Redb(tempfile::tempdir().expect("a temporary directory"))
     }
 
     async fn open(&self) -> Arc<dyn SnapshotStore> {
@@ -38,7 +38,7 @@ impl Subject for Redb {
 
 #[tokio::test]
 async fn entities_are_listed_once_each() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("snapshots.redb");
     let store = RedbSnapshots::open(path, SnapshotOptions::default(), Env::production());
     let store = store.await.expect("the store opens");

@@ -1,5 +1,5 @@
-//! Bits flip anywhere in the file. Never a wrong state, never a panic that escapes, and the store
-//! goes on working.
+//! Tests that corrupt arbitrary parts of the file. The store must never return a wrong state or let
+//! a panic escape, and must keep working.
 
 use std::panic;
 
@@ -11,11 +11,12 @@ use duractor_snapshot::{
 
 use crate::support::{Fault, MemDisk, Random, id, open, open_with, path, snap};
 
-/// Few enough to be quick, many enough for a tree of three levels.
+/// Key counts: `KEYS` is small enough to be fast, and `DEEP_KEYS` is large enough for a three-level
+/// tree.
 const KEYS: u64 = 40;
 const DEEP_KEYS: u64 = 2_000;
 
-/// redb panics on some damage; the store contains that, and the output need not show each.
+/// Silences redb's panics on damaged files, which the store catches.
 fn quiet_redb() {
     let usual = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -25,7 +26,7 @@ fn quiet_redb() {
     }));
 }
 
-/// The bytes of a store with a few snapshots of each key.
+/// Returns the bytes of a store that has a few snapshots for each key.
 async fn stored(keys: u64, clean: bool) -> Vec<u8> {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
@@ -39,19 +40,20 @@ async fn stored(keys: u64, clean: bool) -> Vec<u8> {
     disk.read(&path())
 }
 
-/// Loads of some keys what there is; whatever comes must be what was saved. Returns how many came.
+/// Loads a sample of the keys and checks that each result matches what was saved. Returns the
+/// number found.
 async fn check(store: &RedbSnapshots, keys: u64, what: &str) -> u64 {
     let mut found = 0;
     for key in (0..keys).step_by(keys as usize / KEYS as usize).map(|k| k.to_string()) {
         for criteria in [Criteria::ALL, Criteria::up_to(Seq(20))] {
             let mut loaded = store.load(&id(&key), criteria).await;
             if loaded.is_err() {
-                // The file is opened again before a later call is taken up.
+                // The worker reopens the file before it handles a later call.
                 let _ = store.delete(&id("nobody"), Criteria::ALL).await;
                 loaded = store.load(&id(&key), criteria).await;
             }
             if let Ok(Some(got)) = loaded {
-                assert_eq!(got, snap(&key, got.seq.0), "{what}: a wrong state");
+                assert_eq!(got, snap(&key, got.seq.0), "{what}: wrong state");
                 found += 1;
             }
         }
@@ -59,18 +61,18 @@ async fn check(store: &RedbSnapshots, keys: u64, what: &str) -> u64 {
     found
 }
 
-/// What happens to a file.
+/// A kind of file corruption.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Flip,
-    /// A write that went to another page: pages may then point in circles.
+    /// A write that landed on the wrong page, which can create cycles between pages.
     Misdirected,
     Garbage,
     Zeros,
     Cut,
 }
 
-/// A byte to damage: half of the time anywhere, else in a page where something is stored.
+/// Picks a byte to corrupt: anywhere half of the time, otherwise in a page that holds data.
 fn place(bytes: &[u8], random: &mut Random) -> usize {
     let anywhere = random.below(2) == 0;
     loop {
@@ -112,19 +114,19 @@ async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>
         let cache_bytes = if random.below(2) == 0 { 0 } else { 1 << 20 };
         let options = || SnapshotOptions { cache_bytes, ..SnapshotOptions::default() };
         let store = open_with(&disk, options()).await;
-        let store = store.unwrap_or_else(|error| panic!("{what}: opening is fatal: {error}"));
+        let store = store.unwrap_or_else(|error| panic!("{what}: open failed: {error}"));
         if while_open {
             disk.change(&path(), |bytes| damage(bytes, how, &mut random));
         }
         check(&store, keys, &what).await;
         let key = random.below(keys).to_string();
         let saved = store.save(vec![snap(&key, 3_000)], Retention::newest(2)).await;
-        let saved = saved.unwrap_or_else(|error| panic!("{what}: saving is fatal: {error}"));
+        let saved = saved.unwrap_or_else(|error| panic!("{what}: save failed: {error}"));
         assert!(saved[0].oldest <= Seq(3_000), "{what}: oldest {}", saved[0].oldest);
         check(&store, keys, &what).await;
         store.shutdown().await;
         let store = open_with(&disk, options()).await;
-        let store = store.unwrap_or_else(|error| panic!("{what}: reopening is fatal: {error}"));
+        let store = store.unwrap_or_else(|error| panic!("{what}: reopen failed: {error}"));
         check(&store, keys, &what).await;
         store.shutdown().await;
     }
@@ -134,27 +136,27 @@ const ALL_DAMAGE: [Damage; 5] =
     [Damage::Flip, Damage::Misdirected, Damage::Garbage, Damage::Zeros, Damage::Cut];
 
 #[tokio::test]
-async fn a_flipped_bit_never_gives_a_wrong_state() {
+async fn bit_flip_never_yields_wrong_state() {
     damaged_stores(KEYS, &[Damage::Flip], 0..2_000).await;
 }
 
 #[tokio::test]
-async fn damage_of_any_kind_never_gives_a_wrong_state() {
+async fn any_damage_never_yields_wrong_state() {
     damaged_stores(KEYS, &ALL_DAMAGE, 0..500).await;
     damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 0..30).await;
 }
 
-/// More of the same, for a quiet machine: add `-- --ignored`.
+/// A longer run of the same checks, for an idle machine. Run it with `-- --ignored`.
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn much_damage_of_any_kind_never_gives_a_wrong_state() {
+async fn any_damage_never_yields_wrong_state_extended() {
     damaged_stores(KEYS, &[Damage::Flip], 10_000..20_000).await;
     damaged_stores(KEYS, &ALL_DAMAGE, 10_000..20_000).await;
     damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 10_000..11_000).await;
 }
 
 #[tokio::test]
-async fn a_file_that_is_no_store_is_set_aside_and_kept() {
+async fn invalid_file_is_set_aside_and_kept() {
     quiet_redb();
     for junk in [Vec::new(), b"junk".to_vec(), vec![0; 1 << 16], vec![0xaa; 1 << 16]] {
         let disk = MemDisk::default();
@@ -172,23 +174,23 @@ async fn a_file_that_is_no_store_is_set_aside_and_kept() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_refused_where_that_is_asked_for() {
+async fn damaged_file_is_rejected_if_configured() {
     quiet_redb();
     let disk = MemDisk::default();
     disk.put(&path(), vec![0xaa; 1 << 16]);
     let options = || SnapshotOptions { on_damage: OnDamage::Refuse, ..SnapshotOptions::default() };
     let refused = open_with(&disk, options()).await.map(drop);
     assert!(matches!(refused, Err(SnapshotError::Damaged { .. })), "{refused:?}");
-    assert_eq!(disk.read(&path()), vec![0xaa; 1 << 16], "it is left as it was");
+    assert_eq!(disk.read(&path()), vec![0xaa; 1 << 16], "the file is unchanged");
     assert_eq!(disk.names(), ["snapshots.redb"]);
 }
 
-/// A damaged value is passed over, counted, and removed by the next save's retention.
+/// A damaged value is skipped, counted, and removed by the next save's retention.
 #[tokio::test]
-async fn a_damaged_value_gives_way_to_an_older_one() {
+async fn damaged_value_falls_back_to_older_snapshot() {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
-    // Sizes over 0 and under the one where compression begins.
+    // These states are non-empty and below the compression threshold.
     for seq in [8, 15] {
         store.save(vec![snap("1", seq)], Retention::All).await.expect("saves");
     }
@@ -203,13 +205,18 @@ async fn a_damaged_value_gives_way_to_an_older_one() {
     assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 8))));
     assert_eq!(store.damaged(), 1);
     let saved = store.save(vec![snap("1", 22)], Retention::newest(2)).await.expect("saves");
-    assert_eq!(saved[0].oldest, Seq(8), "the damaged one does not count as kept");
-    assert_eq!(store.delete(&id("1"), Criteria::ALL).await, Ok(2), "it is gone");
+    assert_eq!(saved[0].oldest, Seq(8), "the damaged snapshot does not count as retained");
+    assert_eq!(
+        store.delete(&id("1"), Criteria::ALL).await,
+        Ok(2),
+        "the damaged snapshot was removed"
+    );
 }
 
-/// The damaged file stays as it was; what is on sound pages is in the new one.
+/// The damaged file is kept unchanged, and the contents of its intact pages are copied to the new
+/// file.
 #[tokio::test]
-async fn what_verifies_is_saved_from_a_damaged_file() {
+async fn valid_snapshots_are_salvaged_from_damaged_file() {
     quiet_redb();
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
@@ -224,7 +231,8 @@ async fn what_verifies_is_saved_from_a_damaged_file() {
     }
     let damaged = disk.read(&path());
     let store = open(&disk).await.expect("opens");
-    // The snapshots on the damaged page are lost together: which of them are sound cannot be told.
+    // All snapshots on the damaged page are lost, because there is no way to determine which are
+    // intact.
     let lost = store.damaged();
     assert!((1..=16).contains(&lost), "{lost}");
     let mut older = Vec::new();
@@ -237,15 +245,16 @@ async fn what_verifies_is_saved_from_a_damaged_file() {
     }
     assert!(older.contains(&"7".to_owned()) && older.len() as u64 <= lost, "{older:?}");
     let aside = path().with_file_name("snapshots.redb.damaged-1");
-    assert_eq!(disk.read(&aside), damaged, "it is kept as it was");
+    assert_eq!(disk.read(&aside), damaged, "the damaged file is kept unchanged");
     store.shutdown().await;
     assert_eq!(open(&disk).await.expect("opens").damaged(), 0);
 }
 
-/// Cause: redb hears nothing of a full disk, so that a damaged store was copied to its end. Consequence: what found
-/// no room on disk filled the memory. Fix: the copy ends with the first part that finds none.
+/// Cause: redb is not notified of a full disk, so a damaged store was copied to the end.
+/// Consequence: data that did not fit on disk filled the memory. Fix: the copy stops at the first
+/// part that does not fit.
 #[tokio::test]
-async fn a_copy_for_which_there_is_no_room_ends_at_once() {
+async fn salvage_stops_immediately_on_full_disk() {
     quiet_redb();
     let mut tried = Vec::new();
     for keys in [8, 24] {
@@ -264,19 +273,23 @@ async fn a_copy_for_which_there_is_no_room_ends_at_once() {
             bytes.chunks_mut(4096).filter(of_first).for_each(|page| page[0] = 9);
         });
         disk.set_fault(Fault::Capacity(disk.used() + (2 << 20)));
-        let error = open_with(&disk, options()).await.map(drop).expect_err("there is no room");
+        let error = open_with(&disk, options()).await.map(drop).expect_err("the disk is full");
         let SnapshotError::DiskFull { message } = &error else { panic!("{error}") };
-        assert!(message.starts_with("no room for a copy of the damaged /data/"), "{message}");
+        assert!(
+            message.starts_with("not enough disk space for a copy of the damaged /data/"),
+            "{message}"
+        );
         tried.push(disk.operations());
     }
-    assert_eq!(tried[0], tried[1], "it was given up as soon where there is more to copy");
+    assert_eq!(tried[0], tried[1], "the copy stops equally early with more data to copy");
 }
 
-/// Cause: a page that could not be read counted as empty, and stayed so in redb's cache. Consequence: after one failed
-/// read, entities with deleted events were quarantined until their node was restarted, and their snapshots were intact.
-/// Fix: such a load is an error, and the file is opened again.
+/// Cause: an unreadable page was treated as empty and stayed that way in redb's cache. Consequence:
+/// after one failed read, entities with deleted events were quarantined until their node restarted,
+/// although their snapshots were intact. Fix: such a load returns an error, and the file is
+/// reopened.
 #[tokio::test]
-async fn reads_that_fail_say_so_and_work_again_later() {
+async fn failed_reads_return_errors_and_recover() {
     quiet_redb();
     let disk = MemDisk::default();
     for cache_bytes in [0, 64 << 20] {

@@ -1,4 +1,4 @@
-//! Crashes at every step, a full disk, writes and syncs that fail, and two processes at once.
+//! Tests of crashes at every step, a full disk, failed writes and syncs, and concurrent opens.
 
 use duractor_journal::{Effect, Env, Seq};
 use duractor_snapshot::{
@@ -7,7 +7,7 @@ use duractor_snapshot::{
 
 use crate::support::{self, Fault, MemDisk, Random, id, open, snap};
 
-/// How many changing operations it takes to make a store.
+/// Returns the number of mutating disk operations needed to create a store.
 async fn steps_of_creation() -> u64 {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
@@ -17,7 +17,7 @@ async fn steps_of_creation() -> u64 {
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_of_creation_leaves_a_store_that_opens() {
+async fn store_opens_after_crash_at_any_creation_step() {
     let steps = steps_of_creation().await;
     assert!(steps > 5, "{steps} steps");
     for step in 1..=steps {
@@ -27,11 +27,7 @@ async fn a_crash_at_any_step_of_creation_leaves_a_store_that_opens() {
             let _ = open(&disk).await;
             let disk = disk.crashed(&mut Random(seed));
             let store = open(&disk).await.unwrap_or_else(|e| panic!("step {step} {seed}: {e}"));
-            assert_eq!(
-                disk.names(),
-                ["snapshots.redb"],
-                "step {step} {seed}: nothing is left over"
-            );
+            assert_eq!(disk.names(), ["snapshots.redb"], "step {step} {seed}: no leftover files");
             store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
             assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 1))));
         }
@@ -39,12 +35,12 @@ async fn a_crash_at_any_step_of_creation_leaves_a_store_that_opens() {
 }
 
 #[tokio::test]
-async fn a_failure_at_any_step_of_creation_is_an_error_and_the_next_try_works() {
+async fn failed_creation_step_returns_error_and_retry_succeeds() {
     for step in 1..=steps_of_creation().await {
         let disk = MemDisk::default();
         disk.set_fault(Fault::FailAt(step));
         match open(&disk).await {
-            Ok(_) => panic!("step {step}: the failure is not seen"),
+            Ok(_) => panic!("step {step}: the failure was not reported"),
             Err(error) => {
                 assert!(matches!(error, SnapshotError::Io { .. }), "step {step}: {error}");
             }
@@ -55,7 +51,7 @@ async fn a_failure_at_any_step_of_creation_is_an_error_and_the_next_try_works() 
     }
 }
 
-/// Saves until the crash; returns the last acknowledged sequence number of each of the keys.
+/// Saves until the crash and returns the last acknowledged sequence number of each key.
 async fn save_until_crash(disk: &MemDisk, from: u64) -> Vec<u64> {
     let mut acked = vec![0; 5];
     let Ok(store) = open(disk).await else { return acked };
@@ -71,19 +67,19 @@ async fn save_until_crash(disk: &MemDisk, from: u64) -> Vec<u64> {
     acked
 }
 
-/// Everything that was acknowledged is there, or something newer that was asked for.
+/// Checks that each key has its acknowledged snapshot or a newer one that was submitted.
 async fn check_acked(disk: &MemDisk, acked: &[u64], what: &str) {
     let store = open(disk).await.unwrap_or_else(|e| panic!("{what}: {e}"));
     for (key, acked) in acked.iter().enumerate() {
         let key = key.to_string();
         let found = store.load(&id(&key), Criteria::ALL).await.expect("loads");
         if let Some(found) = &found {
-            assert_eq!(*found, snap(&key, found.seq.0), "{what}: a wrong state");
+            assert_eq!(*found, snap(&key, found.seq.0), "{what}: wrong state");
         }
         let seq = found.map_or(0, |s| s.seq.0);
-        assert!(seq >= *acked, "{what}: {key} is at {seq}, and {acked} was acknowledged");
+        assert!(seq >= *acked, "{what}: {key} is at {seq}, but {acked} was acknowledged");
     }
-    assert_eq!(store.damaged(), 0, "{what}: a crash damages nothing");
+    assert_eq!(store.damaged(), 0, "{what}: a crash must not cause damage");
     store.shutdown().await;
 }
 
@@ -93,11 +89,11 @@ async fn acknowledged_saves_survive_a_crash_at_any_step() {
         let mut random = Random(seed);
         let disk = MemDisk::default();
         let step = 1 + random.below(400);
-        // In every second run the operation fails alone, and the power after it.
+        // In every other run, a single operation fails and the power loss comes afterwards.
         disk.set_fault(if seed % 2 == 0 { Fault::CrashAt(step) } else { Fault::FailAt(step) });
         let acked = save_until_crash(&disk, 1).await;
         let disk = disk.crashed(&mut random);
-        // It crashes once more while it recovers or goes on.
+        // Crash again during or after recovery.
         disk.set_fault(Fault::CrashAt(1 + random.below(100)));
         let again = save_until_crash(&disk, 13).await;
         let disk = disk.crashed(&mut random);
@@ -121,7 +117,7 @@ async fn fill(store: &RedbSnapshots, from: u64) -> (u64, SnapshotError) {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_saves_serves_loads_and_recovers() {
+async fn full_disk_rejects_saves_serves_loads_and_recovers() {
     for extra in (100_000..500_000).step_by(20_011) {
         let disk = MemDisk::default();
         let store = open(&disk).await.expect("opens");
@@ -135,10 +131,10 @@ async fn a_full_disk_refuses_saves_serves_loads_and_recovers() {
             assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))));
             for seq in 1..last {
                 let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-                assert!(found.is_ok_and(|s| s.is_some()), "{extra}: {seq} is gone");
+                assert!(found.is_ok_and(|s| s.is_some()), "{extra}: snapshot {seq} is missing");
             }
         }
-        // Now there is room again.
+        // Free up disk space.
         disk.set_fault(Fault::None);
         store.save(vec![snap("1", 7)], Retention::All).await.expect("saves");
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 7))));
@@ -146,7 +142,7 @@ async fn a_full_disk_refuses_saves_serves_loads_and_recovers() {
         let store = open(&disk).await.expect("opens");
         for seq in 1..last {
             let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-            assert!(found.is_ok_and(|s| s.is_some()), "{extra}: {seq} is gone");
+            assert!(found.is_ok_and(|s| s.is_some()), "{extra}: snapshot {seq} is missing");
         }
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 7))));
         assert_eq!(store.damaged(), 0);
@@ -154,7 +150,7 @@ async fn a_full_disk_refuses_saves_serves_loads_and_recovers() {
 }
 
 #[tokio::test]
-async fn a_crash_on_a_full_disk_loses_nothing_acknowledged() {
+async fn crash_on_full_disk_keeps_acknowledged_saves() {
     for seed in 0..60 {
         let mut random = Random(seed);
         let disk = MemDisk::default();
@@ -167,37 +163,41 @@ async fn a_crash_on_a_full_disk_loses_nothing_acknowledged() {
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))), "{seed}");
         for seq in 1..last {
             let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-            assert!(found.is_ok_and(|s| s.is_some()), "seed {seed}: {seq} is gone");
+            assert!(found.is_ok_and(|s| s.is_some()), "seed {seed}: snapshot {seq} is missing");
         }
     }
 }
 
 #[tokio::test]
-async fn a_failed_sync_or_write_ends_saving_and_not_loading() {
+async fn failed_sync_or_write_stops_saves_but_not_loads() {
     for fault in [Fault::FailSyncs, Fault::FailAt(1), Fault::FailAt(2)] {
         let disk = MemDisk::default();
         let store = open(&disk).await.expect("opens");
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
         disk.set_fault(fault);
-        let error = store.save(vec![snap("1", 6)], Retention::All).await.expect_err("it failed");
+        let error =
+            store.save(vec![snap("1", 6)], Retention::All).await.expect_err("the save fails");
         assert!(matches!(error, SnapshotError::FailedUnderWay { .. }), "{error}");
         assert_eq!(error.effect(), Effect::Unknown);
-        // A sync that works after one that failed says nothing about what was lost.
+        // A successful sync after a failed one does not prove that no data was lost.
         disk.set_fault(Fault::None);
-        let error = store.save(vec![snap("1", 7)], Retention::All).await.expect_err("it stopped");
+        let error = store
+            .save(vec![snap("1", 7)], Retention::All)
+            .await
+            .expect_err("the store has stopped");
         assert!(matches!(error, SnapshotError::Failed { .. }), "{error}");
         assert_eq!(error.effect(), Effect::None);
-        assert_eq!(disk.operations(), 0, "nothing is written any more");
+        assert_eq!(disk.operations(), 0, "no further writes");
         let older = store.load(&id("1"), Criteria::at(Seq(5))).await;
         assert_eq!(older, Ok(Some(snap("1", 5))));
         store.shutdown().await;
-        assert_eq!(disk.operations(), 0, "not on closing either");
+        assert_eq!(disk.operations(), 0, "no writes on shutdown either");
     }
 }
 
 #[tokio::test]
-async fn the_second_to_open_a_store_is_told() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn second_open_fails_with_locked() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("snapshots.redb");
     let open = || RedbSnapshots::open(&path, SnapshotOptions::default(), Env::production());
     let first = open().await.expect("opens");
@@ -210,23 +210,23 @@ async fn the_second_to_open_a_store_is_told() {
     assert_eq!(second.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))));
 }
 
-/// A store that is dropped without a shutdown finishes what it took and gives up its lock.
+/// A store that is dropped without a shutdown completes its accepted saves and releases its lock.
 #[tokio::test]
-async fn a_dropped_store_finishes_its_saves() {
+async fn dropped_store_completes_its_saves() {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
     let save = store.save(vec![snap("1", 5)], Retention::All);
     drop(store);
     save.await.expect("saves");
-    // The worker sees the end of its queue in its next turn.
+    // The worker notices the closed queue the next time it is polled.
     tokio::task::yield_now().await;
     let store = open(&disk).await.expect("opens");
     assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))));
 }
 
-/// An empty store answers without looking at the disk.
+/// An empty store serves loads without reading the disk.
 #[tokio::test]
-async fn an_empty_store_is_not_read() {
+async fn empty_store_is_not_read() {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
     disk.set_fault(Fault::FailReads);
@@ -234,9 +234,9 @@ async fn an_empty_store_is_not_read() {
     assert_eq!(store.damaged(), 0);
 }
 
-/// Saves that wait at the same time share a transaction, so they cost few syncs.
+/// Saves that are queued together share a transaction, so they need few syncs.
 #[tokio::test]
-async fn saves_that_wait_share_a_sync() {
+async fn queued_saves_share_a_sync() {
     let disk = MemDisk::default();
     let store = open(&disk).await.expect("opens");
     disk.set_fault(Fault::None);
@@ -248,12 +248,16 @@ async fn saves_that_wait_share_a_sync() {
     for save in saves {
         save.await.expect("saves");
     }
-    assert!(disk.operations() < 10 * one, "{} operations, {one} for one", disk.operations());
+    assert!(
+        disk.operations() < 10 * one,
+        "{} operations, compared with {one} for a single save",
+        disk.operations()
+    );
 }
 
-/// Saves beyond what may wait are refused at once; later ones are taken.
+/// Saves beyond the queue limit are rejected immediately, and later ones are accepted.
 #[tokio::test]
-async fn too_many_waiting_bytes_are_refused() {
+async fn saves_beyond_queue_limit_are_rejected() {
     let disk = MemDisk::default();
     let options = SnapshotOptions { max_queued_bytes: 4096, ..SnapshotOptions::default() };
     let store = support::open_with(&disk, options).await.expect("opens");
@@ -267,6 +271,6 @@ async fn too_many_waiting_bytes_are_refused() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(refused > 0 && refused < 10, "{refused} refused");
+    assert!(refused > 0 && refused < 10, "{refused} rejected");
     store.save(vec![snap("11", 6)], Retention::All).await.expect("saves");
 }

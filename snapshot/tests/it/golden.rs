@@ -1,14 +1,14 @@
-//! A store that an earlier build made opens for ever.
+//! Backward compatibility: a store written by an earlier build must always open.
 
 use duractor_snapshot::{Criteria, Retention, SnapshotStore};
 
 use crate::support::{MemDisk, id, open, path, snap};
 
-/// One file of the first format, packed with lz4 because most of it is zeros.
+/// A file in format 1, compressed with lz4 because it is mostly zeros.
 const GOLDEN: &[u8] = include_bytes!("../golden/snapshots-1.redb.lz4");
 
 #[tokio::test]
-async fn a_store_of_the_first_format_opens() {
+async fn format_1_store_opens() {
     let disk = MemDisk::default();
     disk.put(&path(), lz4_flex::block::decompress_size_prepended(GOLDEN).expect("unpacks"));
     let store = open(&disk).await.expect("opens");
@@ -18,10 +18,10 @@ async fn a_store_of_the_first_format_opens() {
     }
     assert_eq!(store.delete(&id("1"), Criteria::ALL).await, Ok(2));
     assert_eq!(store.damaged(), 0);
-    assert_eq!(disk.names(), ["snapshots.redb"], "it was not set aside");
+    assert_eq!(disk.names(), ["snapshots.redb"], "the file was not set aside");
 }
 
-/// Makes the file anew: only for a new format, under a new name.
+/// Generates the golden file. Run it only for a new format, and with a new file name.
 #[tokio::test]
 #[ignore = "writes the golden file"]
 async fn make() {

@@ -1,21 +1,22 @@
-//! The attribute macros of tests on clusters. Use them as `duractor_testkit::sim::sim_test` and
+//! Attribute macros for cluster tests. Use them through `duractor_testkit::sim::sim_test` and
 //! `duractor_testkit::stage::process_test`.
 
 use proc_macro::TokenStream;
 use quote::quote;
 use syn::{Expr, Ident, ItemFn, Token, parse::ParseStream, parse_macro_input};
 
-/// Makes a test of an async function that takes a `World`: it runs on a simulated cluster, once for each seed.
+/// Turns an async function that takes a `World` into a test that runs on a simulated cluster, once
+/// per seed.
 ///
 /// ```ignore
-/// // It names an application and a test that are not here.
+/// // Not compiled, because the application and the test body are not defined here.
 /// #[sim_test(app, nodes = 3, seeds = 200)]
 /// async fn nothing_is_lost(world: World) { .. }
 /// ```
 ///
-/// First comes the application: a function `fn(NodeBuilder, &World) -> NodeBuilder`, or a `Sim` (`sim = ..`)
-/// where more is to be said. Then, in any order, the methods of `Sim` that take one value: `nodes`, `shards`,
-/// `seeds`, `threads`, `without`, `ends_within`.
+/// The first argument is the application: a function `fn(NodeBuilder, &World) -> NodeBuilder`, or a
+/// `Sim` (`sim = ..`) for further configuration. The other arguments, in any order, call the `Sim`
+/// methods that take one value: `nodes`, `shards`, `seeds`, `threads`, `without` and `ends_within`.
 #[proc_macro_attribute]
 pub fn sim_test(options: TokenStream, item: TokenStream) -> TokenStream {
     let kind = Kind {
@@ -27,16 +28,17 @@ pub fn sim_test(options: TokenStream, item: TokenStream) -> TokenStream {
     make(options, item, &kind)
 }
 
-/// Makes a test of an async function that takes `Processes`: it runs on a cluster of real processes.
+/// Turns an async function that takes `Processes` into a test that runs on a cluster of real
+/// processes.
 ///
 /// ```ignore
-/// // It names an application and a test that are not here.
+/// // Not compiled, because the application and the test body are not defined here.
 /// #[process_test(app, nodes = 3)]
 /// async fn nothing_is_lost(processes: Processes) { .. }
 /// ```
 ///
-/// First comes the application: a function `fn(NodeBuilder) -> NodeBuilder`. Then, in any order, `nodes` and
-/// `shards`. For more there is `OnProcesses`.
+/// The first argument is the application: a function `fn(NodeBuilder) -> NodeBuilder`. It can be
+/// followed by `nodes` and `shards`, in any order. Use `OnProcesses` for further configuration.
 #[proc_macro_attribute]
 pub fn process_test(options: TokenStream, item: TokenStream) -> TokenStream {
     let kind = Kind {
@@ -48,11 +50,11 @@ pub fn process_test(options: TokenStream, item: TokenStream) -> TokenStream {
     make(options, item, &kind)
 }
 
-/// What tells the macros apart.
+/// The parts that differ between the two macros.
 struct Kind {
-    /// Makes the test of an application.
+    /// The constructor that builds the test from an application.
     new: proc_macro2::TokenStream,
-    /// The option that brings the whole test instead, if there is one.
+    /// The option that supplies a fully configured test instead, if any.
     whole: Option<&'static str>,
     /// Methods that take one value.
     methods: &'static [&'static str],
@@ -86,20 +88,22 @@ impl Options {
                     calls.push((name, value));
                 } else {
                     let all: Vec<_> = kind.whole.iter().chain(kind.methods).copied().collect();
-                    let text = format!("one of {}", all.join(", "));
+                    let text = format!("expected one of {}", all.join(", "));
                     return Err(syn::Error::new(name.span(), text));
                 }
             } else if sim.is_none() {
                 let (app, new): (Expr, _) = (input.parse()?, &kind.new);
                 sim = Some(quote!(#new(#app)));
             } else {
-                return Err(input.error("the application is given already"));
+                return Err(input.error("the application was already specified"));
             }
             if !input.is_empty() {
                 input.parse::<Token![,]>()?;
             }
         }
-        let sim = sim.ok_or_else(|| input.error("the application comes first: (app, ..)"))?;
+        let sim = sim.ok_or_else(|| {
+            input.error("expected the application as the first argument: (app, ..)")
+        })?;
         Ok(Self { sim, calls })
     }
 }
@@ -107,7 +111,7 @@ impl Options {
 fn expand(options: &Options, test: &ItemFn, kind: &Kind) -> syn::Result<proc_macro2::TokenStream> {
     let signature = &test.sig;
     if signature.asyncness.is_none() || signature.inputs.len() != 1 {
-        let text = format!("this test is an `async fn` that takes {}", kind.takes);
+        let text = format!("this test must be an `async fn` that takes {}", kind.takes);
         return Err(syn::Error::new_spanned(signature, text));
     }
     let Options { sim, calls } = options;

@@ -1,12 +1,12 @@
-//! The entropy hook: on a thread that asks for it, the random numbers of the operating system follow from a
-//! seed. It comes with the feature `entropy` of `duractor-testkit`, whose simulated tests use it.
+//! A hook that derives a thread's operating system randomness from a seed. The `entropy` feature of
+//! `duractor-testkit` enables it for simulated tests.
 //!
-//! The standard library takes the keys of each `HashMap` and `HashSet` from the C library's `getrandom`, and so
-//! does the crate `getrandom` from 0.3 on, which `rand` and `uuid` draw from. This crate defines a function of that
-//! name, which takes the C library's place in every program that has it. On all other threads it asks the
-//! kernel, as the C library does.
+//! The standard library gets the keys of every `HashMap` and `HashSet` from the C library's
+//! `getrandom`. So does the `getrandom` crate since 0.3, which `rand` and `uuid` use. This crate
+//! defines a function of the same name, which overrides the C library's in any program that links
+//! it. On threads that are not seeded, it calls the kernel as the C library does.
 //!
-//! That is so on Linux with glibc. Elsewhere [`seed_thread`] changes nothing.
+//! This works on Linux with glibc. On other platforms, [`seed_thread`] has no effect.
 //!
 //! ```
 //! use std::collections::HashSet;
@@ -23,37 +23,42 @@
 use std::cell::Cell;
 
 thread_local! {
-    // Without a destructor: an allocator may ask for random numbers, and to register one allocates.
+    // This must have no destructor: an allocator may request random numbers, and registering a
+    // destructor allocates.
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Until this thread ends, the random numbers that it asks the operating system for follow from `seed`.
+/// Derives all operating system randomness on this thread from `seed`, until the thread exits.
 ///
-/// Call it first thing on a new thread: the standard library and `rand` ask once for each thread, and go on from
-/// there. **Nothing that the thread draws is secret.** Threads that it starts are not seeded.
+/// Call this first on a new thread, because the standard library and `rand` request randomness once
+/// per thread and derive later values from it. **No random value on this thread is secret.**
+/// Threads that it spawns are not seeded.
 pub fn seed_thread(seed: u64) {
     STATE.set(Some(seed));
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code, reason = "it is a function of the C library")]
+#[allow(unsafe_code, reason = "overrides a C library function")]
 mod hook {
     use libc::{c_uint, c_void};
 
     use super::STATE;
 
-    /// `getrandom(2)`.
+    /// Replacement for `getrandom(2)`.
     ///
     /// # Safety
-    /// `len` bytes at `buffer` may be written.
+    ///
+    /// `buffer` must be valid for writes of `len` bytes.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -> isize {
         let Some(mut state) = STATE.get() else {
-            // SAFETY: these are the system call's arguments, and the caller vouches for the buffer.
+            // SAFETY: these are the system call's arguments, and the caller guarantees that the
+            // buffer is valid.
             return unsafe { libc::syscall(libc::SYS_getrandom, buffer, len, flags) } as isize;
         };
         for at in 0..len {
-            // A linear congruential generator with the constants of Knuth's MMIX. Its high bits are the good ones.
+            // A linear congruential generator with Knuth's MMIX constants. Its high bits are the
+            // most random.
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
@@ -67,7 +72,7 @@ mod hook {
 
 #[cfg(test)]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(clippy::disallowed_methods, reason = "threads are what it is about")]
+#[allow(clippy::disallowed_methods, reason = "the tests exercise per-thread behavior")]
 mod tests {
     use std::{collections::HashSet, thread::spawn};
 
@@ -86,13 +91,13 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_set_follows_from_the_seed() {
+    fn seed_determines_hash_set_order() {
         assert_eq!(seeded(1, order), seeded(1, order));
         assert_ne!(seeded(1, order), seeded(2, order));
     }
 
     #[test]
-    fn what_the_crate_getrandom_draws_follows_from_the_seed() {
+    fn seed_determines_getrandom_output() {
         let two = || [getrandom::u64().unwrap(), getrandom::u64().unwrap()];
         let [first, second] = seeded(1, two);
         assert_eq!(seeded(1, two), [first, second]);
@@ -100,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_bytes_are_written_as_are_asked_for() {
+    fn fills_exactly_the_requested_bytes() {
         let bytes = seeded(1, || {
             let mut bytes = [0; 12];
             getrandom::fill(&mut bytes[1..11]).unwrap();
@@ -111,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn other_threads_ask_the_kernel() {
+    fn unseeded_threads_use_the_kernel() {
         let beside = || spawn(|| (order(), getrandom::u64().unwrap())).join().unwrap();
         let (one, other) = (seeded(1, beside), seeded(1, beside));
         assert!(one.0 != other.0 && one.1 != other.1);

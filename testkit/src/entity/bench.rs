@@ -1,4 +1,5 @@
-//! The kit's inside: a node on simulated seams, one step after the other, and the checks after each.
+//! The test kit's internals: a node in a simulated environment, driven step by step and checked
+//! after each step.
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -21,19 +22,19 @@ use super::{
 };
 use crate::simulator::env::SimEnv;
 
-/// How long a step takes at least. The clock is paused: it moves on only once nothing else is left
-/// to do, so after this, however short, everything that could happen has happened.
+/// Minimum duration of a step. The paused clock advances only when all tasks are idle, so after any
+/// sleep, however short, all ready work has finished.
 pub(super) const SETTLE: Duration = Duration::from_millis(1);
 
-/// Adds a kind of entity to a node.
+/// Registers an entity kind with a node.
 pub(crate) type Register = Box<dyn Fn(NodeBuilder) -> NodeBuilder>;
 
-/// Adds this one, to each node that a test starts.
+/// Returns a function that registers `entity` with each node that a test starts.
 pub(crate) fn registers<E: EventSourced>(entity: Arc<E>) -> Register {
     Box::new(move |node| register_shared(node, entity.clone()))
 }
 
-/// What the replies' check found, by tasks that nobody waits for.
+/// Failures of the reply check, collected from detached tasks.
 type Failures = Arc<Mutex<Vec<String>>>;
 
 pub(super) struct Bench<E: EventSourced> {
@@ -41,11 +42,11 @@ pub(super) struct Bench<E: EventSourced> {
     pub(super) sim: SimEnv,
     pub(super) kinds: Vec<Register>,
     pub(super) off: Off,
-    /// Whether every command gets an entity that was just recovered.
+    /// Whether every command runs on a freshly recovered entity.
     pub(super) recover_each_time: bool,
     pub(super) node: Node,
     entity: EntityRef<E>,
-    /// The newest record that a step has shown.
+    /// The newest record that a step has reported.
     shown: Seq,
     /// The state after the last step, encoded.
     state: Result<Vec<u8>, String>,
@@ -61,7 +62,8 @@ impl<E: EventSourced> Bench<E> {
         recover_each_time: bool,
     ) -> Result<Self, String> {
         let (node, entity) = start(&observer, &sim, &kinds).await?;
-        let (failures, state) = (Failures::default(), Err("the test has just begun".to_owned()));
+        let (failures, state) =
+            (Failures::default(), Err("no state before the first step".to_owned()));
         let shown = Seq::ZERO;
         let mut bench = Self {
             observer,
@@ -83,7 +85,7 @@ impl<E: EventSourced> Bench<E> {
         &self.observer.stores
     }
 
-    /// Ends the node and starts the next one on what is stored.
+    /// Stops the node and starts a new one from the stored data.
     pub(super) async fn restart(&mut self, crash: bool) -> Result<(), String> {
         if crash {
             self.node.kill().await;
@@ -91,14 +93,14 @@ impl<E: EventSourced> Bench<E> {
             self.node.shutdown().await;
             let ledger = self.node.ledger();
             if ledger.open() > 0 {
-                return Err(format!("commands were lost in the node's shutdown: {ledger:?}"));
+                return Err(format!("commands were lost during node shutdown: {ledger:?}"));
             }
         }
         (self.node, self.entity) = start(&self.observer, &self.sim, &self.kinds).await?;
         Ok(())
     }
 
-    /// Sends a command to an entity and waits until it is answered or stashed.
+    /// Sends a command to an entity and waits until it replies or stashes the command.
     pub(super) async fn run<F, C>(
         &mut self,
         key: Option<&str>,
@@ -117,8 +119,9 @@ impl<E: EventSourced> Bench<E> {
         let key = key.unwrap_or(self.observer.id.key());
         let entity = self.node.entity::<F>(key).map_err(|error| error.to_string())?;
         let (mut task, coming) = self.send(adjust(entity.ask(command)));
-        // Most commands are answered before the clock moves. One that is not may wait for a restart,
-        // or be stashed: a look at the state waits for the former, and overtakes the latter.
+        // Most commands complete before the clock advances. Any other command is waiting for a
+        // restart or is stashed. Inspecting the state waits for the former and overtakes the
+        // latter.
         tokio::select! {
             biased;
             _ = &mut task => {}
@@ -151,13 +154,13 @@ impl<E: EventSourced> Bench<E> {
                 }),
                 answer => answer,
             };
-            // The test may have dropped what `run` gave it.
+            // The test may have dropped the result of `run`.
             let _ = answered.send(answer);
         });
         (task, coming)
     }
 
-    /// Ends a step: lets everything happen that can, makes the checks, and says what happened.
+    /// Finishes a step: runs all ready work, performs the checks and returns the result.
     pub(super) async fn step(&mut self) -> Result<Happened<E>, String> {
         sleep(SETTLE).await;
         if let Some(failure) = self.failures.lock().unwrap_or_else(PoisonError::into_inner).pop() {
@@ -169,7 +172,7 @@ impl<E: EventSourced> Bench<E> {
         self.check(&records, &seen).await?;
 
         let events: Result<Vec<_>, _> = records.iter().map(checks::decode::<E::Event>).collect();
-        // Events that were given to be unreadable are what the test is about.
+        // The test may have supplied undecodable events on purpose.
         let events = if seen.is_ok() { events? } else { events.unwrap_or_default() };
         self.shown = records.last().map_or(self.shown, |record| record.seq);
         let revision = seen.as_ref().map_or(self.shown, |seen| seen.revision);
@@ -187,8 +190,8 @@ impl<E: EventSourced> Bench<E> {
         })
     }
 
-    /// The state in memory; where the entity is not, that which its next recovery gives. Looking
-    /// neither starts the entity nor uses up a fault that is meant for it.
+    /// Returns the in-memory state, or the state that recovery would produce if the entity is not
+    /// in memory. This neither starts the entity nor consumes a fault scheduled for it.
     async fn look(&self, active: bool) -> Result<Seen, String> {
         if active && let Ok(seen) = self.observer.look(&self.entity).await {
             return Ok(seen);
@@ -201,7 +204,7 @@ impl<E: EventSourced> Bench<E> {
         records: &[EventRecord],
         seen: &Result<Seen, String>,
     ) -> Result<(), String> {
-        // An entity without a state is seen by the test: it asks for the state or for a reply.
+        // The test notices a missing state when it asks for the state or a reply.
         let Ok(seen) = seen else { return Ok(()) };
         if self.off.is_on(Check::Events) {
             records.iter().try_for_each(checks::event::<E::Event>)?;
@@ -235,7 +238,7 @@ impl<E: EventSourced> Bench<E> {
     }
 }
 
-/// Starts a node with all kinds.
+/// Starts a node with all registered kinds.
 async fn start<E: EventSourced>(
     observer: &Observer<E>,
     sim: &SimEnv,
@@ -245,7 +248,7 @@ async fn start<E: EventSourced>(
     let builder = Node::builder("").env(sim.env()).journal(live()).snapshots(live());
     let builder = kinds.iter().fold(builder, |builder, register| register(builder));
     let started = builder.start().await;
-    let node = started.map_err(|error| format!("the node does not start: {error}"))?;
+    let node = started.map_err(|error| format!("failed to start the node: {error}"))?;
     let entity = node.entity::<E>(observer.id.key()).map_err(|error| error.to_string())?;
     Ok((node, entity))
 }

@@ -1,4 +1,4 @@
-//! How a test begins: what is stored already, which entities there are, which checks are made.
+//! Test setup: initial stored data, entity kinds and enabled checks.
 
 use std::sync::Arc;
 
@@ -25,12 +25,12 @@ use crate::{
     },
 };
 
-/// Events in one batch of what is given.
+/// Maximum number of placeholder events per batch.
 const BATCH: usize = 1024;
 
-/// Sets up an [`EntityTestKit`]: made by [`EntityTestKit::builder`], turned into a kit by
+/// Builder for an [`EntityTestKit`]. Create it with [`EntityTestKit::builder`] and finish with
 /// [`start`](Self::start).
-#[must_use = "a kit runs from `start` on"]
+#[must_use = "the test kit does not run until `start` is called"]
 pub struct EntityTestKitBuilder<E: EventSourced> {
     entity: Arc<E>,
     key: String,
@@ -42,7 +42,7 @@ pub struct EntityTestKitBuilder<E: EventSourced> {
     same: Option<Same<E::State>>,
 }
 
-/// What is stored before the test.
+/// Data stored before the test starts.
 enum Given {
     Event(NewEvent),
     Snapshot { revision: Seq, version: u16, image: Bytes },
@@ -64,26 +64,28 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         }
     }
 
-    /// The entity's key. `"test"` unless set.
+    /// Sets the entity's key. Defaults to `"test"`.
     pub fn key(self, key: impl Into<String>) -> Self {
         Self { key: key.into(), ..self }
     }
 
-    /// What the randomness of the node follows from, as the spread of restart delays. 0 unless set.
+    /// Sets the seed for the node's randomness, such as the jitter of restart delays. Defaults
+    /// to 0.
     pub fn seed(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
 
-    /// Adds another kind of entity to the node: one that the tested entity sends commands to.
+    /// Registers another entity kind, so that the entity under test can send commands to it.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
         self.kinds.push(registers(Arc::new(entity)));
         self
     }
 
-    /// Events that the entity has written already, after those that were given before.
+    /// Adds events to the entity's initial history, after any given earlier.
     ///
     /// # Panics
-    /// Where an event does not encode.
+    ///
+    /// Panics if an event fails to encode.
     #[track_caller]
     pub fn given_events(mut self, events: impl IntoIterator<Item = E::Event>) -> Self {
         for event in events {
@@ -92,19 +94,22 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         self
     }
 
-    /// An event as an older release has stored it: its name, version and bytes. It goes through the
-    /// upcasts of today. The bytes are those of your golden tests.
+    /// Adds an event as an older release stored it: its name, version and bytes. It goes through
+    /// the current upcasts. Use the bytes from your golden tests.
     pub fn given_stored(mut self, name: &str, version: u16, payload: impl Into<Bytes>) -> Self {
         self.given.push(Given::Event(NewEvent::new(name, version, payload)));
         self
     }
 
-    /// All events of an entity that an older release has written, as [`record`](crate::recorded::record) has
-    /// kept them. The kit's entity takes the key of the recorded one. Where several of the kind are recorded, say
-    /// with [`key`](Self::key) beforehand which one is meant.
+    /// Adds all events of one entity from an older release, as saved by
+    /// [`record`](crate::recorded::record).
+    ///
+    /// The entity under test takes the recorded entity's key. If several entities of this kind were
+    /// recorded, select one by calling [`key`](Self::key) first.
     ///
     /// # Panics
-    /// Where there is no such entity in the text, or the text is none of `record`'s.
+    ///
+    /// Panics if the text contains no such entity or was not produced by `record`.
     #[track_caller]
     pub fn given_recorded(mut self, text: &str) -> Self {
         let mut entities = entities(E::KIND, text);
@@ -115,16 +120,22 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         });
         match events {
             Some(events) => self.given.extend(events.into_iter().map(Given::Event)),
-            None => panic!("{}/{} is not recorded, nor one other of its kind", E::KIND, self.key),
+            None => panic!(
+                "{}/{} is not in the recording, which does not contain exactly one other entity \
+                 of that kind either",
+                E::KIND,
+                self.key
+            ),
         }
         self
     }
 
-    /// A snapshot of the state after event number `revision`. Where no events are given, those up to
-    /// it are deleted.
+    /// Adds a snapshot of the state after event number `revision`. If no events were given, the
+    /// events up to `revision` count as deleted.
     ///
     /// # Panics
-    /// Where the state does not encode.
+    ///
+    /// Panics if the state fails to encode.
     #[track_caller]
     pub fn given_snapshot(mut self, revision: u64, state: &E::State) -> Self {
         let version = self.entity.settings().state_version;
@@ -132,16 +143,16 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             Ok(image) => {
                 self.given.push(Given::Snapshot { revision: Seq(revision), version, image });
             }
-            Err(error) => panic!("the given state does not encode: {error}"),
+            Err(error) => panic!("failed to encode the given state: {error}"),
         }
         self
     }
 
-    /// As [`given_snapshot`](Self::given_snapshot), with the state as an older release has encoded
-    /// it (with postcard), and the [`state_version`](duractor::EntitySettings::state_version) that it
-    /// had then.
+    /// Like [`given_snapshot`](Self::given_snapshot), but takes the state as an older release
+    /// encoded it (with postcard), and that release's
+    /// [`state_version`](duractor::EntitySettings::state_version).
     pub fn given_stored_snapshot(mut self, revision: u64, version: u16, state: &[u8]) -> Self {
-        // A state without bytes encodes to what comes before the state.
+        // `()` encodes to zero bytes, so this yields only the prefix that precedes the state.
         let mut image = snapshot_image(&()).map(Vec::from).unwrap_or_default();
         image.extend_from_slice(state);
         let image = image.into();
@@ -149,26 +160,26 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         self
     }
 
-    /// Switches a check off.
+    /// Disables a check.
     pub fn without(mut self, check: Check) -> Self {
         self.off.add(check);
         self
     }
 
-    /// Switches all checks off.
+    /// Disables all checks.
     pub fn without_checks(self) -> Self {
         Off::ALL.into_iter().fold(self, Self::without)
     }
 
     /// Crashes and recovers the entity before every command, so that every handler runs on a
-    /// recovered state. What is only in memory is lost each time: timers, stashed commands, and side effects
-    /// that are not done.
+    /// recovered state. Everything held only in memory is lost each time: timers, stashed commands
+    /// and unfinished side effects.
     pub fn recover_each_time(self) -> Self {
         Self { recover_each_time: true, ..self }
     }
 
-    /// Makes [`Check::Snapshot`] compare states by `==`, too: it then sees fields that
-    /// `#[serde(skip)]` leaves out.
+    /// Makes [`Check::Snapshot`] also compare states with `==`, so that it sees fields omitted by
+    /// `#[serde(skip)]`.
     pub fn compare_states(self) -> Self
     where
         E::State: PartialEq,
@@ -176,20 +187,22 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         Self { same: Some(|one, other| one == other), ..self }
     }
 
-    /// Stores what is given, starts the node and makes the checks on what is given.
+    /// Stores the given data, starts the node and runs the checks on that data.
     ///
     /// # Panics
-    /// Where a check fails or the node does not start; the text says what to do.
+    ///
+    /// Panics if a check fails, if the node fails to start, or if called inside a Tokio runtime.
+    /// The message explains the problem.
     #[track_caller]
     pub fn start(self) -> EntityTestKit<E> {
         assert!(
             Handle::try_current().is_err(),
-            "the entity test kit has a runtime of its own and blocks on it: use it in a plain \
-             `#[test] fn`, and `kit.block_on(..)` for what is async"
+            "the entity test kit blocks on its own runtime: use it in a plain `#[test] fn`, and \
+             run async code with `kit.block_on(..)`"
         );
         let runtime = match paused_runtime() {
             Ok(runtime) => runtime,
-            Err(error) => panic!("no runtime for the entity test kit: {error}"),
+            Err(error) => panic!("failed to create the entity test kit's runtime: {error}"),
         };
         let _watched = watch("EntityTestKit");
         match runtime.block_on(self.begin()) {
@@ -208,17 +221,17 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     }
 }
 
-/// An event that a test gives, as its entity would have written it.
+/// Encodes a given event as its entity would have stored it.
 #[track_caller]
 pub(crate) fn stored<E: EventSourced>(entity: &E, event: &E::Event) -> NewEvent {
     let (schema, tags) = (event.schema(), entity.tags(event));
     match event.encode() {
         Ok(payload) => NewEvent { tags, ..NewEvent::new(schema.name, schema.version, payload) },
-        Err(error) => panic!("a given event does not encode: {error}"),
+        Err(error) => panic!("failed to encode a given event: {error}"),
     }
 }
 
-/// Stores what is given.
+/// Writes the given events and snapshots to the stores.
 struct Writer<'a, E: EventSourced> {
     to: &'a Observer<E>,
     epoch: Term,
@@ -252,19 +265,20 @@ impl<E: EventSourced> Writer<'_, E> {
             events,
         };
         let appended = self.to.stores.journal.append(batch).await;
-        self.seq = appended.map_err(|error| format!("a given event: {error}"))?.last_seq;
+        self.seq =
+            appended.map_err(|error| format!("failed to store a given event: {error}"))?.last_seq;
         Ok(())
     }
 
-    /// Brings an entity without events to a revision, as if its events had been deleted.
+    /// Advances an entity without events to `revision`, as if its events had been deleted.
     async fn reach(&mut self, revision: Seq) -> Result<(), String> {
         if revision <= self.seq {
             return Ok(());
         }
         if self.seq > Seq::ZERO {
             return Err(format!(
-                "the given snapshot is at revision {revision}, and {} events are given before it.\n\
-                 Give all events up to the snapshot, or none of them.",
+                "the given snapshot is at revision {revision}, but only {} events are given \
+                 before it.\nGive either all events up to the snapshot or none.",
                 self.seq
             ));
         }
@@ -280,21 +294,23 @@ impl<E: EventSourced> Writer<'_, E> {
         let (entity, timestamp) = (self.to.id.clone(), self.to.env.clock.now());
         let snapshot = Snapshot { entity, seq, timestamp, schema_version, state };
         let saved = self.to.stores.snapshots.save(vec![snapshot], Retention::All).await;
-        saved.map(drop).map_err(|error| format!("the given snapshot: {error}"))
+        saved.map(drop).map_err(|error| format!("failed to store the given snapshot: {error}"))
     }
 }
 
 impl<E: EventSourced> EntityTestKit<E> {
-    /// A new entity without events.
+    /// Starts a test kit for a new entity without events.
     ///
     /// # Panics
-    /// As [`EntityTestKitBuilder::start`].
+    ///
+    /// See [`EntityTestKitBuilder::start`].
     #[track_caller]
     pub fn new(entity: E) -> Self {
         Self::builder(entity).start()
     }
 
-    /// An entity that has events or a snapshot already, or a kit with other settings.
+    /// Returns a builder, for giving the entity initial events or a snapshot, or for changing the
+    /// kit's settings.
     pub fn builder(entity: E) -> EntityTestKitBuilder<E> {
         EntityTestKitBuilder::new(entity)
     }

@@ -1,6 +1,7 @@
-//! What must hold for every entity, and what to say where it does not.
+//! Properties that every entity must satisfy.
 //!
-//! A check returns a text for the developer: what is wrong, where, and what to do.
+//! A failed check returns a message for the developer that says what is wrong, where, and how to
+//! fix it.
 
 use duractor::{
     Command, Event,
@@ -14,26 +15,27 @@ use super::{
     tree::{Tree, difference},
 };
 
-/// A check that the kit makes by itself. All are on unless
-/// [switched off](super::EntityTestKitBuilder::without).
+/// A check that the test kit runs automatically. All checks are enabled unless
+/// [disabled](super::EntityTestKitBuilder::without).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Check {
-    /// Each event that was written decodes to itself: the same name, version and bytes.
+    /// Each written event decodes to itself, with the same name, version and bytes.
     Events,
-    /// The state survives the encoding that snapshots have.
+    /// The state survives a round trip through the snapshot encoding.
     Snapshot,
-    /// The stored events alone give the state that is in memory, and so does the newest snapshot with
-    /// the events after it.
+    /// Replaying all stored events reproduces the in-memory state, and so does replaying from the
+    /// newest snapshot.
     Replay,
-    /// The command survives its encoding. The entity gets the decoded one, as it would from another
-    /// node.
+    /// The command survives an encoding round trip. The entity receives the decoded command, as it
+    /// would from another node.
     Commands,
-    /// The reply survives its encoding. The test gets the decoded one, as a retry would.
+    /// The reply survives an encoding round trip. The test receives the decoded reply, as a retry
+    /// would.
     Replies,
 }
 
-/// The checks that are off.
+/// The disabled checks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Off(Vec<Check>);
 
@@ -50,13 +52,13 @@ impl Off {
     }
 }
 
-const LOST: &str = "Some field is lost or changed on the way: look for `#[serde(skip)]`, \
+const LOST: &str = "A field is lost or changed during encoding: look for `#[serde(skip)]`, \
                     `skip_serializing_if`, `flatten`, `untagged`, `with = ...` and hand-written \
-                    `Serialize` or `Deserialize` in its fields' types.";
-pub(crate) const ORDER: &str = "If there is a `HashMap` or `HashSet` in it, its bytes have another \
-                                order each time: use a `BTreeMap` or `BTreeSet`.";
+                    `Serialize` or `Deserialize` in the field types.";
+pub(crate) const ORDER: &str = "If it contains a `HashMap` or `HashSet`, the order of its bytes \
+                                varies between encodings: use a `BTreeMap` or `BTreeSet`.";
 
-/// The events of a record; more than one, or none, where an upcast made them of an older version.
+/// Decodes a record. Upcasting an older version can yield several events, or none.
 pub(super) fn decode<V: Event>(record: &EventRecord) -> Result<Vec<V>, String> {
     if is_kept(record) {
         return Ok(Vec::new());
@@ -64,7 +66,8 @@ pub(super) fn decode<V: Event>(record: &EventRecord) -> Result<Vec<V>, String> {
     let event = &record.event;
     V::decode(&event.name, event.schema_version, &event.payload).map_err(|error| {
         format!(
-            "{} was written and cannot be read: {error}.\nThe entity would be quarantined. {LOST}",
+            "{} was written but cannot be decoded: {error}.\nThe entity would be quarantined. \
+             {LOST}",
             described(record)
         )
     })
@@ -86,8 +89,9 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
         .any(|s| (s.name, s.version) == (&*written.name, written.schema_version));
     if current && !matches!(&events[..], [event] if is(event)) {
         return Err(format!(
-            "{} is of the newest version, and decodes to {} event(s) of another name or version.\n\
-             The newest version must decode to itself: only older ones go through `Upcast`.",
+            "{} has the newest version, but decodes to {} event(s) with a different name or \
+             version.\nThe newest version must decode to itself: only older versions go through \
+             `Upcast`.",
             described(record),
             events.len()
         ));
@@ -96,19 +100,20 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
         let (schema, bytes) = (event.schema(), encode(event)?);
         if current && bytes != written.payload {
             return Err(format!(
-                "{} does not decode to itself: it was stored as \"{}\", and what is read back \
+                "{} does not decode to itself: it was stored as \"{}\", but the decoded event \
                  encodes to \"{}\".\n{LOST} {ORDER}",
                 described(record),
                 to_hex(&written.payload),
                 to_hex(&bytes)
             ));
         }
-        let again = V::decode(schema.name, schema.version, &bytes)
-            .map_err(|error| format!("{schema} does not decode once encoded: {error}.\n{LOST}"))?;
+        let again = V::decode(schema.name, schema.version, &bytes).map_err(|error| {
+            format!("{schema} cannot be decoded after encoding: {error}.\n{LOST}")
+        })?;
         let same = matches!(&again[..], [again] if encode(again)? == bytes);
         if !same {
             return Err(format!(
-                "{schema}, read from {}, is another event once encoded and decoded.\n{LOST} {ORDER}",
+                "{schema}, read from {}, changes in an encoding round trip.\n{LOST} {ORDER}",
                 described(record)
             ));
         }
@@ -125,32 +130,32 @@ fn described(record: &EventRecord) -> String {
     format!("event {} ({:?} version {})", record.seq, event.name, event.schema_version)
 }
 
-/// [`Check::Commands`]: the command as another node would get it.
+/// Runs [`Check::Commands`] and returns the command as another node would receive it.
 pub(super) fn command<C: Command>(command: &C) -> Result<C, String> {
     let failed = |what: &str, error: &dyn std::fmt::Display| {
         format!("the command {} does not {what}: {error}.\n{LOST}", C::schema())
     };
     let bytes = command.encode().map_err(|error| failed("encode", &error))?;
     let decoded = C::decode(C::VERSION, &bytes).map_err(|error| failed("decode", &error))?;
-    let again = decoded.encode().map_err(|error| failed("encode again", &error))?;
+    let again = decoded.encode().map_err(|error| failed("re-encode", &error))?;
     if again == bytes {
         return Ok(decoded);
     }
     Err(format!(
-        "the command {} does not survive its encoding: it is sent as \"{}\", and what arrives \
-         encodes to \"{}\".\n{LOST} {ORDER}",
+        "the command {} does not survive its encoding: it is sent as \"{}\", but the received \
+         command encodes to \"{}\".\n{LOST} {ORDER}",
         C::schema(),
         to_hex(&bytes),
         to_hex(&again)
     ))
 }
 
-/// [`Check::Replies`]: the reply as a retry would get it.
+/// Runs [`Check::Replies`] and returns the reply as a retry would receive it.
 pub(super) fn reply<C: Command>(reply: &C::Reply) -> Result<C::Reply, String> {
     let failed = |error: &dyn std::fmt::Display| {
         format!(
-            "the reply to {} does not survive its encoding: {error}.\nA retry with a request id, \
-             and a caller on another node, would not get this reply. {LOST}",
+            "the reply to {} does not survive its encoding: {error}.\nNeither a retry with a \
+             request id nor a caller on another node would receive this reply. {LOST}",
             C::schema()
         )
     };
@@ -164,46 +169,46 @@ pub(super) fn reply<C: Command>(reply: &C::Reply) -> Result<C::Reply, String> {
     }
 }
 
-/// [`Check::Snapshot`].
+/// Runs [`Check::Snapshot`].
 pub(super) fn snapshot(seen: &Seen) -> Result<(), String> {
     seen.codec.clone().map_err(|reason| {
         format!(
             "the state at revision {} does not survive its encoding: {reason}.\nAn entity that \
-             recovers from a snapshot would have another state, or none. {LOST}",
+             recovers from a snapshot would have a different state, or none. {LOST}",
             seen.revision
         )
     })
 }
 
-/// [`Check::Replay`] from the events alone.
+/// Runs [`Check::Replay`] against a replay of all events.
 pub(super) fn replayed(live: &Seen, replayed: Result<Seen, String>) -> Result<(), String> {
-    const ADVICE: &str = "`apply` must follow from its two arguments alone: no clock, no random \
-                          numbers, no statics, nothing that a handler left somewhere; and \
-                          everything that it needs must be stored in the event (a field that the \
-                          encoding drops is not).";
+    const ADVICE: &str = "`apply` must depend only on its two arguments: no clock, random \
+                          numbers, statics or data left behind by a handler. Everything it needs \
+                          must be stored in the event (a field that the encoding drops is not \
+                          stored).";
     let replayed = replayed.map_err(|error| {
         format!("the entity cannot be recovered from its events: {error}.\n{ADVICE}")
     })?;
     compare(["in memory", "replayed"], live, &replayed).map_err(|where_| {
         format!(
-            "the stored events do not give the state that is in memory.\n{where_}\nAfter a \
-             restart the entity would go on with another state. {ADVICE}"
+            "replaying the stored events does not reproduce the in-memory \
+             state.\n{where_}\nAfter a restart the entity would have a different state. {ADVICE}"
         )
     })
 }
 
-/// [`Check::Replay`] from the newest snapshot on, against the events alone.
+/// Runs [`Check::Replay`] from the newest snapshot, comparing it with a replay of all events.
 pub(super) fn agreed(events: &Seen, snapshot: Result<Seen, String>) -> Result<(), String> {
-    const ADVICE: &str = "Either the snapshot lacks something (`#[serde(skip)]` in the state), or \
-                          `upgrade_state` reads an old one wrongly, or an `Upcast` gives old events \
-                          another meaning than they had when the snapshot was taken.";
+    const ADVICE: &str = "Either the snapshot omits data (`#[serde(skip)]` in the state), \
+                          `upgrade_state` misreads an old snapshot, or an `Upcast` gives old \
+                          events a different meaning than they had when the snapshot was taken.";
     let snapshot = snapshot.map_err(|error| {
         format!("the entity cannot be recovered from its snapshot: {error}.\n{ADVICE}")
     })?;
     compare(["from all events", "from the snapshot"], events, &snapshot).map_err(|where_| {
         format!(
-            "the newest snapshot and the events after it do not give the state that all events \
-             give.\n{where_}\n{ADVICE}"
+            "recovering from the newest snapshot gives a different state than replaying all \
+             events.\n{where_}\n{ADVICE}"
         )
     })
 }
@@ -215,6 +220,6 @@ fn compare(names: [&str; 2], one: &Seen, other: &Seen) -> Result<(), String> {
     }
     match (&one.tree, &other.tree) {
         (Ok(one), Ok(other)) => difference(names, one, other).map_or(Ok(()), Err),
-        (Err(error), _) | (_, Err(error)) => Err(format!("the state does not serialize: {error}")),
+        (Err(error), _) | (_, Err(error)) => Err(format!("failed to serialize the state: {error}")),
     }
 }

@@ -1,4 +1,5 @@
-//! The kit as a test sees it: each step of a test is a call that returns when the step is over.
+//! The test kit's public API. Each step of a test is a blocking call that returns when the step is
+//! complete.
 
 use std::{future::Future, time::Duration};
 
@@ -15,17 +16,17 @@ use super::{
 };
 use crate::simulator::watchdog::watch;
 
-/// One entity on a node of its own, with stores in memory and a clock that the test moves. See the
-/// [module](super) for a guide.
+/// A test harness that runs one entity on its own node, with in-memory stores and a virtual clock.
+/// See the [module documentation](super) for a guide and examples.
 ///
-/// Every step panics where a [check](super::Check) fails, with a text that says what to do.
+/// Every step panics if a [check](super::Check) fails, with a message that explains the fix.
 pub struct EntityTestKit<E: EventSourced> {
     bench: Bench<E>,
-    // Dropped last: the node's actors are its tasks.
+    // Must be dropped last, because the node's actors run on it.
     runtime: Runtime,
 }
 
-/// A step's failure becomes a panic at the line of the test.
+/// Runs a step and turns its failure into a panic at the calling test's line.
 macro_rules! step {
     ($kit:ident, $step:expr) => {{
         let _watched = watch("EntityTestKit");
@@ -41,11 +42,13 @@ impl<E: EventSourced> EntityTestKit<E> {
         Self { bench, runtime }
     }
 
-    /// Runs a command, and waits until it is answered or stashed and all that follows from it has
-    /// happened. That takes 1 ms of the test's time, and more where the entity first waits to restart.
+    /// Runs a command, and waits until it has a reply or is stashed and all of its consequences
+    /// have happened. This takes 1 ms of virtual time, or more if the entity is first waiting to
+    /// restart.
     ///
     /// # Panics
-    /// Where a check fails.
+    ///
+    /// Panics if a check fails.
     #[track_caller]
     pub fn run<C: Command>(&mut self, command: C) -> Ran<E, C>
     where
@@ -54,11 +57,12 @@ impl<E: EventSourced> EntityTestKit<E> {
         self.run_with(command, |ask| ask)
     }
 
-    /// As [`run`](Self::run), with what a caller can say beside the command:
-    /// `kit.run_with(command, |ask| ask.request_id(id).expected_revision(Seq(3)))`.
+    /// Like [`run`](Self::run), but sets options on the ask: `kit.run_with(command, |ask|
+    /// ask.request_id(id).expected_revision(Seq(3)))`.
     ///
     /// # Panics
-    /// Where a check fails.
+    ///
+    /// Panics if a check fails.
     #[track_caller]
     pub fn run_with<C: Command>(
         &mut self,
@@ -71,12 +75,13 @@ impl<E: EventSourced> EntityTestKit<E> {
         step!(self, self.bench.run::<E, C>(None, command, ask))
     }
 
-    /// Runs a command on another entity, whose kind was added by
-    /// [`with`](EntityTestKitBuilder::with). What it returns has that entity's answer, and what
-    /// happened to the tested entity meanwhile.
+    /// Runs a command on another entity, whose kind was registered with
+    /// [`with`](EntityTestKitBuilder::with). The result holds that entity's reply, and what
+    /// happened to the entity under test in the meantime.
     ///
     /// # Panics
-    /// Where a check fails, or the kind was not added.
+    ///
+    /// Panics if a check fails or the kind is not registered.
     #[track_caller]
     pub fn run_on<F, C>(&mut self, key: &str, command: C) -> Ran<E, C>
     where
@@ -86,13 +91,15 @@ impl<E: EventSourced> EntityTestKit<E> {
         step!(self, self.bench.run::<F, C>(Some(key), command, |ask| ask))
     }
 
-    /// Lets time pass, at least 1 ms: timers fire, idle entities leave memory. It takes no real time.
+    /// Advances virtual time by at least 1 ms, without waiting in real time. Timers fire and idle
+    /// entities are passivated.
     ///
     /// # Panics
-    /// Where a check fails.
+    ///
+    /// Panics if a check fails.
     #[track_caller]
     pub fn advance(&mut self, time: Duration) -> Happened<E> {
-        // The step's end takes its part of the time.
+        // Finishing the step takes the remaining time.
         let bench = &mut self.bench;
         step!(self, async {
             sleep(time.saturating_sub(SETTLE)).await;
@@ -100,11 +107,12 @@ impl<E: EventSourced> EntityTestKit<E> {
         })
     }
 
-    /// Shuts the node down as an operator does, and starts it again: accepted commands are finished
-    /// or refused, snapshots are saved, then what was only in memory is gone.
+    /// Shuts the node down gracefully and starts it again. Accepted commands are completed or
+    /// rejected and snapshots are saved; anything held only in memory is then lost.
     ///
     /// # Panics
-    /// Where a check fails, or a command was lost.
+    ///
+    /// Panics if a check fails or a command was lost.
     #[track_caller]
     pub fn restart(&mut self) -> Happened<E> {
         let bench = &mut self.bench;
@@ -114,10 +122,12 @@ impl<E: EventSourced> EntityTestKit<E> {
         })
     }
 
-    /// Ends the node at once, as if its process was killed, and starts it again on what is stored.
+    /// Stops the node abruptly, as if its process had been killed, and restarts it from the stored
+    /// data.
     ///
     /// # Panics
-    /// Where a check fails.
+    ///
+    /// Panics if a check fails.
     #[track_caller]
     pub fn crash(&mut self) -> Happened<E> {
         let bench = &mut self.bench;
@@ -127,16 +137,17 @@ impl<E: EventSourced> EntityTestKit<E> {
         })
     }
 
-    /// The next `n` persists or reads of the node fail so. Faults of one sort queue up; those that
-    /// nothing meets stay.
+    /// Makes the node's next `n` writes or reads fail as described by `fail`. Faults of the same
+    /// kind queue up, and stay pending until an operation triggers them.
     pub fn fail_next(&mut self, n: usize, fail: Fail) {
         self.bench.observer.stores.fail_next(n, fail);
     }
 
-    /// The state now: see [`Happened::state`].
+    /// Returns the current state. See [`Happened::state`].
     ///
     /// # Panics
-    /// Where there is none, or a check fails.
+    ///
+    /// Panics if the entity has no state or a check fails.
     #[track_caller]
     pub fn state(&mut self) -> E::State {
         let now = step!(self, self.bench.step());
@@ -146,20 +157,22 @@ impl<E: EventSourced> EntityTestKit<E> {
         }
     }
 
-    /// All events of the entity, also those deleted during the test.
+    /// Returns all events of the entity, including those deleted during the test.
     ///
     /// # Panics
-    /// Where one cannot be read.
+    ///
+    /// Panics if an event cannot be read.
     #[must_use]
     #[track_caller]
     pub fn events(&self) -> Vec<E::Event> {
         self.events_of::<E>(self.bench.observer.id.key())
     }
 
-    /// All events of an entity of this node, also those deleted during the test.
+    /// Returns all events of any entity on this node, including those deleted during the test.
     ///
     /// # Panics
-    /// Where one cannot be read.
+    ///
+    /// Panics if an event cannot be read.
     #[must_use]
     #[track_caller]
     pub fn events_of<F: EventSourced>(&self, key: &str) -> Vec<F::Event> {
@@ -176,11 +189,12 @@ impl<E: EventSourced> EntityTestKit<E> {
         self.bench.observer.stores.records(&id, Seq::ZERO).await
     }
 
-    /// The state of an entity of a kind that was added by [`with`](EntityTestKitBuilder::with). Looking
-    /// at it starts it.
+    /// Returns the state of an entity whose kind was registered with
+    /// [`with`](EntityTestKitBuilder::with). This starts the entity.
     ///
     /// # Panics
-    /// Where it has none, or the kind was not added.
+    ///
+    /// Panics if the entity has no state or the kind is not registered.
     #[must_use]
     #[track_caller]
     pub fn state_of<F: EventSourced>(&self, key: &str) -> F::State {
@@ -192,30 +206,31 @@ impl<E: EventSourced> EntityTestKit<E> {
         })
     }
 
-    /// Whether the entity is in memory: see [`Happened::is_active`].
+    /// Returns whether the entity is in memory. See [`Happened::is_active`].
     ///
     /// # Panics
-    /// Where a check fails.
+    ///
+    /// Panics if a check fails.
     #[track_caller]
     pub fn is_active(&mut self) -> bool {
         step!(self, self.bench.step()).active
     }
 
-    /// The time that handlers see.
+    /// Returns the current time as handlers see it.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.runtime.block_on(async { self.bench.sim.env().clock.now() })
     }
 
-    /// The node, for what the kit has no call for, within [`block_on`](Self::block_on). A restart
-    /// replaces it.
+    /// Returns the node, for operations that the kit does not wrap. Use it inside
+    /// [`block_on`](Self::block_on). A restart replaces the node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.bench.node
     }
 
     /// Runs async code on the kit's runtime and clock: `let node = kit.node().clone();`, then
-    /// `kit.block_on(async { .. })`. What happens to the entity belongs to the next step.
+    /// `kit.block_on(async { .. })`. Its effects on the entity are reported by the next step.
     pub fn block_on<T>(&self, code: impl Future<Output = T>) -> T {
         self.runtime.block_on(code)
     }

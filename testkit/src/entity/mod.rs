@@ -1,4 +1,4 @@
-//! The entity test kit: tests an entity in a plain `#[test]`, without disks, sockets or waiting.
+//! A test kit for testing an entity in a plain `#[test]`, without disks, sockets or real waiting.
 //!
 //! ```
 //! use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Persist};
@@ -42,39 +42,42 @@
 //! # adding();
 //! ```
 //!
-//! The entity runs on a real [`Node`](duractor::Node): its mailbox, the speculative pipeline,
-//! recovery, snapshots and passivation are those of production. Only what is around the node is
-//! simulated: the journal and the snapshots are in memory, randomness follows from a seed, and the
-//! clock moves when the test says so. A test gives the same result each time.
+//! The entity runs on a real [`Node`](duractor::Node), with the production mailbox, speculative
+//! pipeline, recovery, snapshots and passivation. Only the node's environment is simulated: the
+//! journal and snapshots are in memory, randomness is derived from a seed, and the test controls
+//! the clock. Tests are therefore deterministic.
 //!
 //! # Steps
-//! A test is a row of steps. Each returns when everything that follows from it has happened:
 //!
-//! | step | |
+//! A test is a sequence of steps. Each step returns once all of its consequences have happened:
+//!
+//! | step | action |
 //! |---|---|
-//! | [`run`](EntityTestKit::run) | a command; [`run_with`](EntityTestKit::run_with) adds a request id, an expected revision or a timeout; [`run_on`](EntityTestKit::run_on) runs one on another entity |
-//! | [`advance`](EntityTestKit::advance) | time passes |
-//! | [`restart`](EntityTestKit::restart), [`crash`](EntityTestKit::crash) | the node ends, in order or at once, and starts again on what is stored |
+//! | [`run`](EntityTestKit::run) | runs a command; [`run_with`](EntityTestKit::run_with) adds a request id, an expected revision or a timeout; [`run_on`](EntityTestKit::run_on) targets another entity |
+//! | [`advance`](EntityTestKit::advance) | advances virtual time |
+//! | [`restart`](EntityTestKit::restart), [`crash`](EntityTestKit::crash) | stops the node, gracefully or abruptly, and restarts it from the stored data |
 //!
-//! A step returns what [`Happened`]: the events that were written, the state before and after,
-//! whether the entity is still in memory. [`Ran`] adds the answer. All these are read back from
-//! what is stored or sent, so a test sees what a recovery, a retry or another node would see.
+//! A step returns a [`Happened`] with the events written, the state before and after, and whether
+//! the entity is still in memory. [`Ran`] adds the reply. All of these are decoded from the stored
+//! or transmitted bytes, so a test sees what a recovery, a retry or another node would see.
 //!
 //! # Checks
-//! After each step the kit makes the [checks](Check) that are tedious to write and easy to forget.
-//! A step panics if events, state, command or reply do not survive their encoding, or if a recovery
-//! would not give the state that is in memory; the text says what differs and what to do. The
-//! checks take no part in what the test sees: they recover the entity on a node beside the one
-//! under test. [`without`](EntityTestKitBuilder::without) switches one off.
 //!
-//! The checks compare what is encoded. A field that is `#[serde(skip)]` is in no encoding:
-//! [`compare_states`](EntityTestKitBuilder::compare_states) finds it in the state by `==`, and
-//! [`recover_each_time`](EntityTestKitBuilder::recover_each_time) by what handlers do without it.
-//! What an upcast should mean only you know: give old bytes by
-//! [`given_stored`](EntityTestKitBuilder::given_stored) and say what should come of them, or use
+//! After each step the kit runs [checks](Check) that are tedious to write and easy to forget. A
+//! step panics if an event, the state, the command or the reply does not survive an encoding round
+//! trip, or if recovery would not reproduce the in-memory state. The message says what differs and
+//! how to fix it. The checks do not affect what the test sees, because they recover the entity on a
+//! separate node. [`without`](EntityTestKitBuilder::without) disables a check.
+//!
+//! The checks compare encoded values, so they do not see a `#[serde(skip)]` field.
+//! [`compare_states`](EntityTestKitBuilder::compare_states) detects such a field in the state with
+//! `==`, and [`recover_each_time`](EntityTestKitBuilder::recover_each_time) shows how handlers
+//! behave without it. The kit cannot know what an upcast should produce: pass old bytes to
+//! [`given_stored`](EntityTestKitBuilder::given_stored) and assert the result, or use
 //! [`golden`](duractor::golden()).
 //!
-//! # An example: an account with limits
+//! # Example: an account with limits
+//!
 //! ```
 //! use duractor::{
 //!     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist, RequestId,
@@ -98,7 +101,7 @@
 //! }
 //!
 //! #[derive(Debug, PartialEq, Serialize, Deserialize)]
-//! enum Refused {
+//! enum Rejected {
 //!     NotEnough { cents: u64 },
 //!     Blocked,
 //! }
@@ -108,10 +111,10 @@
 //! struct Deposit { cents: u64 }
 //!
 //! #[derive(Command)]
-//! #[command(reply = Result<u64, Refused>)]
+//! #[command(reply = Result<u64, Rejected>)]
 //! struct Withdraw { cents: u64 }
 //!
-//! /// Blocks the account unless it is cancelled within the time.
+//! /// Blocks the account after this many days, unless the timer is cancelled first.
 //! #[derive(Command)]
 //! #[command(reply = ())]
 //! struct BlockAfter { days: u64 }
@@ -147,12 +150,12 @@
 //!         state: &Balance,
 //!         Withdraw { cents }: Withdraw,
 //!         _: &Context,
-//!     ) -> Effect<Self, Result<u64, Refused>> {
+//!     ) -> Effect<Self, Result<u64, Rejected>> {
 //!         if state.blocked {
-//!             return Effect::reply(Err(Refused::Blocked));
+//!             return Effect::reply(Err(Rejected::Blocked));
 //!         }
 //!         if cents > state.cents {
-//!             return Effect::reply(Err(Refused::NotEnough { cents: state.cents }));
+//!             return Effect::reply(Err(Rejected::NotEnough { cents: state.cents }));
 //!         }
 //!         Self::persist(Moved::Withdrawn { cents }).reply(|state| Ok(state.cents))
 //!     }
@@ -173,77 +176,81 @@
 //! #         Self::persist(Moved::Blocked).no_reply()
 //! #     }
 //! # }
-//! // The handlers of Deposit, BlockAfter and Block are as short.
+//! // The handlers for Deposit, BlockAfter and Block are similar and omitted here.
 //!
 //! fn with_money() -> EntityTestKit<Account> {
 //!     let given = [Moved::Deposited { cents: 500 }];
 //!     EntityTestKit::builder(Account).given_events(given).start()
 //! }
 //!
-//! fn a_limit_is_kept() {
+//! fn overdraft_is_rejected() {
 //!     let mut kit = with_money();
-//!     let ran = kit.run(Withdraw { cents: 501 });
-//!     assert_eq!(ran.reply(), &Err(Refused::NotEnough { cents: 500 }));
-//!     assert_eq!(ran.events(), []);
-//!     assert_eq!(ran.state(), ran.state_before());
+//!     let result = kit.run(Withdraw { cents: 501 });
+//!     assert_eq!(result.reply(), &Err(Rejected::NotEnough { cents: 500 }));
+//!     assert_eq!(result.events(), []);
+//!     assert_eq!(result.state(), result.state_before());
 //! }
 //!
-//! fn a_retry_takes_effect_once() {
+//! fn retry_takes_effect_once() {
 //!     let mut kit = with_money();
 //!     let id = RequestId::new("withdrawal-17").unwrap();
-//!     // The answer to the first try gets lost, though the event is stored.
+//!     // The first attempt stores its event, but the acknowledgement is lost.
 //!     kit.fail_next(1, Fail::LostAck);
-//!     let ran = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id.clone()));
-//!     assert_eq!(ran.error().effect(), TookEffect::Unknown);
+//!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id.clone()));
+//!     assert_eq!(result.error().effect(), TookEffect::Unknown);
 //!     kit.restart();
-//!     let ran = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id));
-//!     assert_eq!(ran.reply(), &Ok(300));
-//!     assert_eq!(ran.state().cents, 300);
+//!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id));
+//!     assert_eq!(result.reply(), &Ok(300));
+//!     assert_eq!(result.state().cents, 300);
 //! }
 //!
-//! fn it_blocks_after_thirty_days() {
+//! fn blocks_after_thirty_days() {
 //!     let mut kit = with_money();
 //!     kit.run(BlockAfter { days: 30 });
-//!     let passed = kit.advance(Duration::from_secs(30 * 24 * 60 * 60));
-//!     assert_eq!(passed.events(), [Moved::Blocked]);
-//!     assert_eq!(kit.run(Withdraw { cents: 1 }).reply(), &Err(Refused::Blocked));
+//!     let step = kit.advance(Duration::from_secs(30 * 24 * 60 * 60));
+//!     assert_eq!(step.events(), [Moved::Blocked]);
+//!     assert_eq!(kit.run(Withdraw { cents: 1 }).reply(), &Err(Rejected::Blocked));
 //! }
 //!
-//! fn stored_events_keep_their_bytes() {
+//! fn event_encoding_is_stable() {
 //!     golden(&[
 //!         (&[Moved::Deposited { cents: 500 }], "Deposited", 1, "f403"),
 //!         (&[Moved::Withdrawn { cents: 500 }], "Withdrawn", 1, "f403"),
 //!         (&[Moved::Blocked], "Blocked", 1, ""),
 //!     ]);
 //! }
-//! # a_limit_is_kept();
-//! # a_retry_takes_effect_once();
-//! # it_blocks_after_thirty_days();
-//! # stored_events_keep_their_bytes();
+//! # overdraft_is_rejected();
+//! # retry_takes_effect_once();
+//! # blocks_after_thirty_days();
+//! # event_encoding_is_stable();
 //! ```
 //!
-//! # Faults
-//! [`fail_next`](EntityTestKit::fail_next) makes the next writes or reads fail: [`Fail`] lists how.
-//! The errors are those of production, and so is what the entity makes of them.
+//! # Fault injection
 //!
-//! # Stashed commands, other entities, durable state
-//! A command that the entity stashes has no answer when `run` returns:
-//! [`is_waiting`](Ran::is_waiting). Keep what `run` gave you; once a later step unstashes the
-//! command, [`reply`](Ran::reply) has it.
+//! [`fail_next`](EntityTestKit::fail_next) makes the next writes or reads fail; [`Fail`] lists the
+//! failure modes. The errors, and the entity's reaction to them, are the same as in production.
 //!
-//! Entities with [durable state](duractor::DurableState) are tested alike; begin with a state by
-//! [`given_snapshot`](EntityTestKitBuilder::given_snapshot).
+//! # Stashed commands, other entities and durable state
 //!
-//! Commands that the entity [sends](duractor::Effect::send) go to real entities, whose kinds
-//! [`with`](EntityTestKitBuilder::with) adds: look at [`events_of`](EntityTestKit::events_of) and
-//! [`state_of`](EntityTestKit::state_of) them. Side effects ([`then`](duractor::Effect::then)) run
-//! too, so give the entity something harmless to call.
+//! A stashed command has no reply yet when `run` returns; see [`is_waiting`](Ran::is_waiting). Keep
+//! the value that `run` returned: once a later step unstashes the command, [`reply`](Ran::reply)
+//! returns its reply.
+//!
+//! Entities with [durable state](duractor::DurableState) are tested the same way. Set the initial
+//! state with [`given_snapshot`](EntityTestKitBuilder::given_snapshot).
+//!
+//! Commands that the entity [sends](duractor::Effect::send) go to real entities. Register their
+//! kinds with [`with`](EntityTestKitBuilder::with), and inspect them with
+//! [`events_of`](EntityTestKit::events_of) and [`state_of`](EntityTestKit::state_of). Side effects
+//! ([`then`](duractor::Effect::then)) also run, so give the entity something harmless to call.
 //!
 //! # Deliveries and reminders
-//! What an effect [delivers](duractor::Effect::deliver) is among what [`Happened`]:
-//! [`deliveries`](Happened::deliveries), and [`reminders`](Happened::reminders) that it set. They are
-//! carried out, too: a delivery to a kind that [`with`](EntityTestKitBuilder::with) adds changes that
-//! entity, and [`advance`](EntityTestKit::advance) brings reminders.
+//!
+//! [`Happened`] lists the commands that an effect [delivers](duractor::Effect::deliver) in
+//! [`deliveries`](Happened::deliveries), and the reminders that it sets in
+//! [`reminders`](Happened::reminders). Both are also executed: a delivery to a kind registered with
+//! [`with`](EntityTestKitBuilder::with) changes the target entity, and
+//! [`advance`](EntityTestKit::advance) fires reminders.
 //!
 //! ```
 //! # use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Persist};
@@ -306,23 +313,25 @@
 //! ```
 //!
 //! # Time
-//! A step takes 1 ms of the test's time, [`advance`](EntityTestKit::advance) what it is told, and no
-//! step real time. A step during which the entity has to wait, as for a restart after a failure,
-//! takes that long.
 //!
-//! # How it is made
-//! Each module uses only those above it:
+//! A step takes 1 ms of virtual time, and [`advance`](EntityTestKit::advance) takes the given
+//! duration. If the entity has to wait during a step, for example to restart after a failure, the
+//! step takes that long. No step waits in real time.
 //!
-//! | module | what it holds |
+//! # Implementation
+//!
+//! Each module uses only those listed above it:
+//!
+//! | module | contents |
 //! |---|---|
-//! | `tree` | any value as a tree: to compare two, and to say where they differ |
-//! | `stores` | journal and snapshots in memory, with the faults to come |
-//! | `observe` | looks at the state of an entity that runs, or that was just recovered |
-//! | `checks` | what must hold for every entity, and what to say where it does not |
-//! | `ran` | what happened in a step |
-//! | `bench` | the node under test, one step after the other |
-//! | `builder` | how a test begins |
-//! | `kit` | the calls of a test |
+//! | `tree` | any value as a tree, for comparing two values and reporting the difference |
+//! | `stores` | in-memory journal and snapshot store, with scheduled faults |
+//! | `observe` | inspection of the state of a running or freshly recovered entity |
+//! | `checks` | properties that every entity must satisfy, and their failure messages |
+//! | `result` | the result of a step |
+//! | `bench` | the node under test, driven step by step |
+//! | `builder` | test setup |
+//! | `kit` | the API that tests call |
 
 mod bench;
 mod builder;

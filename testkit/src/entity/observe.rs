@@ -1,4 +1,4 @@
-//! Looking at a state: that of the running entity, or of one that was just recovered beside it.
+//! State inspection, of the running entity or of a copy recovered on a separate node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,23 +14,23 @@ use super::{
     tree::{Tree, difference},
 };
 
-/// How long the kit waits for an entity to show its state: longer than any sensible restart delay.
+/// Timeout for inspecting an entity's state. It exceeds any reasonable restart delay.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Whether two states are equal, where the user's type can say so.
+/// Equality function for states, if the user's type has one.
 pub(super) type Same<S> = fn(&S, &S) -> bool;
 
-/// A state as it was seen.
+/// An observed state.
 pub(super) struct Seen {
     pub(super) revision: Seq,
     pub(super) tree: Result<Tree, String>,
-    /// As snapshots hold it.
+    /// The state in the snapshot encoding.
     pub(super) bytes: Result<Vec<u8>, String>,
-    /// Whether it survives that.
+    /// Whether the state survives a round trip through that encoding.
     pub(super) codec: Result<(), String>,
 }
 
-/// Looks at entities of one id.
+/// Inspects instances of one entity id.
 pub(super) struct Observer<E: EventSourced> {
     pub(super) entity: Arc<E>,
     pub(super) id: EntityId,
@@ -40,7 +40,7 @@ pub(super) struct Observer<E: EventSourced> {
 }
 
 impl<E: EventSourced> Observer<E> {
-    /// The state of a running entity.
+    /// Returns the state of a running entity.
     pub(super) async fn look(&self, entity: &EntityRef<E>) -> Result<Seen, AskError> {
         let same = self.same;
         let seen = inspect(entity, move |state: &E::State, revision| see(state, revision, same));
@@ -48,7 +48,7 @@ impl<E: EventSourced> Observer<E> {
         timeout(PATIENCE, seen).await.unwrap_or_else(late)
     }
 
-    /// The state that a node beside the one under test recovers, with or without the snapshots.
+    /// Returns the state that a separate node recovers, with or without snapshots.
     pub(super) async fn recover(&self, snapshots: bool) -> Result<Seen, String> {
         let view = || Arc::new(View { stores: self.stores.clone(), snapshots });
         let builder =
@@ -82,17 +82,19 @@ fn survives<S: Serialize + DeserializeOwned>(
     }
     match same {
         Some(same) if !same(state, &decoded) => {
-            Err("its copy is not equal to it (`==`), though what is encoded of both is".to_owned())
+            Err("the decoded copy is not equal to the original (`==`), although their encoded \
+                 fields are equal"
+                .to_owned())
         }
         _ => Ok(()),
     }
 }
 
-/// A state from what snapshots hold of it.
+/// Decodes a state from the snapshot encoding.
 pub(super) fn decode_state<S: DeserializeOwned>(bytes: &[u8]) -> Result<S, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((state, [])) => Ok(state),
         Ok((_, rest)) => Err(format!("{} of its {} bytes are left over", rest.len(), bytes.len())),
-        Err(error) => Err(format!("it does not decode: {error}")),
+        Err(error) => Err(format!("failed to decode it: {error}")),
     }
 }

@@ -1,4 +1,4 @@
-//! What happened in a step of a test.
+//! Results of a test step.
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -12,7 +12,7 @@ use duractor::{
 use duractor_journal::EventRecord;
 use tokio::sync::oneshot;
 
-/// What happened to the entity in one step: while a command ran, while time passed.
+/// What happened to the entity during one step, such as running a command or advancing time.
 pub struct Happened<E: EventSourced> {
     pub(super) events: Vec<E::Event>,
     pub(super) records: Vec<EventRecord>,
@@ -23,17 +23,19 @@ pub struct Happened<E: EventSourced> {
 }
 
 impl<E: EventSourced> Happened<E> {
-    /// The events that were written, read back from what the journal holds.
+    /// Returns the events written, decoded from the journal.
     #[must_use]
     pub fn events(&self) -> &[E::Event] {
         &self.events
     }
 
-    /// The commands that were [delivered](duractor::Effect::deliver) to entities of a kind, with the
-    /// keys of those, in their order: as the journal holds them, whether or not they have arrived.
+    /// Returns the [deliveries](duractor::Effect::deliver) of command `C` to entities of kind `F`,
+    /// in order and with their target keys. They are read from the journal, whether or not they
+    /// have arrived.
     ///
     /// # Panics
-    /// Where one does not decode.
+    ///
+    /// Panics if a command fails to decode.
     #[must_use]
     #[track_caller]
     pub fn deliveries<F: Handle<C>, C: Command>(&self) -> Vec<(String, C)> {
@@ -42,11 +44,12 @@ impl<E: EventSourced> Happened<E> {
         of.map(|(to, kept)| (to.key().to_owned(), decoded(&kept))).collect()
     }
 
-    /// The [reminders](duractor::Effect::remind_at) of this command that were set: their names, when
-    /// they are due, and the commands.
+    /// Returns the name, due time and command of each [reminder](duractor::Effect::remind_at) that
+    /// was set with command `C`.
     ///
     /// # Panics
-    /// Where one does not decode.
+    ///
+    /// Panics if a command fails to decode.
     #[must_use]
     #[track_caller]
     pub fn reminders<C: Command>(&self) -> Vec<(String, Timestamp, C)>
@@ -58,21 +61,22 @@ impl<E: EventSourced> Happened<E> {
         of.map(|(name, due, kept)| (name, due, decoded(&kept))).collect()
     }
 
-    /// The same events, and those of the framework beside them, as the journal holds them: name,
-    /// version, payload, tags, time, request.
+    /// Returns the journal records of these events and of the framework's own events, with name,
+    /// version, payload, tags, time and request.
     #[must_use]
     pub fn records(&self) -> &[EventRecord] {
         &self.records
     }
 
-    /// The state after the step. An entity that is not in memory has the one that its next recovery
-    /// will give.
+    /// Returns the state after the step. If the entity is not in memory, this is the state that its
+    /// next recovery will produce.
     ///
-    /// It is a copy that went through the state's encoding.
+    /// The value is a copy, decoded from the state's encoding.
     ///
     /// # Panics
-    /// Where the entity has no state, as it cannot be recovered. [`try_state`](Self::try_state)
-    /// gives the reason instead.
+    ///
+    /// Panics if the entity has no state because it cannot be recovered.
+    /// [`try_state`](Self::try_state) returns the reason instead.
     #[must_use]
     #[track_caller]
     pub fn state(&self) -> &E::State {
@@ -84,18 +88,21 @@ impl<E: EventSourced> Happened<E> {
         }
     }
 
-    /// The state after the step, or why there is none: the entity is quarantined, for one.
+    /// Returns the state after the step.
     ///
     /// # Errors
-    /// The reason as a text.
+    ///
+    /// Returns a description of why there is no state, for example because the entity is
+    /// quarantined.
     pub fn try_state(&self) -> Result<&E::State, &str> {
         self.after.as_ref().map_err(String::as_str)
     }
 
-    /// The state before the step.
+    /// Returns the state before the step.
     ///
     /// # Panics
-    /// As [`state`](Self::state).
+    ///
+    /// See [`state`](Self::state).
     #[must_use]
     #[track_caller]
     pub fn state_before(&self) -> &E::State {
@@ -105,14 +112,15 @@ impl<E: EventSourced> Happened<E> {
         }
     }
 
-    /// The sequence number of the entity's newest event.
+    /// Returns the sequence number of the entity's newest event.
     #[must_use]
     pub fn revision(&self) -> Seq {
         self.revision
     }
 
-    /// Whether the entity was in memory after the step. It is not before its first command, after
-    /// its passivation, after a failure until the next command, and in quarantine.
+    /// Returns whether the entity was in memory after the step. It is not in memory before its
+    /// first command, after passivation, between a failure and the next command, or while
+    /// quarantined.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.active
@@ -123,11 +131,11 @@ impl<E: EventSourced> Happened<E> {
 fn decoded<C: Command>((_, version, payload): &Kept) -> C {
     match C::decode(*version, payload) {
         Ok(command) => command,
-        Err(error) => panic!("what is kept of {} does not decode: {error}", C::schema()),
+        Err(error) => panic!("failed to decode the stored command {}: {error}", C::schema()),
     }
 }
 
-/// What a command came to: the answer, and everything of [`Happened`].
+/// The result of running a command: its reply, and everything in [`Happened`].
 pub struct Ran<E: EventSourced, C: Command> {
     pub(super) happened: Happened<E>,
     pub(super) coming: RefCell<oneshot::Receiver<Result<C::Reply, AskError>>>,
@@ -143,54 +151,57 @@ impl<E: EventSourced, C: Command> Deref for Ran<E, C> {
 }
 
 impl<E: EventSourced, C: Command> Ran<E, C> {
-    /// The answer, once there is one: a command that was stashed is answered by a later step.
+    /// Returns the command's reply or error, or `None` if it is still pending. A stashed command
+    /// completes in a later step.
     pub fn answer(&self) -> Option<Result<&C::Reply, &AskError>> {
         if self.answer.get().is_none() {
             let answer = match self.coming.borrow_mut().try_recv() {
                 Ok(answer) => answer,
                 Err(_) => return None,
             };
-            // It was empty a moment ago, and nobody else has it.
+            // Cannot fail: the cell was empty above and is not shared.
             let _ = self.answer.set(answer);
         }
         self.answer.get().map(Result::as_ref)
     }
 
-    /// Whether the command has no answer yet: it is stashed.
+    /// Returns whether the command is stashed and has no reply yet.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.answer().is_none()
     }
 
-    /// The reply.
+    /// Returns the reply.
     ///
     /// # Panics
-    /// Where the command failed or has no answer yet.
+    ///
+    /// Panics if the command failed or is still pending.
     #[must_use]
     #[track_caller]
     pub fn reply(&self) -> &C::Reply {
         match self.answer() {
             Some(Ok(reply)) => reply,
             Some(Err(error)) => panic!(
-                "{} has no reply, but failed: {error}.\nIf the test expects that, use `error`.",
+                "{} failed instead of replying: {error}.\nIf the test expects that, use `error`.",
                 C::schema()
             ),
             None => panic!("{}", unanswered::<C>()),
         }
     }
 
-    /// The typed error that the caller got.
+    /// Returns the error that the caller received.
     ///
     /// # Panics
-    /// Where the command was carried out or has no answer yet.
+    ///
+    /// Panics if the command succeeded or is still pending.
     #[must_use]
     #[track_caller]
     pub fn error(&self) -> &AskError {
         match self.answer() {
             Some(Err(error)) => error,
             Some(Ok(_)) => panic!(
-                "{} has a reply and no error.\nA refusal by the entity's own rules is a reply, too: \
-                 use `reply`.",
+                "{} returned a reply, not an error.\nA rejection by the entity's own rules is \
+                 also a reply: use `reply`.",
                 C::schema()
             ),
             None => panic!("{}", unanswered::<C>()),
@@ -200,8 +211,8 @@ impl<E: EventSourced, C: Command> Ran<E, C> {
 
 fn unanswered<C: Command>() -> String {
     format!(
-        "{} has no answer yet: the entity has stashed it.\nKeep what `run` returned, run a command \
-         that unstashes, and ask again; or check `is_waiting`.",
+        "{} has no reply yet: the entity has stashed it.\nKeep the result of `run`, run a \
+         command that unstashes it, and read the result again; or check `is_waiting`.",
         C::schema()
     )
 }

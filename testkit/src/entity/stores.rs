@@ -1,7 +1,8 @@
-//! What outlives the kit's nodes: a journal and snapshots in memory, and the faults to come.
+//! Data that outlives the kit's nodes: an in-memory journal and snapshot store, and the scheduled
+//! faults.
 //!
-//! The node under test gets them through [`Live`], where the faults are; the kit's own reads, and the
-//! nodes that it starts beside to try a recovery, go around that.
+//! The node under test accesses the stores through [`Live`], which injects the faults. The kit's
+//! own reads bypass it, as do the separate nodes that it starts to test recovery.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,37 +22,39 @@ use futures_util::{
     stream,
 };
 
-/// What the next persists or reads come to: see
+/// A failure to inject into the next writes or reads. See
 /// [`EntityTestKit::fail_next`](super::EntityTestKit::fail_next).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Fail {
-    /// The journal refuses the events, as where others took the last room on the disk meanwhile: nothing was
-    /// written. The entity drops what it had speculated and recovers.
+    /// The journal rejects the events, as if other writers had just filled the disk. Nothing is
+    /// written. The entity discards its speculative state and recovers.
     Refused,
-    /// The journal fails under way and the events are **not** written, which nobody knows: the caller
-    /// hears an error of [unknown effect](duractor::TookEffect::Unknown), and the node stops.
-    /// [Restart](super::EntityTestKit::restart) it to go on.
+    /// The journal fails during the write and the events are **not** written, but the node cannot
+    /// know that. The caller receives an error with an [unknown
+    /// outcome](duractor::TookEffect::Unknown), and the node stops.
+    /// [Restart](super::EntityTestKit::restart) it to continue.
     Lost,
-    /// As [`Lost`](Fail::Lost), and the events **are** written: a retry without a request id
+    /// Like [`Lost`](Fail::Lost), but the events **are** written, so a retry without a request id
     /// would take effect twice.
     LostAck,
-    /// The journal gives this error for the events, and they are not written.
+    /// The journal returns this error and does not write the events.
     Append(JournalError),
-    /// Reading the events fails: the entity tries again, with growing delays.
+    /// Reading the events fails. The entity retries with increasing delays.
     Replay,
-    /// Reading the entity's highest sequence number fails: as [`Replay`](Fail::Replay). It is read
-    /// only where no event follows the snapshot, or there is none.
+    /// Reading the entity's highest sequence number fails, with the same result as
+    /// [`Replay`](Fail::Replay). That number is read only if no event follows the snapshot, or the
+    /// entity has no events.
     Head,
-    /// Reading the events finds damage: the entity is quarantined.
+    /// Reading the events detects corruption. The entity is quarantined.
     Corrupt,
-    /// Loading a snapshot fails: the entity recovers from its events.
+    /// Loading a snapshot fails. The entity recovers from its events.
     SnapshotLoad,
-    /// Saving a snapshot fails: the entity goes on without.
+    /// Saving a snapshot fails. The entity continues without it.
     SnapshotSave,
 }
 
-/// The reads and saves that are still to fail, each with what it comes to.
+/// Pending read and save failures.
 #[derive(Default)]
 struct Faults {
     replays: VecDeque<JournalError>,
@@ -60,12 +63,12 @@ struct Faults {
     saves: usize,
 }
 
-/// Journal and snapshots.
+/// The journal and the snapshot store.
 pub(super) struct Stores {
     pub(super) journal: Arc<MemoryJournal>,
     pub(super) snapshots: Arc<MemorySnapshots>,
     faults: Mutex<Faults>,
-    /// Every record that was committed, also those that were deleted since.
+    /// Every committed record, including those deleted since.
     written: Mutex<BTreeMap<(EntityId, Seq), EventRecord>>,
 }
 
@@ -81,7 +84,7 @@ impl Stores {
 
     pub(super) fn fail_next(&self, n: usize, fail: Fail) {
         let mut faults = self.faults();
-        let planted = || "planted by the test".to_owned();
+        let planted = || "injected by the test".to_owned();
         let under_way = || JournalError::FailedUnderWay { cause: planted() };
         let file = || Path::new("(simulated)").to_owned();
         let read = || JournalError::Read { path: file(), message: planted() };
@@ -103,7 +106,7 @@ impl Stores {
         }
     }
 
-    /// The entity's records after `after`, also those that were deleted since they were written.
+    /// Returns the entity's records after `after`, including those deleted since they were written.
     pub(super) async fn records(
         &self,
         entity: &EntityId,
@@ -111,7 +114,8 @@ impl Stores {
     ) -> Result<Vec<EventRecord>, String> {
         let mut chunks = self.journal.replay(entity, ReplayRange::from(after.next()));
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| format!("the kit's own read failed: {error}"))?;
+            let chunk = chunk
+                .map_err(|error| format!("the test kit failed to read the journal: {error}"))?;
             let mut written = self.written();
             written.extend(chunk.into_iter().map(|r| ((r.entity.clone(), r.seq), r)));
         }
@@ -127,7 +131,7 @@ impl Stores {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the records of a committed batch.
+    /// Saves a copy of a committed batch's records.
     fn keep(&self, batch: &AppendBatch, at: Appended) {
         let count = batch.events.len();
         let mut written = self.written();
@@ -147,8 +151,8 @@ impl Stores {
     }
 }
 
-/// The stores as the node under test sees them. Closing them closes nothing: the next node opens
-/// them again.
+/// The stores as the node under test sees them. Shutdown is a no-op, so that the next node can
+/// reuse them.
 pub(super) struct Live(pub(super) Arc<Stores>);
 
 impl Journal for Live {
@@ -232,7 +236,7 @@ impl Journal for Live {
 }
 
 fn planted(doing: &'static str) -> SnapshotError {
-    let (path, message) = ("(simulated)".into(), "planted by the test".to_owned());
+    let (path, message) = ("(simulated)".into(), "injected by the test".to_owned());
     SnapshotError::Io { doing, path, message }
 }
 
@@ -276,10 +280,10 @@ impl SnapshotStore for Live {
     }
 }
 
-/// The stores to read only, for a node beside the one under test: it fences nobody.
+/// A read-only view of the stores for a separate node. It does not fence the node under test.
 pub(super) struct View {
     pub(super) stores: Arc<Stores>,
-    /// Whether it shows the snapshots.
+    /// Whether snapshots are visible.
     pub(super) snapshots: bool,
 }
 
@@ -293,7 +297,8 @@ impl Journal for View {
     }
 
     fn claim(&self, _: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        // A term like any other: with 0 the shard would be nobody's, and its entities would not run.
+        // Any nonzero term works. With term 0 the shard would have no owner and its entities would
+        // not run.
         Box::pin(ready(Ok(Term(1))))
     }
 

@@ -1,7 +1,7 @@
-//! Any value as a tree, to compare two of them and to say where they differ.
+//! A tree representation of any value, for comparing two values and reporting where they differ.
 //!
-//! It needs `Serialize` alone. Maps are sorted, so a `HashMap` equals its copy; a `HashSet` cannot be
-//! told from a list and may not.
+//! It requires only `Serialize`. Maps are sorted, so a `HashMap` equals its copy. A `HashSet` is
+//! indistinguishable from a list, so it may not.
 
 #[cfg(test)]
 mod tests;
@@ -10,24 +10,24 @@ use std::fmt::{self, Write};
 
 use serde::ser::{self, Serialize};
 
-/// Longest text of a value in a message, in characters.
+/// Maximum length of a value in a message, in characters.
 const SHOWN: usize = 120;
 
 /// A serialized value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tree {
-    /// A number, a text, a unit: as it is shown.
+    /// A number, string or unit, in its display form.
     Leaf(String),
-    /// A variant or newtype with what is in it.
+    /// A variant or newtype and its contents.
     Named(&'static str, Box<Tree>),
     List(Vec<Tree>),
     Fields(Vec<(&'static str, Tree)>),
-    /// Sorted.
+    /// Entries, sorted by key.
     Map(Vec<(Tree, Tree)>),
 }
 
 impl Tree {
-    /// The tree of a value. `Err`: why it does not serialize.
+    /// Builds the tree of a value, or returns the serialization error.
     pub(crate) fn of<T: Serialize + ?Sized>(value: &T) -> Result<Tree, String> {
         value.serialize(Grow).map_err(|Failed(reason)| reason)
     }
@@ -66,14 +66,15 @@ fn list<T>(
     f.write_char(close)
 }
 
-/// Where two trees differ first, as `` `.total`: live 5, replayed 4 ``; `None` where they are equal.
+/// Describes the first difference between two trees, such as
+/// `` `.total`: live 5, replayed 4 ``. Returns `None` if they are equal.
 pub(crate) fn difference(names: [&str; 2], left: &Tree, right: &Tree) -> Option<String> {
     let mut path = String::new();
     let (left, right) = differing(left, right, &mut path)?;
     let path = if path.is_empty() { "the value".to_owned() } else { format!("`{path}`") };
     let order = if same_elements(left, right) {
-        "\nThe elements are the same, in another order. Is it a `HashSet`, or made of a `HashMap`? Use a \
-         `BTreeSet` or `BTreeMap`: their order is the same each time."
+        "\nThe elements are the same, but in a different order. Is it a `HashSet`, or built from \
+         a `HashMap`? Use a `BTreeSet` or `BTreeMap`, whose order is deterministic."
     } else {
         ""
     };
@@ -123,12 +124,12 @@ fn same_elements(a: &Tree, b: &Tree) -> bool {
     a != b && sorted(a) == sorted(b)
 }
 
-/// A value for a line of text.
+/// Formats a value for a one-line message.
 pub(crate) fn text<T: Serialize + ?Sized>(value: &T) -> String {
-    Tree::of(value).map_or_else(|why| format!("does not serialize: {why}"), |tree| short(&tree))
+    Tree::of(value).map_or_else(|why| format!("failed to serialize: {why}"), |tree| short(&tree))
 }
 
-/// A value for a line of text, after what it was before: of a long one only where it changed.
+/// Formats a changed value for a one-line message. For a long value, shows only the difference.
 pub(crate) fn changed(before: &Tree, now: &Tree) -> String {
     match now.to_string() {
         text if text.len() <= SHOWN => text,
@@ -144,7 +145,7 @@ fn short(tree: &Tree) -> String {
     }
 }
 
-/// Why a value does not serialize.
+/// A serialization error.
 #[derive(Debug)]
 struct Failed(String);
 
@@ -162,10 +163,10 @@ impl ser::Error for Failed {
     }
 }
 
-/// The serializer that makes trees.
+/// A serializer that builds a [`Tree`].
 struct Grow;
 
-/// A tree with parts, under way.
+/// A compound value under construction.
 struct Parts {
     variant: Option<&'static str>,
     items: Vec<Tree>,
@@ -304,7 +305,7 @@ impl ser::Serializer for Grow {
         parts(Some(variant))
     }
 
-    /// As postcard: what types write for people is not what is stored.
+    /// Matches postcard: a type's human-readable form is not what is stored.
     fn is_human_readable(&self) -> bool {
         false
     }
@@ -369,7 +370,7 @@ impl ser::SerializeMap for Parts {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        let key = self.key.take().ok_or_else(|| Failed("a value without a key".to_owned()))?;
+        let key = self.key.take().ok_or_else(|| Failed("map value without a key".to_owned()))?;
         self.entries.push((key, value.serialize(Grow)?));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What an application's own types and files are read by.
+//! Fuzz targets for an application's own types and files.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use duractor::{
     fuzzing::events,
 };
 
-/// A node's configuration: TOML, and after a line `---` variables, as `NAME=value`.
+/// Fuzzes node configuration. The input is TOML, optionally followed by a `---` line and
+/// environment variables as `NAME=value`.
 pub fn configuration(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(version) = text.parse::<Version>() {
@@ -22,13 +23,13 @@ pub fn configuration(data: &[u8]) {
     }
 }
 
-/// An application's event in an entity's stream, of any version. The first byte says which event, the
-/// second which version.
+/// Fuzzes the decoding of a stored application event of any version. The first byte selects the
+/// event and the second the version.
 pub fn stored_event(data: &[u8]) {
     events::<OrderEvent>(data);
 }
 
-/// Events that changed in all ways that there are.
+/// Events that use every kind of schema evolution.
 #[derive(Debug, Clone, PartialEq, Event)]
 #[event(retired(name = "PaidInTwo", 1 = PaidInTwo))]
 #[event(retired(name = "Viewed", 1 = Viewed))]

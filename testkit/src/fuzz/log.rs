@@ -1,4 +1,4 @@
-//! A node's log, opened on files of any bytes.
+//! Fuzz targets that open a node's log on arbitrary files.
 
 use std::{collections::BTreeSet, future::Future, path::Path, time::Duration};
 
@@ -12,17 +12,18 @@ use duractor_journal::{
 
 use crate::{SimEnv, run_sim};
 
-/// A segment of the log. The bytes are its frames.
+/// Fuzzes a log segment. The input is its frames.
 pub fn log_segment(data: &[u8]) {
     run_sim(1, async |sim| recover(&sim, fuzzing::segment(data)).await);
 }
 
-/// A sealed file of the log. The bytes are its frames.
+/// Fuzzes a sealed log file. The input is its frames.
 pub fn sealed_file(data: &[u8]) {
     run_sim(1, async |sim| recover(&sim, fuzzing::sealed(data)).await);
 }
 
-/// A checkpoint of one piece, as it comes from another node. The bytes are those after its checksum.
+/// Fuzzes a single-chunk checkpoint as received from another node. The input is the bytes after its
+/// checksum.
 pub fn checkpoint(data: &[u8]) {
     let Some((chunk, shard, cut)) = fuzzing::checkpoint_chunk(data) else { return };
     if shard.0 < SHARDS {
@@ -38,17 +39,17 @@ fn config() -> LogConfig {
     config
 }
 
-/// Nothing in a log waits for so long.
+/// Awaits `work` with a timeout longer than any wait in the log.
 async fn soon<T>(work: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(60), work).await;
-    done.expect("the log goes on for ever")
+    done.expect("the log operation timed out")
 }
 
 async fn open(env: Env) -> Result<Probe, JournalError> {
     soon(Probe::open(config(), env)).await
 }
 
-/// What there is of a shard.
+/// The contents of a shard.
 #[derive(Debug, PartialEq)]
 struct Shard {
     last: Option<(u64, u64)>,
@@ -58,7 +59,7 @@ struct Shard {
     entities: Vec<(EntityId, Head, Vec<EventRecord>)>,
 }
 
-/// Applies what waits for it, and reads everything.
+/// Applies pending entries and reads everything.
 async fn look(log: &Probe) -> Result<Vec<Shard>, JournalError> {
     let mut shards = Vec::new();
     for shard in (0..SHARDS).map(ShardId) {
@@ -81,11 +82,11 @@ async fn look(log: &Probe) -> Result<Vec<Shard>, JournalError> {
     Ok(shards)
 }
 
-/// Opens a log of these files. What it has, it has once more when it is opened again. False where it cannot
-/// be read.
+/// Opens a log on these files and checks that reopening it yields the same contents. Returns
+/// `false` if it cannot be read.
 async fn recover(sim: &SimEnv, files: Files) -> bool {
     let env = sim.env();
-    write(&env, files).expect("the disk works");
+    write(&env, files).expect("the disk has no faults");
     let Ok(log) = open(env).await else { return false };
     let found = soon(look(&log)).await;
     soon(log.shutdown()).await;
@@ -95,8 +96,8 @@ async fn recover(sim: &SimEnv, files: Files) -> bool {
 }
 
 async fn reopened(sim: &SimEnv, found: &[Shard]) {
-    let log = open(sim.env()).await.expect("the log was opened before");
-    let again = soon(look(&log)).await.expect("it was read before");
+    let log = open(sim.env()).await.expect("the log opened successfully before");
+    let again = soon(look(&log)).await.expect("the log was read successfully before");
     assert_eq!(again, found);
     soon(log.shutdown()).await;
 }
@@ -110,17 +111,17 @@ fn write(env: &Env, files: Files) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Takes a checkpoint into an empty log. What it brought is still there when the log is opened again. False
-/// where it cannot be read.
+/// Installs a checkpoint into an empty log and checks that its contents survive a reopen. Returns
+/// `false` if it cannot be read.
 async fn install(sim: &SimEnv, chunk: &[u8], shard: ShardId, cut: ProbeCut) -> bool {
     let log = open(sim.env()).await.expect("an empty log opens");
-    let mut intake = log.intake(shard, cut).expect("the disk works");
+    let mut intake = log.intake(shard, cut).expect("the disk has no faults");
     if intake.take(chunk).is_err() || !intake.is_complete() {
         return false;
     }
     let staged = intake.finish(Bytes::from_static(&[1, 1, 7, 1, 7]));
     let installed = soon(log.install(staged.expect("the checkpoint is complete"))).await;
-    installed.expect("a checkpoint that was taken can be installed");
+    installed.expect("an accepted checkpoint can be installed");
     let found = soon(look(&log)).await;
     soon(log.shutdown()).await;
     let Ok(found) = found else { return false };
@@ -132,9 +133,9 @@ async fn install(sim: &SimEnv, chunk: &[u8], shard: ShardId, cut: ProbeCut) -> b
 mod tests {
     use super::*;
 
-    /// Mutations of what cannot be read would test little.
+    /// Mutating only unreadable inputs would test little.
     #[test]
-    fn the_corpus_has_logs_that_can_be_read() {
+    fn corpus_contains_readable_logs() {
         let segment = fuzzing::segment(include_bytes!("../../fuzz/corpus/log_segment/written"));
         assert!(run_sim(1, async |sim| recover(&sim, segment).await));
         let golden = &include_bytes!("../../fuzz/corpus/sealed_file/golden")[..];
@@ -143,25 +144,29 @@ mod tests {
             assert!(run_sim(1, async |sim| recover(&sim, sealed).await));
         }
         let chunk = include_bytes!("../../fuzz/corpus/checkpoint/two_entities");
-        let (chunk, shard, cut) = fuzzing::checkpoint_chunk(chunk).expect("a chunk");
+        let (chunk, shard, cut) =
+            fuzzing::checkpoint_chunk(chunk).expect("the corpus file is a valid chunk");
         assert!(run_sim(1, async |sim| install(&sim, &chunk, shard, cut).await));
     }
 
-    /// Cause: a file's commit order named events that the file has under other positions. Consequence: whoever
-    /// followed the shard's events read them again and again, for ever. Fix: the file is damaged.
+    /// Cause: a sealed file's commit order referred to events that the file stores at other
+    /// positions. Consequence: a reader tailing the shard read them in an endless loop. Fix: the
+    /// file is reported as corrupted.
     #[test]
-    fn a_commit_order_of_other_events_is_damage() {
+    fn mismatched_commit_order_is_corruption() {
         let sealed = include_bytes!("../../fuzz/corpus/sealed_file/order_of_others");
         let sealed = fuzzing::sealed(sealed);
         assert!(!run_sim(1, async |sim| recover(&sim, sealed).await));
     }
 
-    /// Cause: a checkpoint was taken with a batch of a later writer epoch than its own. Consequence: the
-    /// shard had the one epoch until the node was restarted, and then the other. Fix: it is refused.
+    /// Cause: a checkpoint was accepted although it held a batch with a later writer epoch than its
+    /// own. Consequence: the shard had one epoch until the node restarted, and the other
+    /// afterwards. Fix: the checkpoint is rejected.
     #[test]
-    fn a_checkpoint_has_no_batch_of_a_later_epoch() {
+    fn checkpoint_with_batch_of_later_epoch_is_rejected() {
         let chunk = include_bytes!("../../fuzz/corpus/checkpoint/later_epoch");
-        let (chunk, shard, cut) = fuzzing::checkpoint_chunk(chunk).expect("a chunk");
+        let (chunk, shard, cut) =
+            fuzzing::checkpoint_chunk(chunk).expect("the corpus file is a valid chunk");
         assert!(!run_sim(1, async |sim| install(&sim, &chunk, shard, cut).await));
     }
 }

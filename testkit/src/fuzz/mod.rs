@@ -1,11 +1,11 @@
-//! Everything that reads bytes from outside or from disk, as functions that a fuzzer can call.
+//! Fuzz targets for every decoder of external or on-disk bytes.
 //!
-//! Each takes any bytes. It must not panic, must not hang, and must not allocate much more than it was
-//! given: a length that the bytes declare says nothing about how many there are. What can be read is
-//! written and read again, and must be the same.
+//! Each target accepts arbitrary bytes. It must not panic, hang, or allocate much more than the
+//! size of its input; in particular, it must not trust a length declared in the input. Any value
+//! that decodes must survive an encoding round trip.
 //!
-//! `testkit/tests/fuzz.rs` calls them with the files of `testkit/fuzz/corpus` and with mutations of those;
-//! `testkit/fuzz` has the same functions for `cargo fuzz`.
+//! `testkit/tests/fuzz.rs` calls the targets with the files in `testkit/fuzz/corpus` and with
+//! mutations of them. `testkit/fuzz` exposes the same functions to `cargo fuzz`.
 
 mod application;
 mod log;
@@ -25,24 +25,26 @@ pub use framework::{
 pub use journal::{group_message, log_payload};
 pub use snapshot::snapshot_value;
 
-/// Something that reads bytes.
+/// A fuzz target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// What it reads. Its corpus and its file in `testkit/fuzz` are named so.
+    /// Name of the decoded format, which is also the name of its corpus and its file in
+    /// `testkit/fuzz`.
     pub name: &'static str,
-    /// Reads them.
+    /// Decodes the input.
     pub read: fn(&[u8]),
-    /// What it may allocate whatever it is given, in bytes.
+    /// Number of bytes that the target may allocate regardless of the input size.
     pub room_bytes: usize,
 }
 
-/// What a decoder may allocate for a start. Serde makes room for a declared length, up to 1 MiB.
+/// Baseline allocation allowance of a decoder. Serde also preallocates up to 1 MiB for a declared
+/// length.
 const SMALL: usize = 64 << 10;
 const SERDE: usize = SMALL + (1 << 20);
-/// What a node's log takes.
+/// Allocation allowance of a node's log.
 const LOG: usize = 16 << 20;
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 18] = [
     Target { name: "checkpoint", read: checkpoint, room_bytes: LOG },
     Target { name: "cluster_message", read: cluster_message, room_bytes: SMALL },

@@ -1,24 +1,24 @@
-//! Begins and ends of calls in the order of time, from which calls are taken out and put back.
+//! A time-ordered list of call starts and ends, from which calls can be removed and restored.
 
-/// A begin or an end of a call, by the call's number.
+/// The start or end of a call, identified by the call's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entry {
     Begin(usize),
     End(usize),
 }
 
-/// A place in the list; 0 is before the first entry.
+/// A position in the list. Position 0 precedes the first entry.
 pub(super) type Place = usize;
 
-/// Entries, linked both ways. What was taken out last is put back first.
+/// A doubly linked list of entries. Removed calls must be restored in reverse order.
 pub(super) struct List {
     entries: Vec<Entry>,
     next: Vec<Place>,
     before: Vec<Place>,
-    /// Where each call begins, and where it ends if it does.
+    /// Position of each call's start, and of its end if it has one.
     begins: Vec<Place>,
     ends: Vec<Option<Place>>,
-    /// How many ends are in the list.
+    /// Number of ends still in the list.
     open: usize,
 }
 
@@ -28,12 +28,12 @@ impl List {
         let ends = spans.iter().enumerate();
         let ends = ends.filter_map(|(n, (_, ended))| Some(((*ended)?, Entry::End(n))));
         let mut entries: Vec<_> = begins.chain(ends).collect();
-        // At one instant begins come first: calls overlap rather than not.
+        // Starts sort before ends at the same instant, so such calls count as overlapping.
         entries.sort_by_key(|(at, entry)| (*at, matches!(entry, Entry::End(_))));
         let count = entries.len();
         let mut list = Self {
             entries: entries.into_iter().map(|(_, entry)| entry).collect(),
-            // A ring: after the last comes 0.
+            // The list is circular: position 0 follows the last entry.
             next: (0..=count).map(|place| (place + 1) % (count + 1)).collect(),
             before: (0..=count).map(|place| (place + count) % (count + 1)).collect(),
             begins: vec![0; spans.len()],
@@ -64,7 +64,7 @@ impl List {
         self.entries[place - 1]
     }
 
-    /// Whether every call that ended was taken out.
+    /// Returns whether every completed call has been removed.
     pub(super) fn all_explained(&self) -> bool {
         self.open == 0
     }
@@ -77,7 +77,7 @@ impl List {
         }
     }
 
-    /// Puts back the call that was taken out last. Returns where it begins.
+    /// Restores the most recently removed call and returns the position of its start.
     pub(super) fn put_back(&mut self, call: usize) -> Place {
         if let Some(end) = self.ends[call] {
             self.link(end);

@@ -1,20 +1,22 @@
-//! A checker of linearizability: whether calls that overlapped gave answers as if each had taken effect
-//! at one instant between its begin and its end.
+//! A linearizability checker. It tests whether concurrent calls replied as if each had taken effect
+//! at one instant between its start and its end.
 //!
-//! It searches as Wing and Gong do (*Testing and verifying concurrent objects*, 1993), with the memory of
-//! what was tried that Lowe added (*Testing for linearizability*, 2017). Finding an order may take
-//! exponentially long in the number of calls that overlap, which is why histories are checked entity by
-//! entity: [`check`] splits them by key. Eight clients with 1 000 calls each take some milliseconds where
-//! answers tell much of the state.
+//! It uses the search of Wing and Gong (*Testing and verifying concurrent objects*, 1993) with
+//! Lowe's memoization (*Testing for linearizability*, 2017). The search can take time exponential
+//! in the number of overlapping calls, so [`check`] partitions a history by key and checks each
+//! entity separately. Eight clients with 1,000 calls each take a few milliseconds if the replies
+//! reveal much of the state.
+//!
+//! # Examples
 //!
 //! ```
 //! use duractor_testkit::linear::{Call, Outcome, Verdict, check};
 //!
-//! // A register: what was written, and what was read.
+//! // The model is a register.
 //! enum Op { Write(u64), Read }
 //! let step = |_key: &&str, state: &u64, op: &Op, reply: Option<&u64>| match op {
 //!     Op::Write(value) => Some(*value),
-//!     // A reader that heard nothing may have read anything.
+//!     // A read without a reply may have seen any value.
 //!     Op::Read => reply.is_none_or(|read| read == state).then_some(*state),
 //! };
 //! let call = |op, began, ended, reply| {
@@ -23,7 +25,7 @@
 //! let good = [call(Op::Write(1), 1, 4, 0), call(Op::Read, 2, 3, 0), call(Op::Read, 5, 6, 1)];
 //! assert!(check(&good, |_| 0, step).is_ok());
 //!
-//! // The value is there, and then it is gone.
+//! // One read sees the new value, but a later read sees the old one.
 //! let bad = [call(Op::Write(1), 1, 6, 0), call(Op::Read, 2, 3, 1), call(Op::Read, 4, 5, 0)];
 //! assert!(matches!(check(&bad, |_| 0, step), Err(Verdict::NotLinearizable(_))));
 //! ```
@@ -37,58 +39,59 @@ use std::{collections::BTreeMap, fmt, hash::Hash};
 
 use self::search::{Found, search};
 
-/// How many steps a search for one key may take before it is given up: some seconds.
+/// Maximum number of search steps for one key before the search is abandoned. This takes a few
+/// seconds.
 pub const MAX_STEPS: u64 = 20_000_000;
-/// How many states a search remembers, so as not to try them again: 100 MB of them, unless they are large.
+/// Maximum number of memoized states per search: about 100 MB, unless the states are large.
 const MAX_TRIED: usize = 1_000_000;
 
-/// One call of a client.
+/// One client call in a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call<K, O, R> {
-    /// What it was made on: calls on different keys have nothing to do with each other.
+    /// The key that the call targets. Calls on different keys are independent.
     pub key: K,
-    /// What was asked for.
+    /// The requested operation.
     pub op: O,
-    /// When it began: instants of one clock, no two of them equal.
+    /// The start time. All times in a history come from one clock and must be distinct.
     pub began: u64,
-    /// What came of it.
+    /// The call's outcome.
     pub outcome: Outcome<R>,
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome<R> {
-    /// It was answered.
+    /// The call returned a reply.
     Replied {
-        /// When.
+        /// The time of the reply.
         at: u64,
-        /// With what.
+        /// The reply.
         reply: R,
     },
-    /// It may have taken effect, once, at any time after it began, or never.
+    /// The call may have taken effect once, at any time after it started, or never.
     Unknown,
-    /// It had no effect.
+    /// The call had no effect.
     Nothing,
 }
 
-/// Why a history did not pass.
+/// The reason why a history failed the check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is no order that explains the answers.
+    /// No order of the calls explains the replies.
     NotLinearizable(Stuck),
-    /// There were too many orders to try them all, on the key with this place in the order of keys.
+    /// The search was abandoned because one key had too many possible orders.
     GivenUp {
-        /// How many calls there were on it.
+        /// The number of calls on that key.
         calls: usize,
     },
 }
 
-/// The farthest that an order could be found: a place to begin to look for the fault.
+/// The longest valid partial order, as a starting point for debugging.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stuck {
-    /// An order, by the calls' places in the history, that explains as many of them as could be.
+    /// An order that explains as many calls as possible, as indices into the history.
     pub order: Vec<usize>,
-    /// The call that has ended there and does not fit in any more.
+    /// Index of the call that had ended by that point but cannot be placed in the order.
     pub call: usize,
 }
 
@@ -98,11 +101,12 @@ impl fmt::Display for Verdict {
             Verdict::NotLinearizable(Stuck { order, call }) => {
                 write!(
                     f,
-                    "no order explains the answers: at best {order:?}, and call {call} does not fit"
+                    "history is not linearizable: the longest valid order is {order:?}, after \
+                     which call {call} does not fit"
                 )
             }
             Verdict::GivenUp { calls } => {
-                write!(f, "too many orders of {calls} calls to try them all")
+                write!(f, "search abandoned: {calls} calls have too many possible orders")
             }
         }
     }
@@ -110,12 +114,18 @@ impl fmt::Display for Verdict {
 
 impl std::error::Error for Verdict {}
 
-/// Checks a history: calls in any order. `first` gives the state that a key begins with. `step` gives the state
-/// after an operation, or `None` where the reply does not fit the state; without a reply, where the caller
-/// heard none, any reply fits. A state may not depend on anything but the steps that led to it.
+/// Checks that a history is linearizable. The calls may be listed in any order.
+///
+/// `first` returns the initial state of a key. `step` returns the state after an operation, or
+/// `None` if the reply is inconsistent with the state. If the caller received no reply, `step` gets
+/// `None` and must accept any reply. A state must depend only on the steps that led to it.
 ///
 /// # Errors
-/// What is wrong with the first key that is wrong.
+///
+/// Returns the verdict for the first key that fails:
+///
+/// - [`Verdict::NotLinearizable`] if no order explains the replies.
+/// - [`Verdict::GivenUp`] if the search exceeds [`MAX_STEPS`].
 pub fn check<K: Ord, O, R, S: Clone + Eq + Hash>(
     history: &[Call<K, O, R>],
     first: impl Fn(&K) -> S,

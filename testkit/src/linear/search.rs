@@ -1,22 +1,22 @@
-//! The search for an order of the calls on one key.
+//! The search for a linearization of the calls on one key.
 
 use std::{collections::HashSet, hash::Hash};
 
 use super::list::{Entry, List};
 
-/// What a search found.
+/// The result of a search.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// An order that explains everything.
+    /// An order explains all calls.
     Order,
-    /// None: `order` is the longest that was found, and there the call `stuck` had ended.
+    /// No order exists. `order` is the longest found, and call `stuck` had ended by that point.
     None { order: Vec<usize>, stuck: usize },
-    /// It was given up.
+    /// The search was abandoned.
     TooMany,
 }
 
-/// Looks for an order of calls, each with its begin and its end, in which each step is possible. At most so
-/// many steps are taken, and so many states remembered.
+/// Searches for an order of the calls, given their start and end times, in which every step is
+/// valid. Takes at most `max_steps` steps and memoizes at most `max_tried` states.
 pub(super) fn search<S: Clone + Eq + Hash>(
     spans: &[(u64, Option<u64>)],
     first: S,
@@ -28,10 +28,10 @@ pub(super) fn search<S: Clone + Eq + Hash>(
     let mut tried: HashSet<(Vec<u64>, S)> = HashSet::new();
     let mut is_new = |reached: (Vec<u64>, S)| match tried.len() < max_tried {
         true => tried.insert(reached),
-        // What is not remembered may be tried again: that takes steps, and no memory.
+        // A state that is not memoized may be revisited, which costs steps but no memory.
         false => !tried.contains(&reached),
     };
-    // The calls in their order, each with the state before it.
+    // The calls ordered so far, each with the state before it.
     let mut order: Vec<(usize, S)> = Vec::new();
     let mut state = first;
     let (mut best, mut stuck, mut steps) = (Vec::new(), None, 0);
@@ -60,7 +60,7 @@ pub(super) fn search<S: Clone + Eq + Hash>(
                     }
                 }
             }
-            // It has ended, and has no place in the order yet: the last step was wrong.
+            // This call ended without being placed in the order, so backtrack.
             Entry::End(call) => {
                 if stuck.is_none() || order.len() > best.len() {
                     best = order.iter().map(|(call, _)| *call).collect();
@@ -80,10 +80,10 @@ pub(super) fn search<S: Clone + Eq + Hash>(
     }
 }
 
-/// Which calls are in the order, as a set of bits: by begin, so that almost all before some call are in
-/// it, and almost none after.
+/// Bit set of the calls already ordered. Bits are sorted by start time, so nearly all bits before
+/// some call are set and nearly none after it.
 struct Done {
-    /// The bit of each call.
+    /// The bit index of each call.
     bits: Vec<usize>,
     words: Vec<u64>,
 }
@@ -106,7 +106,8 @@ impl Done {
         }
     }
 
-    /// The set, without what is full before it and empty after it: short however long the history is.
+    /// Returns the set without its leading full words and trailing empty words, which keeps it
+    /// short for any history length.
     fn key(&self) -> Vec<u64> {
         let full = self.words.iter().take_while(|word| **word == u64::MAX).count();
         let rest = &self.words[full..];

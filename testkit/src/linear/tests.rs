@@ -1,4 +1,5 @@
-//! The checker against all orders of small histories, and against faults in large ones.
+//! Tests of the checker: against brute force on small histories, and against injected faults in
+//! large ones.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -16,7 +17,7 @@ enum Op {
 
 type History = Vec<Call<u8, Op, u64>>;
 
-/// A counter: both answer the total.
+/// A counter model in which both operations reply with the total.
 fn step(state: &u64, op: &Op, reply: Option<&u64>) -> Option<u64> {
     let total = match op {
         Op::Add(by) => state + by,
@@ -29,29 +30,30 @@ fn verdict(history: &History) -> Result<(), Verdict> {
     check(history, |_| 0, |_, state, op, reply| step(state, op, reply))
 }
 
-/// What goes wrong in a history.
+/// A fault injected into a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// An addition is acknowledged and not there.
+    /// An addition is acknowledged but lost.
     Lost,
-    /// An addition is there twice.
+    /// An addition is applied twice.
     Twice,
-    /// A read answers what was before something that had ended when it began.
+    /// A read misses an addition that completed before the read started.
     Stale,
-    /// An answer that was never right.
+    /// A reply that was never correct.
     Wrong,
 }
 
 const FAULTS: [Fault; 4] = [Fault::Lost, Fault::Twice, Fault::Stale, Fault::Wrong];
 
-/// Clients that call at once; each call takes effect at some instant between its begin and its end.
+/// Concurrent clients. Each call takes effect at some instant between its start and its end.
 struct Counters {
     rng: Rng,
     now: u64,
-    /// Each counter's total, and those before it with when their call was answered.
+    /// Each counter's total.
     totals: Vec<u64>,
     history: History,
-    /// The place in the history of what each client has under way, and its answer once it took effect.
+    /// Each client's in-flight call: its index in the history, and its reply once it has taken
+    /// effect.
     under_way: Vec<Option<(usize, Option<u64>)>>,
     unknown: f64,
 }
@@ -62,7 +64,7 @@ impl Counters {
         Self { rng: Rng::new(seed), now: 0, totals, history: Vec::new(), under_way, unknown }
     }
 
-    /// A history of so many calls, with a fault from the middle on where one is possible.
+    /// Generates a history of `calls` calls, injecting the fault in the second half if possible.
     fn run(mut self, calls: usize, mut fault: Option<Fault>) -> (History, bool) {
         let faulty = fault.is_some();
         while self.history.len() < calls || self.under_way.iter().any(Option::is_some) {
@@ -95,13 +97,13 @@ impl Counters {
 
     fn begin(&mut self, client: usize) {
         let key = self.rng.index(self.totals.len()) as u8;
-        // Sums of these differ.
+        // Large random amounts make all sums distinct.
         let op = if self.rng.chance(0.6) { Op::Add(1 + self.rng.below(1 << 40)) } else { Op::Get };
         self.under_way[client] = Some((self.history.len(), None));
         self.history.push(Call { key, op, began: self.now, outcome: Outcome::Unknown });
     }
 
-    /// The answer, and whether the fault struck.
+    /// Applies a call. Returns its reply and whether the fault was injected.
     fn take_effect(&mut self, at: usize, fault: Option<Fault>) -> (u64, bool) {
         let Call { key, op, began, .. } = self.history[at].clone();
         let total = &mut self.totals[usize::from(key)];
@@ -125,7 +127,7 @@ impl Counters {
     }
 
     fn end(&mut self, at: usize, reply: u64) {
-        // Nobody needs to know of a fault whose call is not answered.
+        // A fault in a call without a reply need not be detectable.
         if !self.rng.chance(self.unknown) {
             self.history[at].outcome = Outcome::Replied { at: self.now, reply };
         }
@@ -139,7 +141,8 @@ fn amount(op: Op) -> u64 {
     }
 }
 
-/// By trying every order of every choice among what may not have happened.
+/// Checks a history by brute force, over every order and every subset of the calls with unknown
+/// outcome.
 fn by_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
     let ended = left.iter().filter_map(|at| history[*at].ended()).min();
     if ended.is_none() {
@@ -147,7 +150,7 @@ fn by_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
     }
     for n in 0..left.len() {
         let call = &history[left[n]];
-        // Whatever has ended before another began is before it.
+        // A call that ended before this one started must come first.
         if ended.is_some_and(|ended| ended < call.began) {
             continue;
         }
@@ -163,13 +166,13 @@ fn by_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
 }
 
 #[test]
-fn it_agrees_with_trying_all_orders() {
+fn agrees_with_brute_force() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..4_000 {
         let mut rng = Rng::new(seed);
         let fault = rng.chance(0.7).then(|| FAULTS[rng.index(4)]);
         let (mut history, _) = Counters::new(seed, 3, 1, 0.2).run(6, fault);
-        // A fault that is in the answers alone, and may be none.
+        // Alter only a reply. The history may remain valid.
         if rng.chance(0.5) {
             let (one, other) = (rng.index(history.len()), rng.index(history.len()));
             let outcome = history[one].outcome.clone();
@@ -188,19 +191,19 @@ fn it_agrees_with_trying_all_orders() {
 }
 
 #[test]
-fn it_passes_what_is_right_and_sees_each_fault() {
+fn accepts_valid_histories_and_detects_each_fault() {
     let mut struck = 0;
     for seed in 0..1_500 {
         let keys = 1 + seed as usize % 3;
         let (good, _) = Counters::new(seed, 4, keys, 0.02).run(100, None);
         assert_eq!(verdict(&good), Ok(()), "seed {seed}");
         let fault = FAULTS[seed as usize % 4];
-        // Each call is answered: of one that is not, nobody can say that it is lost.
+        // Every call gets a reply, because the loss of an unacknowledged call is undetectable.
         let (bad, strikes) = Counters::new(seed, 4, keys, 0.0).run(100, Some(fault));
         if strikes {
             struck += 1;
             let found = matches!(verdict(&bad), Err(Verdict::NotLinearizable(_)));
-            assert!(found, "seed {seed}: {fault:?} is not seen in {bad:?}");
+            assert!(found, "seed {seed}: {fault:?} was not detected in {bad:?}");
         }
     }
     assert!(struck > 1_000, "{struck} histories had a fault");
@@ -212,13 +215,18 @@ fn eight_clients_with_a_thousand_calls_each() {
     assert_eq!(verdict(&good), Ok(()));
     let (bad, strikes) = Counters::new(7, 8, 1, 0.0).run(8_000, Some(Fault::Lost));
     assert!(strikes);
-    let Err(Verdict::NotLinearizable(stuck)) = verdict(&bad) else { panic!("it is not seen") };
+    let Err(Verdict::NotLinearizable(stuck)) = verdict(&bad) else {
+        panic!("the fault was not detected")
+    };
     let fault = stuck.order.len();
-    assert!((3_900..4_200).contains(&fault), "it is where it happened: {fault}");
+    assert!(
+        (3_900..4_200).contains(&fault),
+        "the search should stop near the fault, but stopped at {fault}"
+    );
 }
 
 #[test]
-fn what_had_no_effect_is_left_out() {
+fn calls_without_effect_are_ignored() {
     let call = |op, began, outcome| Call { key: 0, op, began, outcome };
     let nothing = call(Op::Add(5), 1, Outcome::Nothing);
     let unknown = call(Op::Add(5), 1, Outcome::Unknown);
@@ -230,11 +238,11 @@ fn what_had_no_effect_is_left_out() {
     assert!(verdict(&vec![unknown, get(7)]).is_err());
 }
 
-/// Cause: all that was tried was kept. Consequence: a search that was to be given up took all memory before.
-/// Fix: so many states are kept, and what comes of the search is the same.
+/// Cause: every visited state was memoized. Consequence: a search exhausted memory before reaching
+/// its step limit. Fix: the number of memoized states is bounded, which does not change the result.
 #[test]
-fn a_search_remembers_so_much_at_most() {
-    // All at once, and the last one is never possible: each set of the others is tried.
+fn search_memoization_is_bounded() {
+    // All calls overlap and the last is never valid, so every subset of the others is tried.
     let spans: Vec<_> = (0..8).map(|call| (call, Some(100 + call))).collect();
     let most = |max_tried| {
         let alive = Cell::new(0_usize);
@@ -247,6 +255,6 @@ fn a_search_remembers_so_much_at_most() {
         alive.get()
     };
     assert!(most(1_000) > 100);
-    // The state itself, and that before each call of the order.
+    // Allow for the current state and the state before each ordered call.
     assert!(most(10) <= 10 + 1 + 7);
 }

@@ -1,4 +1,4 @@
-//! One node process: start, kill, freeze, stop.
+//! One node process: start, kill, freeze and stop.
 
 use std::{
     io,
@@ -18,22 +18,22 @@ use super::{
     wire::{Hello, NodeConfig, Request},
 };
 
-/// How long a node may take to open its data and its links.
+/// Timeout for a node to open its data and links.
 const START: Duration = Duration::from_secs(60);
-/// How long it may take to close them.
+/// Timeout for a node to close them.
 const STOP: Duration = Duration::from_secs(30);
 
-/// Where a test finds what it is to be, if it is a node and not the test.
+/// Environment variable that holds the node configuration when a test binary runs as a node.
 pub const NODE_OF_A_TEST: &str = "DURACTOR_TEST_NODE";
 
-/// What is started for each node.
+/// The program to start for each node.
 #[derive(Debug, Clone)]
 pub enum Program {
-    /// `program node CONFIG`.
+    /// A tool, started as `program node CONFIG`.
     Tool(PathBuf),
-    /// One test of a program of tests, with the configuration in [`NODE_OF_A_TEST`].
+    /// One test of a test binary, with the configuration in [`NODE_OF_A_TEST`].
     Test {
-        /// The program.
+        /// Path of the test binary.
         path: PathBuf,
         /// The test's name.
         name: String,
@@ -58,21 +58,23 @@ impl Program {
     }
 }
 
-/// A node process. It is killed when this is dropped.
+/// A node process, which is killed when this value is dropped.
 pub struct Child {
-    /// Who it is and where it listens.
+    /// The node's identity and listen address.
     pub hello: Hello,
-    /// Its process.
+    /// The process id.
     pub pid: u32,
     control: Control,
     process: Mutex<tokio::process::Child>,
 }
 
 impl Child {
-    /// Starts a node. Returns when it listens; `spawned` hears of its process before.
+    /// Starts a node and waits until it listens. Calls `spawned` with the process id before
+    /// waiting.
     ///
     /// # Errors
-    /// It did not start, or ended before it was ready.
+    ///
+    /// Fails if the node does not start, or exits before it is ready.
     pub async fn start(
         program: &Program,
         mut config: NodeConfig,
@@ -86,7 +88,7 @@ impl Child {
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let pid = process.id().ok_or("the node ended at once")?;
+        let pid = process.id().ok_or("the node exited immediately")?;
         spawned(pid);
         let ready = async {
             let (stream, _) = listener.accept().await?;
@@ -98,16 +100,17 @@ impl Child {
                 ready.map_err(|_| format!("node {} is not ready after {START:?}", config.me))??
             }
             status = process.wait() => {
-                return Err(format!("node {} ended by itself, with {}", config.me, status?).into());
+                return Err(format!("node {} exited unexpectedly with {}", config.me, status?).into());
             }
         };
         Ok(Self { hello, pid, control, process: Mutex::new(process) })
     }
 
-    /// Asks the node.
+    /// Sends a request to the node and waits up to `longest` for the response.
     ///
     /// # Errors
-    /// [`CallError`].
+    ///
+    /// See [`CallError`].
     pub async fn call<T: DeserializeOwned>(
         &self,
         request: &Request,
@@ -116,26 +119,29 @@ impl Child {
         self.control.call(request, longest).await
     }
 
-    /// SIGKILL. Returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// The operating system refused.
+    ///
+    /// Returns any operating system error.
     pub async fn kill(&self) -> io::Result<()> {
         self.process.lock().await.kill().await
     }
 
-    /// SIGSTOP: the process stands still and keeps everything.
+    /// Sends SIGSTOP, which pauses the process with all of its state.
     ///
     /// # Errors
-    /// The operating system refused; there is no such process any more.
+    ///
+    /// Returns any operating system error, for example if the process no longer exists.
     pub fn freeze(&self) -> io::Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT: it goes on.
+    /// Sends SIGCONT, which resumes the process.
     ///
     /// # Errors
-    /// As [`freeze`](Self::freeze).
+    ///
+    /// See [`freeze`](Self::freeze).
     pub fn thaw(&self) -> io::Result<()> {
         self.signal(Signal::CONT)
     }
@@ -146,39 +152,45 @@ impl Child {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// Ends the node as its user would: journal and links are closed. Returns when it has ended.
+    /// Stops the node gracefully, closing its journal and links, and waits for it to exit.
     ///
     /// # Errors
-    /// It did not close in time, or ended with an error.
+    ///
+    /// Fails if the node does not exit in time, or exits with an error.
     pub async fn stop(&self) -> Result<(), Failure> {
-        // The answer may be lost in the end of the process, whose status tells better.
+        // The response may be lost as the process exits; the exit status is more reliable.
         let _ = self.call::<()>(&Request::Stop, STOP).await;
-        let status = timeout(STOP, self.ended()).await.map_err(|_| "the node does not stop")??;
-        if status.success() { Ok(()) } else { Err(format!("the node ended with {status}").into()) }
+        let status =
+            timeout(STOP, self.ended()).await.map_err(|_| "the node did not stop in time")??;
+        if status.success() { Ok(()) } else { Err(format!("the node exited with {status}").into()) }
     }
 
-    /// How the process ended, if it has.
+    /// Returns the exit status if the process has exited.
     ///
     /// # Errors
-    /// The operating system refused.
+    ///
+    /// Returns any operating system error.
     pub async fn has_ended(&self) -> io::Result<Option<ExitStatus>> {
         self.process.lock().await.try_wait()
     }
 
-    /// Waits for the end of the process. How it ended, where it was not killed.
+    /// Waits for the process to exit. Returns its exit status, or `None` if it was killed by
+    /// SIGKILL.
     ///
     /// # Errors
-    /// The operating system refused.
+    ///
+    /// Returns any operating system error.
     pub async fn fell(&self) -> io::Result<Option<ExitStatus>> {
         let status = self.ended().await?;
         let killed = ExitStatusExt::signal(&status) == Some(Signal::KILL.as_raw());
         Ok((!killed).then_some(status))
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// The operating system refused.
+    ///
+    /// Returns any operating system error.
     pub async fn ended(&self) -> io::Result<ExitStatus> {
         self.process.lock().await.wait().await
     }

@@ -1,4 +1,4 @@
-//! In the parent: writes that follow the leaders.
+//! The parent's client, which routes writes to the current leaders.
 
 use std::{
     sync::{
@@ -17,46 +17,48 @@ use super::{
     wire::{Request, Written},
 };
 
-/// How long an answer is waited for before another node is tried.
+/// How long to wait for a response before trying another node.
 const PATIENCE: Duration = Duration::from_millis(400);
-/// Between two tries, where nobody knows of a leader.
+/// Delay between attempts if no leader is known.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Sends writes to whoever leads, until they are acknowledged. Knows of each shard who answered
-/// last.
+/// A client that retries writes at each shard's leader until they are acknowledged. It caches the
+/// last known leader of each shard.
 pub struct Client {
     cluster: Arc<Cluster>,
     leaders: Vec<AtomicU32>,
 }
 
-/// A write that was given up.
+/// A write that was abandoned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unfinished {
-    /// For each batch the sequence number of its first event, where it was acknowledged.
+    /// For each batch, the sequence number of its first event if it was acknowledged.
     pub first_seqs: Vec<Option<u64>>,
-    /// What the last node said.
+    /// The error from the last attempt.
     pub trouble: String,
 }
 
 impl Client {
-    /// A client of this cluster.
+    /// Creates a client for `cluster`.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>) -> Self {
         let leaders = (0..cluster.setup().shards).map(|_| AtomicU32::new(1)).collect();
         Self { cluster, leaders }
     }
 
-    /// Who was the leader of a shard when it answered last.
+    /// Returns the last known leader of a shard.
     #[must_use]
     pub fn leader(&self, shard: u16) -> u32 {
         self.leaders[usize::from(shard)].load(Ordering::Relaxed)
     }
 
-    /// Sends a request that the nodes answer with [`Written`] until all its batches are
-    /// acknowledged: returns their first sequence numbers.
+    /// Sends a request whose response is [`Written`], retrying until all of its batches are
+    /// acknowledged. Returns their first sequence numbers.
     ///
     /// # Errors
-    /// It is not done when `give_up` says so, which is asked after each try.
+    ///
+    /// Returns [`Unfinished`] if `give_up`, which is called after each failed attempt, returns
+    /// `true`.
     pub async fn write(
         &self,
         shard: u16,
@@ -89,10 +91,11 @@ impl Client {
         }
     }
 
-    /// The same for a request that is answered without a value, and can be repeated.
+    /// Like [`write`](Self::write), for an idempotent request whose response has no value.
     ///
     /// # Errors
-    /// As [`write`](Self::write): with what the last node said.
+    ///
+    /// Returns the last attempt's error if `give_up` returns `true`.
     pub async fn repeat(
         &self,
         shard: u16,
@@ -118,7 +121,7 @@ impl Client {
         self.cluster.running(self.leader(shard))?.call(request, PATIENCE).await
     }
 
-    /// Turns to another node: to the leader if it is known, to the next one otherwise.
+    /// Switches to the leader if it is known, or to the next node otherwise.
     async fn went_wrong(&self, shard: u16, leader: Option<u32>) {
         let nodes = self.cluster.setup().nodes;
         let asked = self.leader(shard);
@@ -126,7 +129,7 @@ impl Client {
             Some(leader) if leader != asked && (1..=nodes).contains(&leader) => leader,
             _ => asked % nodes + 1,
         };
-        // Somebody else may have found the leader meanwhile.
+        // Another task may have found the leader in the meantime.
         let known = &self.leaders[usize::from(shard)];
         let _ = known.compare_exchange(asked, next, Ordering::Relaxed, Ordering::Relaxed);
         if leader.is_none() {
@@ -135,7 +138,7 @@ impl Client {
     }
 }
 
-/// What is acknowledged once stays so.
+/// Merges acknowledgements, keeping the earlier ones.
 fn merge(known: &mut Vec<Option<u64>>, new: &[Option<u64>]) {
     known.resize(known.len().max(new.len()), None);
     for (known, new) in known.iter_mut().zip(new) {
@@ -143,23 +146,23 @@ fn merge(known: &mut Vec<Option<u64>>, new: &[Option<u64>]) {
     }
 }
 
-/// A moment that is set once: until then nobody gives up.
+/// A deadline that can be set once. It never expires until it is set.
 #[derive(Debug, Default)]
 pub struct Deadline(std::sync::OnceLock<Instant>);
 
 impl Deadline {
-    /// So much time from now on. Does nothing where it was set before.
+    /// Sets the deadline relative to now. Does nothing if it is already set.
     pub fn set(&self, from_now: Duration) {
         let _ = self.0.set(Instant::now() + from_now);
     }
 
-    /// Whether it was set.
+    /// Returns whether the deadline is set.
     #[must_use]
     pub fn is_set(&self) -> bool {
         self.0.get().is_some()
     }
 
-    /// Whether the time is over.
+    /// Returns whether the deadline has passed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.0.get().is_some_and(|end| Instant::now() > *end)

@@ -1,4 +1,4 @@
-//! In the parent: all nodes of a cluster, started and stopped one by one.
+//! The parent's view of a cluster, whose nodes it starts and stops individually.
 
 use std::{
     collections::BTreeSet,
@@ -21,58 +21,60 @@ use super::{
     wire::{Group, NodeConfig, Request, Tls, Whole},
 };
 
-/// How long a node may take to tell its status, before it counts as not there.
+/// Timeout for a status request, after which the node counts as unavailable.
 const STATUS: Duration = Duration::from_secs(2);
-/// How long a change of members may take, catching up included, before it is asked for again.
+/// Timeout for a membership change, including catch-up, before it is requested again.
 const CHANGE: Duration = Duration::from_secs(120);
-/// How long the groups may take to get ready.
+/// Timeout for the groups to become ready.
 const FORMED: Duration = Duration::from_secs(30);
-/// Between two looks at a status.
+/// Status polling interval.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How a cluster is set up.
+/// Configuration of a cluster of processes.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// The program that is started for each node.
+    /// The program to start for each node.
     pub program: Program,
-    /// A folder, which must exist: data, certificates.
+    /// An existing directory for data and certificates.
     pub dir: PathBuf,
-    /// How many nodes, 1 or more.
+    /// Number of nodes, at least 1.
     pub nodes: u32,
-    /// How many of them, the last ones, are not started with the others but by
-    /// [`restart`](Cluster::restart); whole nodes only.
+    /// Number of nodes, counted from the last, that start only with [`restart`](Cluster::restart).
+    /// Applies to complete nodes only.
     pub spare: u32,
-    /// How many shards.
+    /// Number of shards.
     pub shards: u16,
-    /// With mutual TLS; plain TCP otherwise.
+    /// Whether links use mutual TLS rather than plain TCP.
     pub secure: bool,
-    /// With a [`Proxy`] between all nodes.
+    /// Whether all links go through a [`Proxy`].
     pub proxied: bool,
-    /// See [`LogConfig`](duractor_journal::LogConfig); without it, the default.
+    /// See [`LogConfig`](duractor_journal::LogConfig). `None` selects the default.
     pub segment_bytes: Option<u64>,
-    /// See [`LogConfig`](duractor_journal::LogConfig); without it, the default.
+    /// See [`LogConfig`](duractor_journal::LogConfig). `None` selects the default.
     pub fan_in: Option<usize>,
-    /// Heartbeat and election times in milliseconds; without it, the default.
+    /// Heartbeat interval and election timeouts in milliseconds. `None` selects the default.
     pub timing: Option<[u64; 3]>,
-    /// What the nodes' handlers do wrong on purpose, if anything.
+    /// The bug to plant in the nodes' handlers, if any.
     pub plant: Option<String>,
-    /// Whole nodes that form a cluster, with these keys and values of their
-    /// [configuration](duractor::config); otherwise nodes with links and journal alone.
+    /// If set, runs complete nodes that form a cluster, with these
+    /// [configuration](duractor::config) keys and values. Otherwise the nodes have only links and a
+    /// journal.
     pub whole: Option<Vec<(String, String)>>,
 }
 
 impl Setup {
-    /// How many replicas each shard of whole nodes has, where there are as many nodes.
+    /// Returns the replication factor of complete nodes, given enough nodes.
     fn replication(&self) -> usize {
         let settings = self.whole.iter().flatten();
         let said = settings.rev().find(|(key, _)| key == "cluster.replication");
         said.and_then(|(_, value)| value.parse().ok()).unwrap_or(3)
     }
 
-    /// Three nodes of this program, with 12 shards and mutual TLS.
+    /// Returns a setup for three nodes of the current program, with 12 shards and mutual TLS.
     ///
     /// # Errors
-    /// The program's own path is not known.
+    ///
+    /// Fails if the path of the current executable is unknown.
     pub fn new(dir: impl Into<PathBuf>) -> std::io::Result<Self> {
         Ok(Self {
             program: Program::Tool(std::env::current_exe()?),
@@ -91,12 +93,12 @@ impl Setup {
     }
 }
 
-/// A node, running or not.
+/// A node, which may or may not be running.
 struct Slot {
     member: Member,
     address: SocketAddr,
     child: Option<Arc<Child>>,
-    /// It was started before.
+    /// Whether it has been started before.
     known: bool,
 }
 
@@ -106,7 +108,7 @@ impl Slot {
     }
 }
 
-/// Nodes `1..=nodes` of one cluster. All of them are killed when this is dropped.
+/// Nodes `1..=nodes` of one cluster. All of them are killed when this value is dropped.
 pub struct Cluster {
     setup: Setup,
     ca: Option<DevCa>,
@@ -115,15 +117,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes, makes the groups of all shards, and waits until each has a leader. Whole nodes
-    /// form the cluster themselves: waits until all have their votes.
+    /// Starts all nodes, creates the group of each shard, and waits until each has a leader.
+    /// Complete nodes form the cluster themselves; for them, waits until every group has all of its
+    /// voters.
     ///
     /// # Errors
-    /// A node did not start, or there is a group without a leader (or a vote missing) after 30 s.
+    ///
+    /// Fails if a node does not start, or if a group lacks a leader or a voter after 30 s.
     pub async fn start(setup: Setup) -> Result<Arc<Self>, Failure> {
         let ca = setup.secure.then(|| DevCa::create(setup.dir.join("tls"), NAME)).transpose()?;
         let proxy = if setup.proxied { Some(Proxy::start(setup.nodes).await?) } else { None };
-        // Nodes must know where the others listen before those do.
+        // Nodes need each other's addresses before they start listening.
         let addresses = free_addresses(setup.nodes as usize)?;
         let slots = (1..).zip(addresses);
         let slots = slots.map(|(node, address)| Mutex::new(Slot::new(node, address))).collect();
@@ -141,10 +145,11 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until every group has a leader and the votes of as many nodes as are to have a replica.
+    /// Waits until every group has a leader and as many voters as it should have replicas.
     ///
     /// # Errors
-    /// There is one that has not after so long.
+    ///
+    /// Fails if a group does not within `longest`.
     pub async fn wait_whole(&self, longest: Duration) -> Result<(), Failure> {
         let started = self.nodes().filter(|node| self.node(*node).is_some()).count();
         let (end, copies) = (Instant::now() + longest, started.min(self.setup.replication()));
@@ -152,7 +157,7 @@ impl Cluster {
             while self.leader(shard).await.is_none_or(|(_, group)| group.voters.len() != copies) {
                 if Instant::now() > end {
                     let statuses = self.statuses().await;
-                    return Err(format!("shard {shard} is not complete: {statuses}").into());
+                    return Err(format!("shard {shard} is not fully replicated: {statuses}").into());
                 }
                 sleep(TICK).await;
             }
@@ -160,10 +165,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Links a client of whole nodes.
+    /// Connects a client to a cluster of complete nodes.
     ///
     /// # Errors
-    /// No node lets it in.
+    ///
+    /// Fails if no node accepts the client.
     pub async fn client(&self) -> Result<duractor::Client, Failure> {
         let of = |node| match &self.proxy {
             Some(proxy) => proxy.open_address(node),
@@ -187,53 +193,55 @@ impl Cluster {
         Ok(duractor::Client::connect(loader.load()?, duractor::Env::production()).await?)
     }
 
-    /// How it is set up.
+    /// Returns the cluster's setup.
     #[must_use]
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// The network between the nodes, where it was asked for.
+    /// Returns the proxy between the nodes, if the setup has one.
     #[must_use]
     pub fn proxy(&self) -> Option<&Proxy> {
         self.proxy.as_ref()
     }
 
-    /// All nodes' numbers.
+    /// Returns the numbers of all nodes.
     pub fn nodes(&self) -> impl Iterator<Item = u32> + use<> {
         1..=self.setup.nodes
     }
 
-    /// All nodes with their incarnations of now.
+    /// Returns all nodes with their current incarnations.
     #[must_use]
     pub fn members(&self) -> BTreeSet<Member> {
         self.nodes().map(|node| self.slot(node, |slot| slot.member)).collect()
     }
 
-    /// A node's data directory.
+    /// Returns a node's data directory.
     #[must_use]
     pub fn dir(&self, node: u32) -> PathBuf {
         self.setup.dir.join(format!("node-{node}"))
     }
 
-    /// A node, if it runs (or stands still).
+    /// Returns a node if it is running or frozen.
     #[must_use]
     pub fn node(&self, node: u32) -> Option<Arc<Child>> {
         self.slot(node, |slot| slot.child.clone())
     }
 
-    /// A node that must run.
+    /// Returns a node that is expected to be running.
     ///
     /// # Errors
-    /// It does not.
+    ///
+    /// Returns [`CallError::Gone`] if it is not running.
     pub fn running(&self, node: u32) -> Result<Arc<Child>, CallError> {
         self.node(node).ok_or(CallError::Gone)
     }
 
-    /// Starts a node that does not run, on what is in its directory.
+    /// Starts a stopped node from the data in its directory.
     ///
     /// # Errors
-    /// It did not start.
+    ///
+    /// Fails if the node does not start.
     pub async fn restart(&self, node: u32) -> Result<(), Failure> {
         let (me, address) = self.slot(node, |slot| (slot.member, slot.address));
         if let Some(proxy) = &self.proxy {
@@ -250,10 +258,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL, all of them before any is waited for.
+    /// Sends SIGKILL to all of the given nodes, then waits for them to exit.
     ///
     /// # Errors
-    /// The operating system refused.
+    ///
+    /// Returns any operating system error.
     pub async fn kill(&self, nodes: &[u32]) -> Result<(), Failure> {
         let taken = nodes.iter().filter_map(|node| self.slot(*node, |slot| slot.child.take()));
         let taken: Vec<_> = taken.collect();
@@ -264,7 +273,8 @@ impl Cluster {
     /// Stops a node gracefully.
     ///
     /// # Errors
-    /// It did not close in time, or ended with an error.
+    ///
+    /// Fails if the node does not exit in time, or exits with an error.
     pub async fn stop(&self, node: u32) -> Result<(), Failure> {
         match self.slot(node, |slot| slot.child.take()) {
             Some(child) => child.stop().await,
@@ -272,11 +282,12 @@ impl Cluster {
         }
     }
 
-    /// Kills a node, throws its disk away, and starts its next incarnation, which belongs to no
-    /// group yet: see [`adopt`](Self::adopt).
+    /// Kills a node, deletes its data, and starts its next incarnation, which belongs to no group
+    /// yet. See [`adopt`](Self::adopt).
     ///
     /// # Errors
-    /// It did not start.
+    ///
+    /// Fails if the data cannot be deleted or the node does not start.
     pub async fn wipe(&self, node: u32) -> Result<(), Failure> {
         self.kill(&[node]).await?;
         fs::remove_dir_all(self.dir(node))?;
@@ -284,10 +295,12 @@ impl Cluster {
         self.restart(node).await
     }
 
-    /// Makes the nodes as they are now the voters of all groups, at each one's leader.
+    /// Makes the current incarnations of all nodes the voters of every group, through each group's
+    /// leader.
     ///
     /// # Errors
-    /// It was not done in so long.
+    ///
+    /// Fails if this does not complete within `longest`.
     pub async fn adopt(&self, longest: Duration) -> Result<(), Failure> {
         let (end, voters) = (Instant::now() + longest, self.members());
         for shard in 0..self.setup.shards {
@@ -297,18 +310,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Hands the leadership of all groups to one node, and waits until every node follows it.
+    /// Transfers the leadership of all groups to one node, and waits until every node follows it.
     ///
     /// # Errors
-    /// It was not done in so long, for one of them.
+    ///
+    /// Fails if this does not complete within `longest`.
     pub async fn gather(&self, node: u32, longest: Duration) -> Result<(), Failure> {
         let (end, leader) = (Instant::now() + longest, self.slot(node, |slot| slot.member));
         loop {
             for shard in 0..self.setup.shards {
                 self.hand_over(shard, node, end.saturating_duration_since(Instant::now())).await?;
             }
-            // An election may have taken one away while the others were handed over, and a node that the
-            // quorum did not need may not have heard of a group yet.
+            // An election may have moved one leadership while the others were transferred, and a
+            // node outside the quorum may not know a group yet.
             if self.all_follow(leader).await {
                 return Ok(());
             }
@@ -320,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// Whether every node has a replica of every group, and takes this one for its leader.
+    /// Returns whether every node has a replica of every group and follows `leader`.
     async fn all_follow(&self, leader: Member) -> bool {
         let statuses = self.nodes().map(|node| self.status(node));
         let statuses = futures_util::future::join_all(statuses).await;
@@ -330,17 +344,18 @@ impl Cluster {
         statuses.into_iter().all(|groups| groups.is_ok_and(follows))
     }
 
-    /// Hands the leadership of a group to a node.
+    /// Transfers the leadership of a group to a node.
     ///
     /// # Errors
-    /// It was not done in so long.
+    ///
+    /// Fails if this does not complete within `longest`.
     pub async fn hand_over(&self, shard: u16, to: u32, longest: Duration) -> Result<(), Failure> {
         let (end, to) = (Instant::now() + longest, self.slot(to, |slot| slot.member));
         let request = Request::Transfer { shard, to };
         self.at_leader(shard, &request, end, |group| group.leader == Some(to)).await
     }
 
-    /// Has a group's leader do something, again and again until its status says that it is done.
+    /// Repeats a request at a group's leader until `done` accepts its status.
     async fn at_leader(
         &self,
         shard: u16,
@@ -348,7 +363,7 @@ impl Cluster {
         end: Instant,
         done: impl Fn(&Group) -> bool,
     ) -> Result<(), Failure> {
-        let mut trouble = "no node leads it".to_owned();
+        let mut trouble = "the shard has no leader".to_owned();
         while Instant::now() < end {
             let Some((leader, group)) = self.leader(shard).await else {
                 sleep(TICK).await;
@@ -364,19 +379,20 @@ impl Cluster {
             }
             sleep(TICK).await;
         }
-        Err(format!("shard {shard}: {request:?} is not done: {trouble}").into())
+        Err(format!("shard {shard}: {request:?} did not complete: {trouble}").into())
     }
 
-    /// All groups as a node sees them.
+    /// Returns the status of all groups as a node sees them.
     ///
     /// # Errors
-    /// [`CallError`].
+    ///
+    /// See [`CallError`].
     pub async fn status(&self, node: u32) -> Result<Vec<Group>, CallError> {
         self.running(node)?.call(&Request::Status, STATUS).await
     }
 
-    /// Who leads a group by what the nodes say, the newest term where there are several, and its
-    /// status there.
+    /// Returns the node that claims to lead a group, and its status of that group. If several do,
+    /// returns the one with the highest term.
     pub async fn leader(&self, shard: u16) -> Option<(u32, Group)> {
         let statuses = self.nodes().map(|node| async move {
             Some((node, self.status(node).await.ok()?.into_iter().nth(usize::from(shard))?))
@@ -389,7 +405,8 @@ impl Cluster {
     /// Waits until every group has a leader.
     ///
     /// # Errors
-    /// There is one without after so long.
+    ///
+    /// Fails if a group has no leader after `longest`.
     pub async fn wait_led(&self, longest: Duration) -> Result<(), Failure> {
         let end = Instant::now() + longest;
         for shard in 0..self.setup.shards {
@@ -404,7 +421,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// For people: what the nodes say of their groups.
+    /// Returns a human-readable report of every node's group statuses.
     pub async fn statuses(&self) -> String {
         let mut text = String::new();
         for node in self.nodes() {
@@ -420,7 +437,7 @@ impl Cluster {
         text
     }
 
-    /// Nodes whose process ended though nobody killed it, each with how.
+    /// Returns the nodes that exited unexpectedly, with their exit statuses.
     pub async fn fallen(&self) -> Vec<(u32, String)> {
         let mut fallen = Vec::new();
         for node in self.nodes() {
@@ -432,16 +449,17 @@ impl Cluster {
         fallen
     }
 
-    /// Processes of all nodes that run.
+    /// Returns the process ids of all running nodes.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.nodes().filter_map(|node| Some(self.node(node)?.pid)).collect()
     }
 
-    /// Stops all nodes gracefully, at once.
+    /// Stops all nodes gracefully and concurrently.
     ///
     /// # Errors
-    /// The first that did not.
+    ///
+    /// Returns the error of the first node that failed to stop.
     pub async fn shutdown(&self) -> Result<(), Failure> {
         let stopped = futures_util::future::join_all(self.nodes().map(|node| self.stop(node)));
         stopped.await.into_iter().collect()
@@ -475,7 +493,7 @@ impl Cluster {
             timing: self.setup.timing,
             plant: self.setup.plant.clone(),
             whole: self.setup.whole.clone().map(|mut settings| {
-                // Whole nodes tell each other where they are.
+                // Complete nodes advertise their addresses to each other.
                 let told = self.proxy.as_ref().and_then(|proxy| proxy.open_address(node));
                 settings.extend(told.map(|at| ("net.advertise".to_owned(), at.to_string())));
                 let bootstrap = node == 1 && !self.slot(node, |slot| slot.known);
@@ -485,10 +503,10 @@ impl Cluster {
     }
 }
 
-/// The name of every cluster: each has a CA of its own.
+/// The cluster name. All clusters can share it because each has its own CA.
 const NAME: &str = "trial";
 
-/// A node's certificate: the one that it has, or a new one.
+/// Returns a node's certificate, creating one if necessary.
 fn certificates(ca: &DevCa, node: u32) -> Result<Tls, Failure> {
     let mut files = ca.files(node);
     if !Path::new(&files.certificate).exists() {

@@ -1,4 +1,4 @@
-//! The control connection, as the parent has it: requests with answers, many at a time.
+//! The parent's side of the control connection, which multiplexes requests and responses.
 
 use std::{
     collections::BTreeMap,
@@ -17,24 +17,25 @@ use tokio::{
 
 use super::wire::{Answer, Hello, Numbered, Request, line};
 
-/// Why a request has no answer.
+/// An error from a control request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The node's process is gone. Whether it did anything is not known.
-    #[error("the node is gone")]
+    /// The node's process has exited. The request may or may not have taken effect.
+    #[error("the node process is not running")]
     Gone,
-    /// No answer came in time. It may still do what it was asked for.
-    #[error("the node does not answer")]
+    /// No response arrived in time. The request may still take effect.
+    #[error("the node did not respond in time")]
     TimedOut,
-    /// The node says so.
+    /// The node responded with this error.
     #[error("{0}")]
     Refused(String),
-    /// The answer is another than was expected: parent and node are of different builds.
-    #[error("the node answered something else: {0}")]
+    /// The response had an unexpected format, which means that parent and node are different
+    /// builds.
+    #[error("unexpected response from the node: {0}")]
     Strange(String),
 }
 
-/// Answers that are waited for; none any more where the node is gone.
+/// Pending requests, or `None` once the node has exited.
 type Waiting = Arc<Mutex<Option<Table>>>;
 
 #[derive(Default)]
@@ -43,7 +44,7 @@ struct Table {
     calls: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
 
-/// A node that can be asked. Ends with its last owner.
+/// A control connection to a node, closed when this value is dropped.
 pub struct Control {
     lines: mpsc::UnboundedSender<Vec<u8>>,
     waiting: Waiting,
@@ -51,10 +52,11 @@ pub struct Control {
 }
 
 impl Control {
-    /// Takes a connection that a node opened; returns when the node says that it is ready.
+    /// Takes a connection that a node opened, and waits until the node reports that it is ready.
     ///
     /// # Errors
-    /// The connection broke, or the other side is no node.
+    ///
+    /// Fails if the connection breaks or the peer is not a node.
     pub async fn accept(stream: TcpStream) -> Result<(Self, Hello), CallError> {
         let strange = |error: &dyn std::fmt::Display| CallError::Strange(error.to_string());
         stream.set_nodelay(true).map_err(|error| strange(&error))?;
@@ -75,10 +77,11 @@ impl Control {
         Ok((Self { lines, waiting, reading }, hello))
     }
 
-    /// Asks, and waits for the answer at most so long.
+    /// Sends a request and waits up to `longest` for the response.
     ///
     /// # Errors
-    /// [`CallError`].
+    ///
+    /// See [`CallError`].
     pub async fn call<T: DeserializeOwned>(
         &self,
         request: &Request,
@@ -116,16 +119,16 @@ impl Drop for Control {
 
 async fn read_answers(mut answers: Lines<BufReader<OwnedReadHalf>>, waiting: Waiting) {
     while let Ok(Some(line)) = answers.next_line().await {
-        // A process that was killed may leave half a line.
+        // A killed process may leave a partial line.
         let Ok(Numbered { id, body }) = serde_json::from_str::<Numbered<Answer>>(&line) else {
             break;
         };
         let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(call) = waiting.as_mut().and_then(|table| table.calls.remove(&id)) {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = call.send(body);
         }
     }
-    // All who wait hear that nothing comes any more.
+    // Dropping the senders fails all pending requests.
     waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
 }

@@ -1,29 +1,30 @@
-//! Clusters of real processes: what `crash` and `bench` do with more than one node.
+//! Clusters of real processes, used by `crash` and `bench` for more than one node.
 //!
-//! A parent starts node processes, which are this same program with the hidden command `node`. Each
-//! has a data directory of its own, real links to the others, and a control connection to the
-//! parent, over which it is told what to do. A node ends when its parent does.
+//! A parent starts node processes, which run the same program with the hidden `node` subcommand.
+//! Each has its own data directory, real links to the others, and a control connection over which
+//! the parent sends requests. A node exits when its parent does.
 //!
 //! ```text
-//!            control: a JSON line for each request and answer
+//!            control: one JSON line per request and response
 //!   parent ──────────────┬──────────────┬──────────────┐
 //!     │               node 1         node 2         node 3     one process each
-//!     └─ proxy ◀────── links ─────── links ──────── links      (or straight to each other)
+//!     └─ proxy ◀────── links ─────── links ──────── links      (or directly to each other)
 //! ```
-//! Read downwards; each module uses only those above it:
 //!
-//! | module | what it holds |
+//! Each module uses only those listed above it:
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`wire`] | what parent and node say to each other |
-//! | [`control`] | the control connection, as the parent has it |
-//! | `whose` | which node has the other end of a connection |
-//! | [`proxy`] | the network between the nodes, which can be cut |
-//! | [`child`] | one node process: start, kill, freeze, stop |
-//! | [`owner`] | in the node: writes that take effect once, whoever leads |
-//! | [`node`] | in the node: opens links and journal, does what it is told |
-//! | [`whole`] | in the node: all that an application runs, with the cluster and entities |
+//! | [`wire`] | messages between parent and node |
+//! | [`control`] | the parent's side of the control connection |
+//! | `whose` | identification of the node at the other end of a connection |
+//! | [`proxy`] | the network between the nodes, which can be partitioned |
+//! | [`child`] | one node process: start, kill, freeze and stop |
+//! | [`owner`] | in the node: writes that take effect once across leader changes |
+//! | [`node`] | in the node: opens the links and journal, and serves control requests |
+//! | [`whole`] | in the node: a complete node with cluster membership and entities |
 //! | [`cluster`] | in the parent: all nodes of a cluster |
-//! | [`client`] | in the parent: writes that follow the leaders |
+//! | [`client`] | in the parent: writes routed to the current leaders |
 
 pub mod child;
 pub mod client;
@@ -43,5 +44,5 @@ pub use node::{Handler, Node};
 pub use proxy::{Cut, Proxy};
 pub use whole::{Application, WholeNode};
 
-/// Whatever ends a tool early.
+/// An error that ends a tool early.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

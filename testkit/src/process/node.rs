@@ -1,6 +1,6 @@
-//! In the node process: opens links and journal, and does what it is told.
+//! The node process: opens the links and journal, and serves control requests.
 //!
-//! [`whole`](super::whole) has the nodes that also have the cluster and entities.
+//! See [`whole`](super::whole) for nodes that also have cluster membership and entities.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,20 +23,20 @@ use super::{
     wire::{Answer, Group, Hello, NodeConfig, Numbered, Request, line},
 };
 
-/// A node, open.
+/// A running node with links and a journal.
 pub struct Node {
-    /// What it was started with.
+    /// The configuration that it was started with.
     pub config: NodeConfig,
     /// Its replicas.
     pub journal: Arc<LogJournal>,
-    /// Writes to the shards that it leads.
+    /// Performs writes to the shards that the node leads.
     pub owner: Owner,
     links: Arc<Links>,
 }
 
-/// Answers what only the program itself understands.
+/// A handler for program-specific requests.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers a request that came as [`Request::Own`].
+    /// Handles a request that arrived as [`Request::Own`].
     fn handle(
         self: Arc<Self>,
         node: Arc<Node>,
@@ -44,10 +44,11 @@ pub trait Handler: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Value, Failure>>;
 }
 
-/// The process of a node, from its start to its end: until the parent says so or is gone.
+/// Runs a node process until the parent stops it or exits.
 ///
 /// # Errors
-/// The node does not open, or the parent cannot be reached.
+///
+/// Fails if the node cannot be opened or the parent is unreachable.
 pub async fn run(config: &str, handler: Arc<dyn Handler>) -> Result<(), Failure> {
     let (config, control) = begin(config).await?;
     let node = Arc::new(Node::open(config).await?);
@@ -55,16 +56,16 @@ pub async fn run(config: &str, handler: Arc<dyn Handler>) -> Result<(), Failure>
     serve(control, &hello, Arc::new(Bare { node, handler })).await
 }
 
-/// What every node process does first: reads its configuration, and connects to the parent.
+/// Parses the configuration and connects to the parent, as the first step of every node process.
 pub(super) async fn begin(config: &str) -> Result<(NodeConfig, TcpStream), Failure> {
-    // Also where the parent is killed while this process stands still. Elsewhere it ends with the connection,
-    // once it goes on.
+    // This also covers a parent that is killed while this process is frozen. On other platforms,
+    // the process exits once it resumes and finds the connection closed.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
-    // Silent, unless RUST_LOG asks for more: nodes that are killed leave others with much to say.
+    // Log only if RUST_LOG is set, because killed nodes make the others very noisy.
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         let printed = tracing_subscriber::fmt().with_env_filter(filter);
-        // Where the application has a subscriber already, it goes on.
+        // Keep the application's subscriber if it has one.
         let _ = printed.with_writer(std::io::stderr).try_init();
     }
     let config: NodeConfig = serde_json::from_str(config)?;
@@ -73,12 +74,12 @@ pub(super) async fn begin(config: &str) -> Result<(NodeConfig, TcpStream), Failu
     Ok((config, control))
 }
 
-/// Whatever answers the parent.
+/// A server for the parent's requests.
 pub(super) trait Serve: Send + Sync + 'static {
     fn perform(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Value, Failure>>;
 }
 
-/// A node with links and journal.
+/// A node with only links and a journal.
 struct Bare {
     node: Arc<Node>,
     handler: Arc<dyn Handler>,
@@ -96,7 +97,7 @@ impl Serve for Bare {
 }
 
 impl Node {
-    /// How it reaches the others.
+    /// Returns the node's transport to the other nodes.
     #[must_use]
     pub fn transport(&self) -> Arc<dyn Transport> {
         self.links.clone()
@@ -157,7 +158,7 @@ impl Node {
     }
 }
 
-/// Answers requests until the parent is gone or wants the node to stop.
+/// Serves requests until the parent disconnects or stops the node.
 pub(super) async fn serve(
     control: TcpStream,
     hello: &Hello,
@@ -188,12 +189,12 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// What comes after a line.
+/// What to do after writing a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Then {
-    /// More lines.
+    /// Keep serving.
     More,
-    /// The end of the process.
+    /// End the process.
     End,
 }
 
@@ -206,6 +207,6 @@ async fn answer(
     let then = if matches!(request, Request::Stop) { Then::End } else { Then::More };
     let body: Answer = node.perform(request).await.map_err(|failure| failure.to_string());
     let line = line(&Numbered { id, body }).unwrap_or_default();
-    // The parent may be gone.
+    // The parent may have exited.
     let _ = answers.send((line, then));
 }

@@ -1,10 +1,10 @@
-//! In the node: writes that take effect once, whoever leads.
+//! Node-side writes that take effect once across leader changes.
 //!
-//! The least that a writer needs who moves from leader to leader, and what entities do in full: it
-//! [claims](duractor_journal::Journal::claim) a shard when this node's leadership of it begins,
-//! learns of an entity's end and of its newest requests by a barrier and a replay, and then writes
-//! behind that end. A request that was written is answered from what is known of it. After any error
-//! everything known of the entity is dropped and read again.
+//! This is a minimal version of what entities do. The writer
+//! [claims](duractor_journal::Journal::claim) a shard when this node becomes its leader, reads an
+//! entity's last sequence number and recent requests with a barrier and a replay, and then appends
+//! after that sequence number. A request that was already written gets its recorded reply. After
+//! any error, the cached state of the entity is dropped and read again.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,10 +20,10 @@ use tokio::task::JoinHandle;
 
 use super::wire::Written;
 
-/// So many of an entity's last events are searched for requests that were answered before.
+/// Number of an entity's most recent events that are searched for duplicate requests.
 const WINDOW: u64 = 1024;
 
-/// Writes for callers who come again with the same request until it is acknowledged.
+/// A deduplicating writer, for callers that retry a request until it is acknowledged.
 pub struct Owner {
     journal: Arc<LogJournal>,
     ownerships: Arc<Mutex<Vec<Ownership>>>,
@@ -31,25 +31,25 @@ pub struct Owner {
     watching: JoinHandle<()>,
 }
 
-/// A shard as its owner has it.
+/// The owner's state for one shard.
 #[derive(Default)]
 struct Shard {
-    /// Under which leadership the epoch was claimed.
+    /// The leadership term and the epoch claimed under it.
     claimed: Option<(Term, Term)>,
     entities: HashMap<EntityId, Entity>,
 }
 
 type Entity = Arc<tokio::sync::Mutex<Option<Known>>>;
 
-/// What is known of an entity.
+/// Cached state of an entity.
 struct Known {
     last_seq: Seq,
-    /// Requests, with the sequence number of their first event.
+    /// Recent requests, each with the sequence number of its first event.
     requests: BTreeMap<RequestId, Seq>,
 }
 
 impl Owner {
-    /// Follows the ownerships of this journal.
+    /// Creates a writer that tracks the journal's shard ownership.
     #[must_use]
     pub fn new(journal: Arc<LogJournal>) -> Self {
         let shards = usize::from(journal.shards());
@@ -65,8 +65,8 @@ impl Owner {
         Self { journal, ownerships, shards, watching }
     }
 
-    /// Writes batches of one entity, in order, each under its request. Those that were written
-    /// before are not written again.
+    /// Writes batches of one entity in order, each under its request id. Batches that were already
+    /// written are skipped.
     pub async fn write(
         &self,
         entity: &EntityId,
@@ -132,10 +132,11 @@ impl Owner {
         Ok(())
     }
 
-    /// Deletes the entity's events up to `to`. Can be asked for again.
+    /// Deletes the entity's events up to `to`. This is idempotent.
     ///
     /// # Errors
-    /// Those of the journal.
+    ///
+    /// Returns any error from the journal.
     pub async fn delete(&self, entity: &EntityId, to: Seq) -> Result<(), JournalError> {
         let shard = entity.shard(self.journal.shards());
         let (epoch, slot) = self.owned(shard, entity).await?;
@@ -147,7 +148,7 @@ impl Owner {
         deleted
     }
 
-    /// The epoch to write under, claimed if need be, and the entity's place.
+    /// Returns the writer epoch, claiming one if necessary, and the entity's cache entry.
     async fn owned(
         &self,
         shard: ShardId,
@@ -179,7 +180,7 @@ impl Owner {
         }
     }
 
-    /// After an error: the epoch may be stale, so another one is claimed before the next write.
+    /// Discards a possibly stale epoch after an error, so that the next write claims a new one.
     async fn lost(&self, shard: ShardId, epoch: Term) {
         let mut owned = self.shards[usize::from(shard.0)].lock().await;
         if owned.claimed.is_some_and(|(_, claimed)| claimed == epoch) {

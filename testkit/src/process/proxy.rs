@@ -1,10 +1,11 @@
-//! The network between the nodes, of which every direction can be cut and healed. Each node reaches each
-//! other through a port of its own; or, where nodes tell each other where they are, all of them through one
-//! port, and whose a connection is says the system.
+//! A TCP proxy between the nodes, in which each direction can be cut and healed.
 //!
-//! A cut loses nothing that was sent: TCP would send it again. Bytes wait in front of the cut, and
-//! with [`Cut::Reset`] the connections between the two nodes are closed as well and no new ones
-//! come through.
+//! Each ordered pair of nodes has its own port. Nodes that advertise their addresses are instead
+//! reached through one shared port each, and the operating system identifies the source of a
+//! connection.
+//!
+//! A cut loses no data, because TCP would retransmit it. Bytes wait in front of the cut. With
+//! [`Cut::Reset`], the connections between the two nodes are also closed and new ones are rejected.
 
 use std::{
     collections::BTreeMap,
@@ -24,19 +25,20 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-/// Bytes that are under way in one direction of a connection at most, beside the kernel's buffers.
+/// Maximum bytes in flight in one direction of a connection, excluding kernel buffers.
 const CHUNK: usize = 64 << 10;
 
 /// How a direction is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// Bytes wait until it is healed, as behind a firewall that drops packets.
+    /// Bytes wait until the cut is healed, as behind a firewall that drops packets.
     Stall,
-    /// Connections between the two are closed, and new ones at once, as by a firewall that rejects.
+    /// Existing and new connections between the two nodes are closed, as by a firewall that rejects
+    /// packets.
     Reset,
 }
 
-/// From whom to whom.
+/// Source and destination node.
 type Direction = (u32, u32);
 
 #[derive(Default)]
@@ -44,8 +46,8 @@ struct State {
     targets: BTreeMap<u32, SocketAddr>,
     processes: BTreeMap<u32, u32>,
     cuts: BTreeMap<Direction, Cut>,
-    /// Connections between two nodes, the lower number first, are of an older number than this
-    /// when they must end.
+    /// Reset counter for each pair of nodes, lower number first. A connection ends when its counter
+    /// changes.
     ended: BTreeMap<Direction, u64>,
 }
 
@@ -55,7 +57,7 @@ struct Shared {
     changed: Notify,
 }
 
-/// The proxy. Its ports are free again when it is dropped.
+/// The proxy. Dropping it frees its ports.
 pub struct Proxy {
     shared: Arc<Shared>,
     addresses: BTreeMap<Direction, SocketAddr>,
@@ -64,16 +66,17 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A network for the nodes `1..=nodes`, whole.
+    /// Starts a proxy for nodes `1..=nodes`, with no cuts.
     ///
     /// # Errors
-    /// There is no free port.
+    ///
+    /// Fails if no port is free.
     pub async fn start(nodes: u32) -> io::Result<Self> {
         let shared = Arc::new(Shared::default());
         let (mut addresses, mut open) = (BTreeMap::new(), BTreeMap::new());
         let mut listening = Vec::new();
         for to in 1..=nodes {
-            // From 0 are those who are yet to be found out.
+            // Source 0 is the shared port, whose callers are identified per connection.
             for from in (0..=nodes).filter(|from| *from != to) {
                 let listener = TcpListener::bind("127.0.0.1:0").await?;
                 let address = listener.local_addr()?;
@@ -87,34 +90,35 @@ impl Proxy {
         Ok(Self { shared, addresses, open, listening })
     }
 
-    /// Where `from` reaches `to`.
+    /// Returns the address at which `from` reaches `to`.
     #[must_use]
     pub fn address(&self, from: u32, to: u32) -> Option<SocketAddr> {
         self.addresses.get(&(from, to)).copied()
     }
 
-    /// Where anybody reaches `to`: nodes whose [process](Self::set_process) is known as through their own
-    /// port, and others always. On Linux only; elsewhere nobody is known.
+    /// Returns the shared address of `to`. Cuts apply to connections from nodes whose
+    /// [process](Self::set_process) is known; all other connections always pass. Processes are
+    /// identified only on Linux.
     #[must_use]
     pub fn open_address(&self, to: u32) -> Option<SocketAddr> {
         self.open.get(&to).copied()
     }
 
-    /// Whose the connections of a process are.
+    /// Attributes the connections of process `pid` to `node`.
     pub fn set_process(&self, node: u32, pid: u32) {
         self.shared.change(|state| {
             state.processes.insert(node, pid);
         });
     }
 
-    /// Where a node really listens.
+    /// Sets the address on which a node actually listens.
     pub fn set_target(&self, node: u32, address: SocketAddr) {
         self.shared.change(|state| {
             state.targets.insert(node, address);
         });
     }
 
-    /// Lets nothing more through from one node to another. The other direction stays as it is.
+    /// Blocks traffic from one node to another. The opposite direction is not cut.
     pub fn cut(&self, from: u32, to: u32, how: Cut) {
         self.shared.change(|state| {
             state.cuts.insert((from, to), how);
@@ -124,7 +128,7 @@ impl Proxy {
         });
     }
 
-    /// Makes the network whole again.
+    /// Removes all cuts.
     pub fn heal(&self) {
         self.shared.change(|state| state.cuts.clear());
     }
@@ -150,12 +154,12 @@ impl Shared {
         see(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until this holds.
+    /// Waits until the condition holds.
     async fn until(&self, mut holds: impl FnMut(&State) -> bool) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
-            // Before looking: a change right after it is not missed.
+            // Register before checking, so that a change right after the check is not missed.
             changed.as_mut().enable();
             if self.see(&mut holds) {
                 return;
@@ -165,7 +169,7 @@ impl Shared {
     }
 }
 
-/// Takes connections in one direction. They end with the listener.
+/// Accepts connections for one direction. They are closed when this task ends.
 async fn listen(listener: TcpListener, direction: Direction, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     loop {
@@ -188,7 +192,7 @@ async fn listen(listener: TcpListener, direction: Direction, shared: Arc<Shared>
     }
 }
 
-/// One connection, until either side closes it or it is cut off.
+/// Forwards one connection until either side closes it or it is reset.
 async fn connection(inbound: TcpStream, (from, to): Direction, shared: Arc<Shared>) {
     let both = pair((from, to));
     let ended = |state: &State| state.ended.get(&both).copied().unwrap_or(0);
@@ -199,7 +203,7 @@ async fn connection(inbound: TcpStream, (from, to): Direction, shared: Arc<Share
     });
     let Some(target) = target.filter(|_| !refused) else { return };
     let carry = async {
-        // Not even the first packet comes through a cut.
+        // A cut also blocks connection setup.
         shared.until(|state| !state.cuts.contains_key(&(from, to))).await;
         let Ok(outbound) = TcpStream::connect(target).await else { return };
         let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
@@ -218,7 +222,7 @@ async fn connection(inbound: TcpStream, (from, to): Direction, shared: Arc<Share
     }
 }
 
-/// Carries bytes in one direction, until the connection ends.
+/// Copies bytes in one direction until the connection ends.
 async fn pump(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
@@ -242,10 +246,10 @@ mod tests {
 
     use super::*;
 
-    /// Long enough for bytes that come through, in the tests that wait for none.
+    /// Long enough for unblocked bytes to arrive, in tests that expect none.
     const SHORT: Duration = Duration::from_millis(50);
 
-    /// A proxy between two nodes; node 2 listens.
+    /// Starts a proxy between two nodes, with node 2 listening.
     async fn network() -> (Proxy, TcpListener) {
         let proxy = Proxy::start(2).await.expect("ports");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_in_one_direction_leaves_the_other() {
+    async fn cut_affects_only_one_direction() {
         let (proxy, listener) = network().await;
         let mut one = dial(&proxy).await;
         let (mut two, _) = listener.accept().await.expect("a connection");
@@ -274,12 +278,12 @@ mod tests {
         assert!(!carried(&mut one, &mut two).await);
         proxy.heal();
         let mut byte = [0];
-        two.read_exact(&mut byte).await.expect("what waited comes");
+        two.read_exact(&mut byte).await.expect("the stalled byte arrives");
         assert!(carried(&mut one, &mut two).await);
     }
 
     #[tokio::test]
-    async fn a_reset_closes_connections_and_refuses_new_ones() {
+    async fn reset_closes_existing_and_new_connections() {
         let (proxy, listener) = network().await;
         let mut one = dial(&proxy).await;
         let (mut two, _) = listener.accept().await.expect("a connection");
@@ -288,7 +292,10 @@ mod tests {
         let mut byte = [0];
         assert!(!matches!(one.read(&mut byte).await, Ok(1)), "closed");
         let mut again = dial(&proxy).await;
-        assert!(!matches!(again.read(&mut byte).await, Ok(1)), "closed at once");
+        assert!(
+            !matches!(again.read(&mut byte).await, Ok(1)),
+            "a new connection is closed immediately"
+        );
         proxy.heal();
         let mut one = dial(&proxy).await;
         let (mut two, _) = listener.accept().await.expect("a connection");
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_connection_comes_through_a_stall() {
+    async fn stall_blocks_new_connections() {
         let (proxy, listener) = network().await;
         proxy.cut(1, 2, Cut::Stall);
         let _one = dial(&proxy).await;

@@ -1,4 +1,4 @@
-//! In the node process: a whole node, as an application runs it, told what to do.
+//! A node process that runs a complete node, as an application would, and serves control requests.
 
 use std::sync::{
     Arc,
@@ -20,12 +20,12 @@ use super::{
     wire::{Group, Hello, NodeConfig, Request},
 };
 
-/// What runs on whole nodes.
+/// An application that runs on complete nodes.
 pub trait Application: Send + Sync + 'static {
-    /// Adds its kinds of entities, singletons and so on.
+    /// Registers the application's entity kinds, singletons and so on.
     fn register(&self, builder: NodeBuilder) -> NodeBuilder;
 
-    /// Answers a request that came as [`Request::Own`].
+    /// Handles a request that arrived as [`Request::Own`].
     fn handle(
         self: Arc<Self>,
         node: Arc<WholeNode>,
@@ -33,18 +33,19 @@ pub trait Application: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Value, Failure>>;
 }
 
-/// A node, up.
+/// A running complete node.
 pub struct WholeNode {
-    /// Its entities.
+    /// The node that hosts the entities.
     pub node: duractor::Node,
-    /// Its part in the cluster.
+    /// The node's cluster handle.
     pub cluster: Cluster,
 }
 
-/// The process of a whole node, from its start to its end: until the parent says so or is gone.
+/// Runs a complete node's process until the parent stops it or exits.
 ///
 /// # Errors
-/// The node does not start, or the parent cannot be reached.
+///
+/// Fails if the node does not start or the parent is unreachable.
 pub async fn run(config: &str, application: Arc<dyn Application>) -> Result<(), Failure> {
     let (config, control) = begin(config).await?;
     let node = Arc::new(start(config, application.as_ref()).await?);
@@ -123,7 +124,9 @@ impl Serve for Whole {
                     return self.application.clone().handle(self.node.clone(), own).await;
                 }
                 Request::Initialize { .. } | Request::ChangeMembers { .. } => {
-                    return Err("the cluster sees to its groups' members itself".into());
+                    return Err(
+                        "group membership of complete nodes is managed by the cluster".into()
+                    );
                 }
             }
             Ok(Value::Null)

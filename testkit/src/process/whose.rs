@@ -1,14 +1,14 @@
-//! Which node process has the other end of a connection on this machine.
+//! Identification of the node process at the other end of a local connection.
 
 use std::{collections::BTreeMap, fs, net::SocketAddr};
 
-/// The node whose process has the other end of a connection, which is `from` there and `to` here. `None` where
-/// it is another's, or the system does not tell.
+/// Returns the node whose process opened the connection with these `(from, to)` addresses. Returns
+/// `None` if another process opened it or the operating system does not report it.
 pub(super) fn connection(
     ends: (SocketAddr, SocketAddr),
     processes: &BTreeMap<u32, u32>,
 ) -> Option<u32> {
-    // Sockets that come and go while the system writes its table may hide another.
+    // Retry, because sockets opened or closed while the kernel writes its table can hide an entry.
     (0..3).find_map(|_| look(ends, processes))
 }
 
@@ -23,14 +23,15 @@ fn look((from, to): (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) ->
     processes.iter().find(|(_, pid)| has(**pid)).map(|(node, _)| *node)
 }
 
-/// The inode of the socket with these addresses. A port alone would not do: others may have it towards others.
+/// Returns the inode of the socket with these addresses. The port alone is ambiguous, because other
+/// sockets may use it with other peers.
 fn inode<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
     let lines = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut sockets = lines.filter(|fields| fields.get(1..3) == Some(&[local, remote]));
     sockets.find_map(|fields| fields.get(9).copied())
 }
 
-/// As the system writes an address: the number in memory that its bytes are, in hexadecimal.
+/// Formats an address as in `/proc/net/tcp`: its bytes as a native-endian hexadecimal number.
 fn in_table(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
@@ -44,7 +45,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_connection_is_known_by_its_process() {
+    fn connection_is_attributed_to_its_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let _mine = TcpStream::connect(listener.local_addr().expect("an address")).expect("there");
         let (here, there) = listener.accept().expect("a connection");

@@ -1,5 +1,6 @@
-//! What parent and node say to each other: JSON, a line each, over a connection on loopback that
-//! the node opens. Its first line is [`Hello`]; then it answers requests, in any order.
+//! The control protocol between parent and node: one JSON value per line, over a loopback
+//! connection that the node opens. The node first sends [`Hello`], then responds to requests in any
+//! order.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -7,48 +8,48 @@ use duractor_journal::{GroupStatus, Member, Role, Timing};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What a node process is started with.
+/// Startup configuration of a node process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeConfig {
-    /// Who it is.
+    /// The node's identity.
     pub me: Member,
     /// The name of the cluster.
     pub cluster: String,
     /// Its data directory.
     pub dir: PathBuf,
-    /// Where its links listen, `127.0.0.1:PORT`; port 0 takes a free one.
+    /// Listen address of its links, as `127.0.0.1:PORT`. Port 0 picks a free port.
     pub listen: String,
-    /// Where to reach the other nodes.
+    /// Addresses of the other nodes.
     pub reach: Vec<String>,
     /// The parent's control listener.
     pub control: String,
-    /// Certificates, or plain TCP.
+    /// TLS certificates, or `None` for plain TCP.
     pub tls: Option<Tls>,
-    /// How many shards there are.
+    /// Number of shards.
     pub shards: u16,
-    /// See [`LogConfig`](duractor_journal::LogConfig); without it, the default.
+    /// See [`LogConfig`](duractor_journal::LogConfig). `None` selects the default.
     pub segment_bytes: Option<u64>,
-    /// See [`LogConfig`](duractor_journal::LogConfig); without it, the default.
+    /// See [`LogConfig`](duractor_journal::LogConfig). `None` selects the default.
     pub fan_in: Option<usize>,
-    /// Heartbeat and election times in milliseconds; without it, the default.
+    /// Heartbeat interval and election timeouts in milliseconds. `None` selects the default.
     pub timing: Option<[u64; 3]>,
-    /// What the node's [handler](super::Handler) does wrong on purpose, if anything.
+    /// The bug to plant in the node's [handler](super::Handler), if any.
     pub plant: Option<String>,
-    /// For a whole node, with everything that belongs to it. Without it there are links and journal alone.
+    /// Settings of a complete node. If `None`, the node has only links and a journal.
     pub whole: Option<Whole>,
 }
 
-/// What a whole node is started with beside the rest.
+/// Additional startup configuration of a complete node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Whole {
-    /// Whether it makes a new cluster.
+    /// Whether the node bootstraps a new cluster.
     pub bootstrap: bool,
     /// Keys and values of its [configuration](duractor::config).
     pub settings: Vec<(String, String)>,
 }
 
 impl NodeConfig {
-    /// Heartbeats and elections.
+    /// Returns the heartbeat and election timing.
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.timing.map_or_else(
@@ -69,79 +70,79 @@ pub struct Tls {
     pub ca: PathBuf,
     /// The node's certificate.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The node's private key.
     pub key: PathBuf,
 }
 
-/// The first line of a node: it is open and listens.
+/// A node's first message, sent once it is open and listening.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Who it is.
+    /// The node's identity.
     pub me: Member,
-    /// Where its links listen.
+    /// Listen address of its links.
     pub address: String,
 }
 
-/// A request or an answer with its number.
+/// A request or response with its correlation id.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Numbered<T> {
-    /// The answer has the number of its request.
+    /// The id, which a response copies from its request.
     pub id: u64,
-    /// What is said.
+    /// The request or response.
     pub body: T,
 }
 
-/// What a parent asks for.
+/// A request from the parent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Request {
-    /// All groups as this node sees them: a [`Group`] each.
+    /// Returns one [`Group`] per shard, as this node sees it.
     Status,
-    /// Makes the groups of all shards.
+    /// Creates the groups of all shards.
     Initialize {
-        /// Who votes.
+        /// The initial voters.
         voters: BTreeSet<Member>,
     },
-    /// Changes who belongs to a group; at its leader.
+    /// Changes a group's membership. Must be sent to its leader.
     ChangeMembers {
-        /// Which.
+        /// The group's shard.
         shard: u16,
-        /// Who votes.
+        /// The new voters.
         voters: BTreeSet<Member>,
     },
-    /// Hands a group to another voter; at its leader.
+    /// Transfers a group's leadership to another voter. Must be sent to its leader.
     Transfer {
-        /// Which.
+        /// The group's shard.
         shard: u16,
-        /// To whom.
+        /// The new leader.
         to: Member,
     },
-    /// Closes journal and links, answers, and ends.
+    /// Closes the journal and links, responds, and exits.
     Stop,
-    /// Whatever the program itself understands.
+    /// A program-specific request.
     Own(Value),
 }
 
-/// What a node answers: nothing of the kind of `Err` says whether anything took effect.
+/// A node's response. An `Err` does not indicate whether the request took effect.
 pub type Answer = Result<Value, String>;
 
-/// A group as a node sees it; [`GroupStatus`] for the wire.
+/// A node's view of a group: the wire form of [`GroupStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// Whether this node leads it.
     pub leads: bool,
-    /// What the node is in it.
+    /// The node's role in the group.
     pub role: String,
-    /// Who leads, as far as known.
+    /// The leader, if known.
     pub leader: Option<Member>,
     /// The Raft term.
     pub term: u64,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<Member>,
     /// The index of the last entry in the log.
     pub last_index: u64,
-    /// The index of the last entry that is applied.
+    /// The index of the last applied entry.
     pub applied_index: u64,
-    /// Why it does not work, where it does not.
+    /// Why the group is not working, if it is not.
     pub problem: Option<String>,
 }
 
@@ -160,21 +161,23 @@ impl From<GroupStatus> for Group {
     }
 }
 
-/// What became of the batches of one write.
+/// The outcome of one write's batches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// For each batch the sequence number of its first event, where it is acknowledged.
+    /// For each batch, the sequence number of its first event if it was acknowledged.
     pub first_seqs: Vec<Option<u64>>,
-    /// Why some are not. They may have been written or not: the same requests can be sent again.
+    /// Why some batches were not acknowledged. They may or may not have been written, and the same
+    /// requests can be resent.
     pub trouble: Option<String>,
-    /// Who leads instead, where that is the reason.
+    /// The current leader, if the write failed because this node is not the leader.
     pub leader: Option<Member>,
 }
 
-/// A line, ready to be written.
+/// Encodes a value as one line of JSON.
 ///
 /// # Errors
-/// What cannot be told in JSON: keys that are no texts.
+///
+/// Fails if JSON cannot represent the value, such as a map with non-string keys.
 pub fn line<T: Serialize>(value: &T) -> serde_json::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');

@@ -1,5 +1,5 @@
-//! Stands between a projection and its workers: cuts chunks, holds them up, gives them again, ends workers, and
-//! notes all that.
+//! A fault-injecting wrapper between a projection and its workers. It splits, delays and redelivers
+//! chunks, ends workers, and records a trace.
 
 use std::{
     collections::BTreeMap,
@@ -18,18 +18,19 @@ use tokio::time::sleep;
 
 use crate::simulator::rng::Rng;
 
-/// So often workers end in one run at most: then it gets through.
+/// Maximum number of worker crashes per run, so that the projection can finish.
 const CRASHES: u32 = 4;
-/// The newest lines of what happened that are shown.
+/// Number of trailing trace lines shown.
 const SHOWN: usize = 40;
 
-/// What becomes of the worker that is given a chunk.
+/// What happens to the worker that receives a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     GoesOn,
-    /// It dies when the projection is done with the chunk.
+    /// The worker dies after the projection finishes the chunk.
     Dies,
-    /// It is dropped when the projection has waited so often, or dies after it.
+    /// The worker is dropped once the projection has yielded this many times, or dies after the
+    /// chunk if it yields less often.
     Dropped(u64),
 }
 
@@ -39,10 +40,10 @@ pub(super) struct Troubled<P> {
 }
 
 struct Notes {
-    /// `None`: there is no trouble.
+    /// `None` disables faults.
     rng: Option<Rng>,
     crashes: u32,
-    /// How far each shard is, so that nothing before comes again.
+    /// Each shard's position, before which nothing is redelivered.
     at: BTreeMap<ShardId, Position>,
     story: Vec<String>,
 }
@@ -63,12 +64,12 @@ impl<P> Troubled<P> {
         &self.projection
     }
 
-    /// How far a shard is projected.
+    /// Returns the position up to which a shard is projected.
     pub(super) fn at(&self, shard: ShardId) -> Position {
         self.notes().at.get(&shard).copied().unwrap_or_default()
     }
 
-    /// The end of what happened, a line each.
+    /// Returns the last lines of the trace.
     pub(super) fn story(&self) -> String {
         let story = &self.notes().story;
         let left_out = story.len().saturating_sub(SHOWN);
@@ -81,7 +82,7 @@ impl<P> Troubled<P> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes why a shard's worker ends.
+    /// Records why a shard's worker ends.
     fn ends(&self, shard: ShardId, why: SideError) -> SideError {
         self.notes().story.push(format!("shard {shard}: {why}"));
         why
@@ -97,7 +98,7 @@ impl Notes {
         self.rng.as_mut().map_or(0, |rng| rng.below(end))
     }
 
-    /// The chunks that there could have been in place of one, had its events come later.
+    /// Splits a chunk as if its events had been committed at intervals.
     fn cut<V>(&mut self, Chunk { shard, mut after, through, events }: Chunk<V>) -> Vec<Chunk<V>> {
         let (mut chunks, mut part) = (Vec::new(), Vec::<Committed<V>>::new());
         for one in events {
@@ -121,7 +122,7 @@ impl Notes {
         self.story.push(format!("shard {}: {what} {events}", chunk.shard));
     }
 
-    /// Notes that a chunk is given, and draws what comes of it.
+    /// Records the delivery of a chunk and draws the worker's fate.
     fn give<V>(&mut self, chunk: &Chunk<V>) -> Fate {
         self.tell("given", chunk);
         if self.crashes == CRASHES || !self.chance(0.3) {
@@ -155,8 +156,8 @@ impl<P: Projection> Projection for Troubled<P> {
             met.map_err(|why| self.ends(shard, why))?;
         }
         for chunk in deposed {
-            self.notes().tell("a deposed worker is still given", &chunk);
-            // To refuse it is right, and ends that worker alone.
+            self.notes().tell("late delivery to a deposed worker:", &chunk);
+            // Rejecting the chunk is correct, and would end only the deposed worker.
             let _ = self.projection.project(chunk, worker).await;
         }
         self.notes().at.insert(shard, through);
@@ -175,7 +176,7 @@ impl<P: Projection> Projection for Troubled<P> {
     }
 }
 
-/// Events need not be `Clone`.
+/// Copies a chunk by re-encoding it, because events need not be `Clone`.
 fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, SideError> {
     let mut events = Vec::new();
     for Committed { key, seq, position, timestamp, tags, event } in &chunk.events {
@@ -188,7 +189,7 @@ fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, SideError> {
     Ok(Chunk { shard: chunk.shard, after: chunk.after, through: chunk.through, events })
 }
 
-/// Lets a projection work on a chunk. The error is why its worker ends.
+/// Runs the projection on a chunk, subject to `fate`. An error says why the worker ends.
 async fn meet(
     fate: Fate,
     work: impl Future<Output = Result<(), SideError>>,
@@ -203,9 +204,9 @@ async fn meet(
         polled.map(Some)
     });
     match done.await {
-        None => Err("the worker is dropped in the middle of it".into()),
+        None => Err("the worker was dropped in the middle of the chunk".into()),
         Some(Err(error)) => Err(format!("`project`: {error}").into()),
         Some(Ok(())) if fate == Fate::GoesOn => Ok(()),
-        Some(Ok(())) => Err("the worker dies before that is on record".into()),
+        Some(Ok(())) => Err("the worker died before its position was saved".into()),
     }
 }

@@ -1,9 +1,11 @@
-//! A test kit for projections: given events, then a read model, whatever happens to its workers.
+//! A test kit for projections. It checks that the given events produce the same read model whatever
+//! happens to the workers.
 //!
-//! The projection runs on a real node, with a journal in memory and virtual time. First it gets each event once.
-//! Then, for each seed, a new one gets them in other chunks, with shards in another order, and with what a cluster
-//! does to it: a worker is dropped in the middle of a chunk, dies before it is on record how far it is, or was deposed
-//! and writes late. The read model must come out the same.
+//! The projection runs on a real node, with an in-memory journal and virtual time. It first
+//! receives each event exactly once. Then, for each seed, a new instance receives the events in
+//! different chunks, with the shards in a different order, and with the faults that occur in a
+//! cluster: a worker is dropped in the middle of a chunk, dies before its position is saved, or
+//! writes late after being deposed. Every run must produce the same read model.
 //!
 //! ```
 //! # use duractor::prelude::*;
@@ -51,7 +53,8 @@
 //! assert_eq!((latest["alice"].1, latest["bob"].1), (7, 1));
 //! ```
 //!
-//! As time is virtual, the read model is in memory, in a library that does not wait for sockets, or in entities.
+//! Because time is virtual, the read model must live in memory, in a library that does not wait on
+//! sockets, or in entities.
 
 mod faulty;
 
@@ -75,41 +78,43 @@ use crate::{
     simulator::{env::run_sim, rng::Rng, watchdog::watch},
 };
 
-/// Enough for the entities of a small test to be in several.
+/// Enough shards to spread the entities of a small test over several.
 const SHARDS: u16 = 4;
-/// So long a projection has to get through what is given, in virtual time: some thirty tries of a worker.
+/// Virtual time allowed for projecting the given events: about 30 attempts of a worker.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// So often it is looked at meanwhile.
+/// Progress polling interval.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Tests a projection in a plain `#[test]`: see the [module](self).
-#[must_use = "a kit does nothing before `run`"]
+/// A test harness for a projection in a plain `#[test]`. See the [module documentation](self).
+#[must_use = "the test kit does nothing until `run` is called"]
 pub struct ProjectionTestKit<P: Projection> {
     entity: Arc<P::Entity>,
     make: Box<dyn Fn() -> P>,
     others: Vec<Register>,
-    /// With the keys of their entities, in the order of their commits.
+    /// The given events with their entity keys, in commit order.
     given: Vec<(String, NewEvent)>,
     seeds: u64,
 }
 
 impl<P: Projection> ProjectionTestKit<P> {
-    /// A kit for the projections that `make` returns, each with an empty read model of its own.
+    /// Creates a test kit. Each call to `make` must return a projection with its own empty read
+    /// model.
     pub fn new(entity: P::Entity, make: impl Fn() -> P + 'static) -> Self {
         let (entity, make) = (Arc::new(entity), Box::new(make));
         Self { entity, make, others: Vec::new(), given: Vec::new(), seeds: 20 }
     }
 
-    /// Adds another kind of entity to the node: one that the projection sends commands to.
+    /// Registers another entity kind, so that the projection can send commands to it.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
         self.others.push(registers(Arc::new(entity)));
         self
     }
 
-    /// Events that the entity with this key has written, after all that were given before.
+    /// Adds events of the entity with this key, after any given earlier.
     ///
     /// # Panics
-    /// Where an event does not encode.
+    ///
+    /// Panics if an event fails to encode.
     #[track_caller]
     pub fn given(
         mut self,
@@ -122,8 +127,8 @@ impl<P: Projection> ProjectionTestKit<P> {
         self
     }
 
-    /// An event as an older release has stored it: its name, version and bytes. It goes through the upcasts of
-    /// today.
+    /// Adds an event as an older release stored it: its name, version and bytes. It goes through
+    /// the current upcasts.
     pub fn given_stored(
         mut self,
         key: &str,
@@ -135,22 +140,24 @@ impl<P: Projection> ProjectionTestKit<P> {
         self
     }
 
-    /// How many runs with trouble follow the one without. 20 unless set.
+    /// Sets the number of runs with faults that follow the fault-free run. Defaults to 20.
     pub fn seeds(self, seeds: u64) -> Self {
         Self { seeds, ..self }
     }
 
-    /// Projects what is given, and returns what `view` then sees of the read model. It is given the node, too, for
-    /// read models that are entities.
+    /// Projects the given events and returns the result of calling `view` on the read model. `view`
+    /// also receives the node, for read models that are entities.
     ///
     /// # Panics
-    /// Where it sees something else after a run with trouble, or the projection does not get through the events:
-    /// the text has what the projection was given, and what happened to it. Also in an async test.
+    ///
+    /// Panics if a run with faults gives a different result, or if the projection does not process
+    /// all events. The message lists the chunks that the projection received and the faults
+    /// injected. Also panics if called inside a Tokio runtime.
     #[track_caller]
     pub fn run<V: PartialEq + Debug>(self, view: impl AsyncFn(&P, &Node) -> V) -> V {
         assert!(
             Handle::try_current().is_err(),
-            "the projection test kit has a runtime of its own and blocks on it: use it in a plain `#[test] fn`"
+            "the projection test kit blocks on its own runtime: use it in a plain `#[test] fn`"
         );
         let _watched = watch("ProjectionTestKit");
         let (plain, _) = self.once(None, &view);
@@ -158,17 +165,18 @@ impl<P: Projection> ProjectionTestKit<P> {
             let (seen, story) = self.once(Some(seed), &view);
             assert!(
                 seen == plain,
-                "the read model of {:?} depends on how its events come (seed {seed}).\n\
-                 each once:    {plain:?}\nwith trouble: {seen:?}\n{story}\
-                 Shards are in no order, and events come again after a crash: let a repeat change nothing, or \
-                 store the position with the read model and compare it (`Projection::resume`).",
+                "the read model of {:?} depends on how its events are delivered (seed \
+                 {seed}).\nexactly once: {plain:?}\nwith faults:  {seen:?}\n{story}There is no \
+                 order between shards, and events are redelivered after a crash: make the \
+                 projection idempotent, or store the position with the read model and compare it \
+                 (`Projection::resume`).",
                 P::NAME
             );
         }
         plain
     }
 
-    /// One run, with the trouble of a seed or without any: what is seen, and what happened.
+    /// Performs one run, with a seed's faults or with none. Returns the view and the trace.
     #[track_caller]
     fn once<V>(&self, seed: Option<u64>, view: &impl AsyncFn(&P, &Node) -> V) -> (V, String) {
         let troubled = Troubled::new((self.make)(), seed.map(Rng::new));
@@ -180,11 +188,13 @@ impl<P: Projection> ProjectionTestKit<P> {
         });
         match seen {
             Ok(seen) => (seen, troubled.story()),
-            Err(error) => panic!("{:?} is not projected: {error}\n{}", P::NAME, troubled.story()),
+            Err(error) => {
+                panic!("projection {:?} did not complete: {error}\n{}", P::NAME, troubled.story())
+            }
         }
     }
 
-    /// A node on which the projection has got through what is given.
+    /// Starts a node and waits until the projection has processed the given events.
     async fn project(&self, troubled: &Troubled<P>, env: Env) -> Result<Node, SideError> {
         let journal = MemoryJournal::new(SHARDS, Limits::default());
         let ends = self.store(journal.as_ref(), &env).await?;
@@ -196,16 +206,17 @@ impl<P: Projection> ProjectionTestKit<P> {
         while let Some((shard, end)) = ends.iter().find(|(shard, end)| troubled.at(**shard) < **end)
         {
             if Instant::now() >= until {
-                return Err(
-                    format!("after {PATIENCE:?} it is not at {end} of shard {shard}").into()
-                );
+                return Err(format!(
+                    "after {PATIENCE:?} it has not reached {end} of shard {shard}"
+                )
+                .into());
             }
             sleep(LOOK).await;
         }
         Ok(node)
     }
 
-    /// Writes what is given. Returns where the last event for the projection is in each shard.
+    /// Writes the given events. Returns the position of the projection's last event in each shard.
     async fn store(
         &self,
         journal: &dyn Journal,
@@ -218,7 +229,8 @@ impl<P: Projection> ProjectionTestKit<P> {
             let NewEvent { name, schema_version, payload, .. } = event;
             let decoded =
                 <P::Entity as EventSourced>::Event::decode(name, *schema_version, payload);
-            let decoded = decoded.map_err(|error| format!("a given event of {entity}: {error}"))?;
+            let decoded = decoded
+                .map_err(|error| format!("failed to decode a given event of {entity}: {error}"))?;
             let batch = AppendBatch {
                 epoch: journal.claim(shard).await?,
                 expected_seq: journal.head(&entity).await?.last_seq,
@@ -228,7 +240,7 @@ impl<P: Projection> ProjectionTestKit<P> {
                 events: vec![event.clone()],
             };
             let position = journal.append(batch).await?.position;
-            // An upcaster may make nothing of an old event.
+            // An upcaster may turn an old event into no events.
             if !decoded.is_empty() {
                 ends.insert(shard, position);
             }

@@ -1,5 +1,5 @@
-//! A test as users write it, for the scenario `app` of `sim`: purses on three nodes, five seconds in which one
-//! node is parted from the others for a while, and another loses power and comes back.
+//! A sample application test, which is the `app` scenario of `sim`. Purses run on three nodes for
+//! five seconds. One node is partitioned for a while, and another loses power and restarts.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::{
 const NODES: u32 = 3;
 const CLIENTS: usize = 3;
 const SECONDS: u64 = 5;
-/// An answer that takes longer was held up by a fault.
+/// A reply slower than this was delayed by a fault.
 const HELD_UP: Duration = Duration::from_millis(500);
 
-/// Runs one seed. `trace` prints every step to standard error.
+/// Runs one seed. If `trace` is set, prints every step to standard error.
 #[must_use]
 pub fn run(seed: u64, trace: bool) -> Report {
     let app = |node: NodeBuilder, _: &World| {
@@ -52,7 +52,7 @@ async fn test(world: World) {
         let mut rng = world.rng();
         let purse = ["red", "blue", "green"][rng.index(3)];
         let asked = world.elapsed();
-        // Whatever comes of them is checked in the end.
+        // The final checks verify every outcome.
         if rng.chance(0.3) {
             let _ = world.ask::<Purse, _>(purse, Weigh).await;
         } else {

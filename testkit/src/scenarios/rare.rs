@@ -1,11 +1,12 @@
-//! Rare ways through the crates, taken often in some runs: where the build has them (feature `planted`).
+//! Makes some runs take rare code paths often, if the build includes them (feature `planted`).
 
 use crate::scenarios::storage::Report;
 
-/// Every so many seeds one runs like that. The others go on as they did before there was this.
+/// One seed in this many favors rare code paths. The other seeds are unaffected.
 const EVERY: u64 = 5;
 
-/// Runs a seed, if it is its turn with rare things, and counts what happened.
+/// Runs a seed. If the seed is selected, enables rare code paths and adds their counts to the
+/// report.
 pub(crate) fn with(seed: u64, run: impl FnOnce() -> Report) -> Report {
     if seed % EVERY != EVERY - 1 {
         return run();

@@ -1,4 +1,4 @@
-//! Asking entities of a simulated cluster.
+//! Sending commands to entities in a simulated cluster.
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -19,14 +19,14 @@ use crate::{
     },
 };
 
-/// How long a command is tried, unless it is told.
+/// Default time for which a command is retried.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a try may take.
+/// Timeout of one attempt.
 pub(super) const TRY: Duration = Duration::from_secs(2);
-/// So much longer than its own time it may take until its caller hears.
+/// Grace period beyond an attempt's timeout for the result to reach the caller.
 pub(super) const LATER: Duration = Duration::from_secs(5);
 
-/// An entity of a simulated cluster: [`World::entity`]. Cheap to clone.
+/// A reference to an entity in a simulated cluster, returned by [`World::entity`]. Cheap to clone.
 pub struct SimEntity<E: EventSourced> {
     world: World,
     key: String,
@@ -49,38 +49,44 @@ impl<E: EventSourced> SimEntity<E> {
         Self { world: world.clone(), key, node: None, patience: PATIENCE, _kind }
     }
 
-    /// Asks through this node only; through any that is up otherwise.
+    /// Sends commands only through this node. By default, any running node is used.
     #[must_use]
     pub fn at(mut self, node: u32) -> Self {
         self.node = Some(node);
         self
     }
 
-    /// How long (in virtual time) a command is tried; 20 s unless set.
+    /// Sets how long a command is retried, in virtual time. Defaults to 20 s.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// Has the entity checked in the end, though the test does not ask it: as one that only gets deliveries.
+    /// Includes the entity in the final checks even if the test sends it no commands, for example
+    /// because it only receives deliveries.
     pub fn watch(&self) {
         let (inner, kind, key) = (&self.world.inner, E::KIND, &self.key);
         if let Err(error) = inner.subjects.of::<E>(key) {
-            inner.violated(format!("{kind}/{key} cannot be watched: {error}"));
+            inner.violated(format!("failed to watch {kind}/{key}: {error}"));
         }
     }
 
-    /// Sends a command until its outcome is known or time is up: each try has the same request id, so
-    /// that it takes effect once. What came of it is checked in the end against the entity's journal.
+    /// Sends a command, retrying until its outcome is known or the time runs out. Every attempt
+    /// uses the same request id, so the command takes effect at most once. The final checks compare
+    /// the outcome with the entity's journal.
     ///
-    /// An entity that remembers no requests ([`dedup_count`](duractor::EntitySettings::dedup_count) is 0)
-    /// would carry out each try. It is not asked again once one may have taken effect.
+    /// An entity without deduplication ([`dedup_count`](duractor::EntitySettings::dedup_count)
+    /// is 0) would execute every attempt, so it is not retried once an attempt may have taken
+    /// effect.
     ///
     /// # Errors
-    /// The last try's. Where an earlier one may have taken effect, [`AskError::effect`] of this one does
-    /// not tell; the final checks know. That nobody can carry the command out (no such kind or key, it is not
-    /// in `Commands`, it does not encode) is a violation as well.
+    ///
+    /// Returns the last attempt's error. Its [`AskError::effect`] does not reflect earlier attempts
+    /// that may have taken effect, but the final checks account for them.
+    ///
+    /// A command that can never be executed is also reported as a violation: an unknown kind, an
+    /// invalid key, a command missing from `Commands`, or one that fails to encode.
     pub async fn ask<C: Command>(&self, command: C) -> Result<C::Reply, AskError>
     where
         E: Handle<C>,
@@ -89,9 +95,9 @@ impl<E: EventSourced> SimEntity<E> {
         if let Err(error) = &result
             && is_mistaken(error)
         {
-            // A test that drops its answers would check nothing.
+            // Otherwise a test that ignores its results would check nothing.
             let (kind, key, name) = (E::KIND, &self.key, C::NAME);
-            self.world.inner.violated(format!("{kind}/{key} cannot be asked {name}: {error}"));
+            self.world.inner.violated(format!("{kind}/{key} cannot execute {name}: {error}"));
         }
         result
     }
@@ -101,7 +107,7 @@ impl<E: EventSourced> SimEntity<E> {
         E: Handle<C>,
     {
         let inner = &self.world.inner;
-        // What invariants ask is not checked.
+        // Commands sent by invariants are not checked.
         inner.notes.count("commands_asked", u64::from(!inner.is_ending()));
         let subject = inner.subjects.of::<E>(&self.key)?;
         let payload = command.encode().map_err(AskError::Codec)?;
@@ -116,7 +122,7 @@ impl<E: EventSourced> SimEntity<E> {
     }
 }
 
-/// Whether the test asked for what cannot be.
+/// Returns whether the error indicates a mistake in the test or application, not a fault.
 pub(super) fn is_mistaken(error: &AskError) -> bool {
     use AskError as E;
     matches!(
@@ -125,22 +131,23 @@ pub(super) fn is_mistaken(error: &AskError) -> bool {
             | E::InvalidId(_)
             | E::NotRegistered { .. }
             | E::Codec(_)
-            // Its handler panics, or gives what cannot be written. No fault does that.
+            // The handler panicked or returned an effect that cannot be written. No fault causes
+            // that.
             | E::Crashed { .. }
             | E::NotInTransaction { .. }
     )
 }
 
-/// A command on its way.
+/// Retry state of a command in flight.
 struct Way<'a, E: EventSourced> {
     entity: &'a SimEntity<E>,
     rng: Rng,
     request: RequestId,
     payload: Bytes,
     number: u64,
-    /// Whom the newest try went to.
+    /// The node that received the latest attempt.
     asked: Option<NodeId>,
-    /// Whether the entity remembers no requests.
+    /// Whether the entity has deduplication disabled.
     forgets: bool,
 }
 
@@ -188,14 +195,14 @@ impl<E: EventSourced> Way<'_, E> {
         self.entity.world.inner.say(30 ^ number << 8, || {
             let node = self.asked.map_or("no node".into(), |node| format!("node {node}"));
             let came = match result {
-                Ok(reply) => format!("answered {}", text(reply)),
+                Ok(reply) => format!("replied {}", text(reply)),
                 Err(error) => error.to_string(),
             };
             format!("{id}: {name} sim-{number} at {node}: {came}")
         });
     }
 
-    /// One try.
+    /// Makes one attempt.
     async fn once<C: Command>(&mut self, id: &EntityId) -> Result<C::Reply, AskError>
     where
         E: Handle<C>,
@@ -212,7 +219,10 @@ impl<E: EventSourced> Way<'_, E> {
             Some(result) => result,
             None if process.is_dead() => Err(AskError::Lost { entity: id.clone() }),
             None => {
-                inner.violated(format!("V: node {} does not answer {id} at all", process.node));
+                inner.violated(format!(
+                    "V: node {} never responded to a command for {id}",
+                    process.node
+                ));
                 Err(AskError::Timeout { entity: id.clone() })
             }
         }
@@ -228,17 +238,19 @@ impl<E: EventSourced> Way<'_, E> {
 }
 
 impl World {
-    /// An entity, to be asked as an application would: through any node, again and again with one
-    /// request id until the outcome is known. What it is asked and answers is checked in the end.
+    /// Returns a reference that sends commands to an entity as an application would: through any
+    /// node, retrying with the same request id until the outcome is known. The final checks verify
+    /// its commands and replies.
     #[must_use]
     pub fn entity<E: EventSourced>(&self, key: impl Into<String>) -> SimEntity<E> {
         SimEntity::new(self, key.into())
     }
 
-    /// Asks an entity: `world.entity::<E>(key).ask(command)`.
+    /// Sends a command to an entity. Shorthand for `world.entity::<E>(key).ask(command)`.
     ///
     /// # Errors
-    /// As [`SimEntity::ask`].
+    ///
+    /// See [`SimEntity::ask`].
     pub async fn ask<E: Handle<C>, C: duractor::Command>(
         &self,
         key: impl Into<String>,

@@ -1,4 +1,4 @@
-//! What a simulated test is about.
+//! Configuration of a simulation test.
 
 use std::{
     collections::BTreeSet, fmt::Display, future::Future, ops::Range, sync::Arc, time::Duration,
@@ -9,9 +9,12 @@ use duractor::NodeBuilder;
 use super::world::{Check, Invariant, Setup, World};
 use crate::simulator::network::NetConfig;
 
-/// A simulated test: a cluster of nodes that run an application, a script, and what must hold in the end.
+/// A simulation test: a cluster of nodes that run an application, a script, and the final checks.
 ///
-/// [`sim_test`](crate::sim::sim_test) makes one of a function; this is for what that does not offer.
+/// The [`sim_test`](crate::sim::sim_test) attribute builds one from a function. Use this type
+/// directly for options that the attribute does not offer.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_testkit::sim::{Sim, World};
@@ -32,8 +35,8 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// A test of this application: what it registers on each node, at each of its starts. Three nodes, three
-    /// shards and 100 seeds unless told otherwise.
+    /// Creates a test of an application. `app` registers the application with each node every time
+    /// the node starts. Defaults to three nodes, three shards and 100 seeds.
     pub fn new(app: impl Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sync + 'static) -> Self {
         let setup = Setup {
             app: Arc::new(app),
@@ -49,73 +52,78 @@ impl Sim {
         Self { setup, seeds: 0..100, threads: None }
     }
 
-    /// How many nodes; 1, or 3 and more.
+    /// Sets the number of nodes: 1, or at least 3.
     #[must_use]
     pub fn nodes(mut self, nodes: u32) -> Self {
         self.setup.nodes = nodes;
         self
     }
 
-    /// How many shards.
+    /// Sets the number of shards.
     #[must_use]
     pub fn shards(mut self, shards: u16) -> Self {
         self.setup.shards = shards;
         self
     }
 
-    /// How the network is.
+    /// Configures the simulated network.
     #[must_use]
     pub fn network(mut self, net: NetConfig) -> Self {
         self.setup.net = net;
         self
     }
 
-    /// A key of every node's configuration, as in its file: `("timing.election_min_ms", "300")`.
+    /// Sets a configuration key on every node, as in the configuration file:
+    /// `("timing.election_min_ms", "300")`.
     #[must_use]
     pub fn config(mut self, key: &'static str, value: impl Display) -> Self {
         self.setup.config.push((key, value.to_string()));
         self
     }
 
-    /// So many seeds, from 0.
+    /// Sets the number of seeds to run, starting from 0.
     #[must_use]
     pub fn seeds(self, seeds: u64) -> Self {
         self.seed_range(0..seeds)
     }
 
-    /// These seeds.
+    /// Sets the range of seeds to run.
     #[must_use]
     pub fn seed_range(mut self, seeds: Range<u64>) -> Self {
         self.seeds = seeds;
         self
     }
 
-    /// Runs on so many threads; one for each core unless set. A run is always on one.
+    /// Sets the number of threads that run seeds. Defaults to one per core. Each run is
+    /// single-threaded.
     #[must_use]
     pub fn threads(mut self, threads: usize) -> Self {
         self.threads = Some(threads);
         self
     }
 
-    /// Leaves a check out.
+    /// Disables a check.
     #[must_use]
     pub fn without(mut self, check: Check) -> Self {
         self.setup.without.insert(check);
         self
     }
 
-    /// How much virtual time the test itself may take, and each invariant; ten minutes unless set. One that takes
-    /// longer is a violation: it may wait for what never comes.
+    /// Sets the virtual time limit of the script, and of each invariant. Defaults to ten minutes.
+    /// Exceeding it is a violation, because the code may be waiting for something that never
+    /// happens.
     #[must_use]
     pub fn ends_within(mut self, time: Duration) -> Self {
         self.setup.ends_within = time;
         self
     }
 
-    /// An invariant of the application: looked at in the end of each run, when everything is healed and every
-    /// node serves. It may ask entities, and look at every node. Where it does not hold, it is looked at
-    /// again for up to 30 s of virtual time, as what entities deliver to each other may be on its way; its
-    /// last error is the violation. A panic is one at once.
+    /// Adds an application invariant that is checked at the end of each run, once all faults are
+    /// healed and every node is serving.
+    ///
+    /// The invariant can send commands and inspect every node. If it fails, it is retried for up to
+    /// 30 s of virtual time, because deliveries between entities may still be in flight. Its last
+    /// error is then reported as the violation. A panic is a violation immediately.
     #[must_use]
     pub fn invariant<F: Future<Output = Result<(), String>> + Send + 'static>(
         mut self,
@@ -127,10 +135,14 @@ impl Sim {
         self
     }
 
-    /// An invariant that must hold all the time: looked at every 100 ms of virtual time while the test runs,
-    /// also while nodes are down or cut off, and once more when it has ended. An error is a violation at once,
-    /// so where entities do not answer it is for this to say that nothing is wrong. What holds only in the end
-    /// is an [`invariant`](Self::invariant).
+    /// Adds an invariant that must hold throughout the run.
+    ///
+    /// It is checked every 100 ms of virtual time while the script runs, even while nodes are down
+    /// or partitioned, and once more after the script ends. An error is a violation immediately, so
+    /// the invariant must return `Ok` if entities are merely unavailable. For a property that holds
+    /// only at the end, use [`invariant`](Self::invariant).
+    ///
+    /// # Examples
     ///
     /// ```
     /// use duractor_testkit::sim::{Sim, World};
@@ -153,9 +165,9 @@ impl Sim {
     }
 }
 
-/// What a test may return: nothing, or a result whose error is a violation.
+/// A test's return type: `()`, or a `Result` whose error is a violation.
 pub trait Passes {
-    /// What is wrong, if anything is.
+    /// Returns the failure message, if any.
     #[doc(hidden)]
     fn wrong(self) -> Option<String>;
 }

@@ -1,4 +1,4 @@
-//! What the nemesis does to disks.
+//! Disk faults injected by the nemesis.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,9 +12,9 @@ use crate::simulator::{
     network::Stop,
 };
 
-/// So long may it take until a sync fails that is to.
+/// How long to wait for an injected sync failure to occur.
 const SOON: Duration = Duration::from_millis(300);
-/// Between two looks whether it did.
+/// Polling interval while waiting for it.
 const LOOK: Duration = Duration::from_millis(10);
 
 impl Inner {
@@ -29,15 +29,15 @@ impl Inner {
         });
     }
 
-    /// A node's disk has room again, unless the test wants it full.
+    /// Lifts a disk's capacity limit, unless the test itself filled the disk.
     pub(super) fn make_room(&self, id: NodeId) {
         if !self.broken().full.contains(&id) {
             self.place(id).sim().disk().set_capacity(None);
         }
     }
 
-    /// Has this rule fail a sync of a node's log soon, which stops the log for good. The node is started
-    /// again then, as operators have it.
+    /// Injects a rule that soon fails a sync of a node's log, which stops the log permanently. The
+    /// node is then restarted, as an operator's supervisor would do.
     pub(super) fn fail_sync(self: &Arc<Self>, id: NodeId, rule: Rule, away: Duration) {
         let (inner, disk) = (self.clone(), self.place(id).sim().disk().clone());
         let before = disk.failed_syncs();
@@ -57,7 +57,7 @@ impl Inner {
         });
     }
 
-    /// Whether any disk can be lost without anything that was acknowledged.
+    /// Returns whether any one disk can be lost without losing acknowledged data.
     pub(super) fn can_lose_a_disk(&self) -> bool {
         let clusters = self.processes().into_iter().filter_map(|process| process.up().cluster);
         let copies = clusters.map(|cluster| u32::from(cluster.status().replication)).min();

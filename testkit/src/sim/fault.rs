@@ -5,35 +5,36 @@ use std::{fmt, time::Duration};
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A node loses power, and starts again after up to two seconds.
+    /// A node loses power and restarts after up to two seconds.
     Crash,
-    /// A node's process is killed, and starts again after up to two seconds.
+    /// A node's process is killed and restarts after up to two seconds.
     Kill,
-    /// A node is shut down in good order, and starts again.
+    /// A node shuts down gracefully and restarts.
     Restart,
-    /// A node is cut off from all others, or from one of them, for up to two seconds.
+    /// A node is partitioned from one or all of the others for up to two seconds.
     Partition,
-    /// As a partition, in one direction only.
+    /// Like a partition, but in one direction only.
     OneWay,
-    /// A link is slow, by up to 100 ms.
+    /// A link is delayed by up to 100 ms.
     SlowLink,
-    /// No other node reaches a node or hears of it for up to a second.
+    /// A node neither receives nor sends anything for up to a second.
     Freeze,
-    /// A node's disk does not answer for up to 300 ms.
+    /// A node's disk stalls for up to 300 ms.
     SlowDisk,
-    /// A node's clock jumps, by up to an hour in either direction.
+    /// A node's clock jumps by up to an hour in either direction.
     Skew,
-    /// A node's disk is full for up to two seconds, or until the node ends.
+    /// A node's disk is full for up to two seconds, or until the node stops.
     FullDisk,
-    /// A node's log fails to sync, which stops it for good. The node starts again after up to two seconds.
+    /// A node's log fails to sync, which stops the log permanently. The node restarts after up to
+    /// two seconds.
     FailedSync,
-    /// A node loses power and its disk, and comes back with an empty one: only where each event is on three
-    /// disks, and every node has what it should.
+    /// A node loses power and restarts with an empty disk. Injected only if the replication factor
+    /// is at least three and the cluster is fully replicated.
     LostDisk,
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of faults.
     pub const ALL: [Fault; 12] = [
         Fault::Crash,
         Fault::Kill,
@@ -49,10 +50,10 @@ impl Fault {
         Fault::LostDisk,
     ];
 
-    /// Those that there were not from the start.
+    /// Faults that are drawn separately, so that they do not change the other choices of a seed.
     const LATER: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
 
-    /// Whether a node cannot be asked for a while.
+    /// Returns whether the fault makes a node unavailable for a while.
     fn takes_down(self) -> bool {
         use Fault as F;
         matches!(self, F::Crash | F::Kill | F::Restart | F::Freeze | F::FailedSync | F::LostDisk)
@@ -76,14 +77,14 @@ impl Fault {
     }
 }
 
-/// A fault that struck.
+/// A fault that was injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Struck {
-    /// Its number among the faults of the run.
+    /// The fault's number within the run.
     pub number: usize,
-    /// When, counted from the begin of the run.
+    /// Virtual time since the start of the run.
     pub at: Duration,
-    /// What it was.
+    /// A description of the fault.
     pub what: String,
 }
 

@@ -1,8 +1,8 @@
-//! Clusters that have formed: what runs begin with.
+//! Pre-formed clusters from which runs start.
 //!
-//! Forming a cluster takes as long as much of what tests do to it, and is not what they are about. So it is
-//! done once in a process for all tests whose clusters are alike, from a seed of its own, and each run begins
-//! with copies of the disks.
+//! Forming a cluster takes as long as much of a typical test and is not what the test is about.
+//! Each distinct cluster configuration is therefore formed once per process, with its own seed, and
+//! each run starts from copies of its disks.
 
 use std::{
     collections::BTreeMap,
@@ -22,14 +22,14 @@ use crate::simulator::{
     report::watched,
 };
 
-/// What clusters are alike in: nodes, shards, configuration.
+/// The cache key of a formed cluster: nodes, shards and configuration.
 type Shape = (u32, u16, Vec<(&'static str, String)>);
 type Formed = Arc<OnceLock<Option<Arc<Left>>>>;
 
 static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
 
-/// The disks of nodes that have formed such a cluster, and ran no application yet. `None` where they do not: a
-/// run that begins with empty disks tells why.
+/// Returns the disks of a cluster that has formed but has not run an application. Returns `None` if
+/// it fails to form; a run that starts from empty disks then reports why.
 pub(super) fn formed(setup: &Setup) -> Option<Arc<Left>> {
     let shape = (setup.nodes, setup.shards, setup.config.clone());
     let formed = {

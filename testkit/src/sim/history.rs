@@ -1,4 +1,4 @@
-//! An entity's journal, the states that it makes, and where in it what was asked is to be found.
+//! An entity's journal, the states that it produces, and the location of each command in it.
 
 use std::{fmt::Write, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -21,17 +21,18 @@ use crate::{
     simulator::watchdog::alive,
 };
 
-/// How many events of a journal are printed.
+/// Number of journal events printed in a failure report.
 const SHOWN: usize = 16;
 
-/// What came of a command, as far as its caller knows.
+/// The outcome of a command as its caller saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Settled {
-    /// It was answered: when, and with what. `again`: a try before that one may have taken effect.
+    /// The command got `reply` at time `at`. `again` is set if an earlier attempt may have taken
+    /// effect.
     Replied { at: u64, reply: Bytes, again: bool },
-    /// It may have taken effect.
+    /// The command may have taken effect.
     Unknown,
-    /// It took no effect.
+    /// The command had no effect.
     Nothing,
 }
 
@@ -39,7 +40,7 @@ type Judge<E> = dyn Fn(&E, &<E as EventSourced>::State, About<'_>) -> Result<Dec
     + Send
     + Sync;
 
-/// What a handler knows beside state and command: revision, time, request id.
+/// A handler's context besides the state and command: revision, time and request id.
 pub(super) type About<'a> = (Seq, Timestamp, &'a RequestId);
 
 pub(super) struct Asked<E: EventSourced> {
@@ -47,21 +48,21 @@ pub(super) struct Asked<E: EventSourced> {
     pub(super) request: RequestId,
     pub(super) began: u64,
     pub(super) settled: Settled,
-    /// After how many events, and when, its handler saw it. Known in the end.
+    /// The revision and time of each handler invocation. Filled in at the end of the run.
     pub(super) seen: Vec<(Seq, Timestamp)>,
-    /// What the handler makes of it on a state.
+    /// Re-runs the handler for this command on a given state.
     pub(super) judge: Arc<Judge<E>>,
-    /// One of its replies, to be compared and shown.
+    /// Decodes a reply for comparison and display.
     pub(super) reply: fn(&Bytes) -> Option<Tree>,
 }
 
 impl<E: EventSourced> Asked<E> {
-    /// Whether two replies are the same, whatever the order of their maps.
+    /// Returns whether two replies are equal, ignoring the order of map entries.
     fn same(&self, one: &Bytes, other: &Bytes) -> bool {
         one == other || (self.reply)(one).is_some_and(|one| Some(one) == (self.reply)(other))
     }
 
-    /// A line that says where an answer differs from what the handler decides, if it does.
+    /// Describes how a reply differs from the handler's decision, if it does.
     fn differs(&self, answered: &Bytes, decided: Option<Decided<E>>) -> String {
         let decided = decided.and_then(|decided| (self.reply)(&decided.reply?));
         let both = (self.reply)(answered).zip(decided);
@@ -72,7 +73,7 @@ impl<E: EventSourced> Asked<E> {
     }
 }
 
-/// What is wrong with an entity: which invariant, what, and around which event of its journal.
+/// A violation in an entity: the invariant, a description, and the nearby journal event.
 pub(super) struct Wrong {
     pub(super) letter: &'static str,
     pub(super) what: String,
@@ -85,57 +86,57 @@ impl Wrong {
     }
 }
 
-/// How a command's records fit what its handler decides.
+/// How well a command's records match its handler's decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fits {
-    /// It decides other events.
+    /// The events differ.
     Not,
-    /// The events, and another answer.
+    /// The events match, but the reply differs.
     Written,
-    /// Events and answer. There are events of the framework that it does not ask for, or none that it does.
+    /// The events and reply match, but framework events are unexpectedly present or missing.
     Events,
-    /// All of it.
+    /// Everything matches.
     Whole,
 }
 
-/// Said where a command was answered after a try of which nothing was heard.
-const LATE: &str = ". An earlier try, of which nothing was heard, may have come late: what is refused without \
-                    writing an event is not remembered";
+/// Hint for a command that got its reply after an attempt with an unknown outcome.
+const LATE: &str = ". An earlier attempt with an unknown outcome may have arrived late: a \
+                    command that is rejected without writing an event is not deduplicated";
 
-/// Said where a handler decides otherwise when it is asked once more.
-const BESIDE: &str = "Asked once more on the same state, it decides other events. Does it read a clock (take \
-                      `Context::now`), make random numbers or ids (have them in the command), or look at \
-                      anything else beside state, command and context?";
+/// Hint for a handler that decides differently when it is re-run.
+const BESIDE: &str = "Re-running the handler on the same state produces different events. Does \
+                      it read a clock (use `Context::now`), generate random numbers or ids (pass \
+                      them in the command), or depend on anything other than the state, command \
+                      and context?";
 
-/// An encoded reply, to be compared and shown.
+/// Decodes a reply for comparison and display.
 pub(super) fn reply<C: Command>(reply: &Bytes) -> Option<Tree> {
     Tree::of(&testing::decode_reply::<C>(reply).ok()?).ok()
 }
 
-/// An encoded state, to be compared and shown.
+/// Decodes a state for comparison and display.
 fn tree<E: EventSourced>(state: &[u8]) -> Option<Tree> {
     Tree::of(&testing::decode_state::<E>(state).ok()?).ok()
 }
 
-/// Where a state in memory differs from the one that the journal makes.
+/// Describes how the in-memory state differs from the state replayed from the journal.
 fn differing<E: EventSourced>(state: &[u8], made: &[u8]) -> Option<String> {
     if state == made {
         return None;
     }
     match (tree::<E>(state), tree::<E>(made)) {
-        (Some(state), Some(made)) => difference(["in memory", "by the journal"], &state, &made),
-        _ => Some("they do not decode".to_owned()),
+        (Some(state), Some(made)) => difference(["in memory", "from the journal"], &state, &made),
+        _ => Some("failed to decode them".to_owned()),
     }
 }
 
-/// An entity's journal, and the states that it makes.
+/// An entity's journal and the states that it produces.
 pub(super) struct Book<'a, E: EventSourced> {
     settings: &'a EntitySettings,
-    /// So many events are before the journal's first: they were deleted, but for the last, whose state is
-    /// known.
+    /// Number of events before `journal`. All were deleted except the last, whose state is known.
     before: usize,
     journal: &'a [EventRecord],
-    /// The encoded state after so many records of the journal, from the entity's own `apply`.
+    /// The encoded state after each number of records, computed with the entity's own `apply`.
     pub(super) states: Vec<Bytes>,
     _kind: PhantomData<fn() -> E>,
 }
@@ -165,7 +166,7 @@ impl<'a, E: EventSourced> Book<'a, E> {
         Ok(Self { settings, before, journal, states, _kind: PhantomData })
     }
 
-    /// Whether a command came when the journal begins, or later.
+    /// Returns whether a command was handled within the retained part of the journal.
     pub(super) fn has(&self, command: &Asked<E>) -> bool {
         command.seen.iter().all(|(revision, _)| revision.0 as usize >= self.before)
     }
@@ -177,7 +178,9 @@ impl<'a, E: EventSourced> Book<'a, E> {
         state: &[u8],
     ) -> Result<u64, Wrong> {
         if let Some(differs) = self.states.last().and_then(|last| differing::<E>(state, last)) {
-            let what = format!("the state in memory is not what the journal makes: {differs}");
+            let what = format!(
+                "the in-memory state differs from the state replayed from the journal: {differs}"
+            );
             return Err(Wrong { letter: "C", what, at: None });
         }
         let told = commands.iter().map(|command| self.find(entity, command));
@@ -194,21 +197,23 @@ impl<'a, E: EventSourced> Book<'a, E> {
         }
     }
 
-    /// The entity's revision after so many records.
+    /// Returns the entity's revision after `after` records.
     fn revision(&self, after: usize) -> Seq {
         Seq((self.before + after) as u64)
     }
 
-    /// Whether the handler decides after so many records, at that time, to write nothing and answer so.
+    /// Returns whether the handler, run after `after` records at time `now`, writes nothing and
+    /// gives the observed reply.
     fn answers(&self, entity: &E, command: &Asked<E>, after: usize, now: Timestamp) -> bool {
         let Settled::Replied { reply, .. } = &command.settled else { return false };
         let Some(decided) = self.decide(entity, command, after, now) else { return false };
         !decided.writes && decided.reply.is_some_and(|decided| command.same(&decided, reply))
     }
 
-    /// Where a command is in the journal, if it is there; it must be there as its handler decides.
+    /// Locates a command in the journal, and checks that its records match the handler's decision.
     fn find(&self, entity: &E, command: &Asked<E>) -> Result<Told, Wrong> {
-        // No virtual time passes while commands are checked, and there may be many.
+        // Reset the watchdog: no virtual time passes during this check, and there may be many
+        // commands.
         alive();
         let text = || format!("{} {}", command.name, command.request.as_str());
         let has = |record: &EventRecord| {
@@ -224,13 +229,13 @@ impl<'a, E: EventSourced> Book<'a, E> {
         let Some(last) = first else { return Ok(Told { began: *began, ended, written: None }) };
         if let Some(second) = second {
             if self.forgot(last, second) {
-                // A repeat was another command then, and which of them was answered is not known.
+                // The retry counted as a new command, and it is unknown which of the two replied.
                 return Ok(Told { began: *began, ended: None, written: None });
             }
             return Err(Wrong::at(last, "A", format!("{}, is in the journal twice", text())));
         }
         if *settled == Settled::Nothing {
-            let what = format!("{}, was refused without effect, and is in the journal", text());
+            let what = format!("{}, was rejected without effect, but is in the journal", text());
             return Err(Wrong::at(last, "A", what));
         }
         let told = self.journal[last].request.as_ref().map(|request| &request.reply);
@@ -238,17 +243,17 @@ impl<'a, E: EventSourced> Book<'a, E> {
             && !told.is_some_and(|told| command.same(reply, told))
         {
             let why = if *again { LATE } else { "" };
-            let what = format!("{}, was answered otherwise than the journal says{why}", text());
+            let what = format!("{}, got a different reply than the journal records{why}", text());
             return Err(Wrong::at(last, "L", what));
         }
-        // Its batch begins where its handler saw it; or where that saw it in another try, which came to
-        // nothing.
+        // The batch starts at a revision that the handler saw. Some of those may belong to attempts
+        // that had no effect.
         let starts = command.seen.iter().rev();
         let starts = starts.filter_map(|(seen, _)| (seen.0 as usize).checked_sub(self.before));
         let starts = starts.filter(|from| *from <= last);
         let explained = starts.map(|from| (from, self.explains(entity, command, from, last)));
         let explained = explained.filter(|(_, fits)| *fits > Fits::Not);
-        // The newest of those that fit best.
+        // Pick the newest of the best matches.
         match explained.reduce(|best, other| if other.1 > best.1 { other } else { best }) {
             Some((from, Fits::Events | Fits::Whole)) => {
                 Ok(Told { began: *began, ended, written: Some((from, last + 1)) })
@@ -256,14 +261,16 @@ impl<'a, E: EventSourced> Book<'a, E> {
             Some((from, _)) => {
                 let decided = self.decide(entity, command, from, self.journal[last].timestamp);
                 let differs = told.map_or_else(String::new, |told| command.differs(told, decided));
-                let what =
-                    format!("{}, was answered as its handler does not decide{differs}", text());
+                let what = format!(
+                    "{}, got a reply that differs from its handler's decision{differs}",
+                    text()
+                );
                 Err(Wrong::at(last, "L", what))
             }
             None => {
-                // Events need not be serializable, so their bytes are all there is to compare.
+                // Events need not implement `Serialize`, so only their bytes can be compared.
                 let what = format!(
-                    "{}, wrote what its handler does not decide.\n{BESIDE} {ORDER}",
+                    "{}, wrote events that differ from its handler's decision.\n{BESIDE} {ORDER}",
                     text()
                 );
                 Err(Wrong::at(last, "L", what))
@@ -271,20 +278,20 @@ impl<'a, E: EventSourced> Book<'a, E> {
         }
     }
 
-    /// Whether the entity may have forgotten a request by a later record: it was too old then, or too many
-    /// others had come.
+    /// Returns whether a request may have left the deduplication window by a later record, because
+    /// of its age or the number of other requests.
     fn forgot(&self, first: usize, second: usize) -> bool {
         let EntitySettings { dedup_count, dedup_age, .. } = *self.settings;
         let others = self.journal[first + 1..second].iter();
         let others = others.filter(|record| record.request.is_some()).count();
-        // Clocks jump: it is forgotten for good where one was far ahead meanwhile.
+        // Clocks jump. If one was far ahead in between, the request was evicted permanently.
         let later = self.journal[first..=second].iter().map(|record| record.timestamp.0).max();
         let age = later.unwrap_or_default() - self.journal[first].timestamp.0;
-        // Where none is remembered, none is sent again.
+        // Without deduplication, no request is resent.
         dedup_count > 0 && (others >= dedup_count || Duration::from_millis(age) > dedup_age)
     }
 
-    /// How far what the handler decides on the state before these records is what is there.
+    /// Compares these records with the handler's decision on the state before them.
     fn explains(&self, entity: &E, command: &Asked<E>, from: usize, last: usize) -> Fits {
         let written = self.journal[from..=last].iter().filter(|record| !testing::is_kept(record));
         let written: Vec<_> = written.map(|record| &record.event).collect();
@@ -304,12 +311,12 @@ impl<'a, E: EventSourced> Book<'a, E> {
         if answer.is_some_and(|(decided, told)| !command.same(decided, told)) {
             return Fits::Written;
         }
-        // Its follow-ups are written as the framework's events.
+        // Deliveries and reminders are stored as framework events.
         let others = last + 1 - from > written.len();
         if others == decided.follow_ups { Fits::Whole } else { Fits::Events }
     }
 
-    /// What the handler decides after so many records, at that time. `None` where it fails.
+    /// Returns the handler's decision after `after` records at time `now`, or `None` if it fails.
     fn decide(
         &self,
         entity: &E,
@@ -328,7 +335,10 @@ impl<'a, E: EventSourced> Book<'a, E> {
             Misfit::Order { earlier, later } => {
                 let at = told[later].written.map_or(0, |(from, _)| from);
                 let (earlier, later) = (text(earlier), text(later));
-                let what = format!("{later}, began when {earlier} was answered, and is before it");
+                let what = format!(
+                    "{later}, started after {earlier} got its reply, but precedes it in the \
+                     journal"
+                );
                 Wrong::at(at, "L", what)
             }
             Misfit::Answer { command, from, to } => {
@@ -340,24 +350,24 @@ impl<'a, E: EventSourced> Book<'a, E> {
         }
     }
 
-    /// Why an answer fits no state up to the one after so many records.
+    /// Explains why a reply matches no state up to the one after `to` records.
     fn misfit(&self, entity: &E, command: &Asked<E>, to: usize) -> String {
-        // On the state that its handler saw.
+        // Use the state that the handler saw.
         let decided = command.seen.last().and_then(|(seen, now)| {
             let after = (seen.0 as usize).saturating_sub(self.before).min(to);
             self.decide(entity, command, after, *now)
         });
         if decided.as_ref().is_some_and(|decided| decided.writes) {
-            return "it was acknowledged, and what it should have written is not there".to_owned();
+            return "it was acknowledged, but its events are missing from the journal".to_owned();
         }
         let differs = match &command.settled {
             Settled::Replied { reply, .. } => command.differs(reply, decided),
             Settled::Unknown | Settled::Nothing => String::new(),
         };
-        format!("its answer fits no state that the entity had meanwhile{differs}")
+        format!("its reply matches no state that the entity had during the call{differs}")
     }
 
-    /// The journal for a person to read: as much of it as is worth printing, around an event.
+    /// Formats the part of the journal around an event for a failure report.
     pub(super) fn print(&self, id: &EntityId, around: Option<usize>) -> String {
         let all = self.journal.len();
         let (from, to) = match around {
@@ -373,7 +383,7 @@ impl<'a, E: EventSourced> Book<'a, E> {
             let (name, at, request) = (&event.name, timestamp.0, request.unwrap_or_default());
             let state = match (tree::<E>(&self.states[n]), tree::<E>(&self.states[n + 1])) {
                 (Some(before), Some(state)) => changed(&before, &state),
-                _ => "does not decode".to_owned(),
+                _ => "failed to decode".to_owned(),
             };
             let _ = write!(text, "\n  {seq} {name}: {state}, at {at}, {epoch}{request}");
         }

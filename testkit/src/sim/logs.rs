@@ -1,4 +1,4 @@
-//! What nodes log, for a seed that is run again.
+//! Node logs for a replayed seed.
 
 use std::{cell::Cell, fmt};
 
@@ -12,21 +12,21 @@ thread_local! {
     static BEGUN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// A run began on this thread.
+/// Records the start time of this thread's run.
 pub(super) fn begin(begun: Instant) {
     BEGUN.set(Some(begun));
 }
 
-/// Has printed what `RUST_LOG` asks for, where that is set and nobody else takes what is logged.
+/// Prints the logs selected by `RUST_LOG`, if it is set and no other subscriber is installed.
 pub(super) fn show() {
     if std::env::var_os(EnvFilter::DEFAULT_ENV).is_some() {
         let printed = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
-        // Where there is a subscriber already, it goes on.
+        // Keep an existing subscriber.
         let _ = printed.with_timer(Elapsed).with_test_writer().try_init();
     }
 }
 
-/// The time of the trace: how long the run has been going on.
+/// Formats log timestamps like the trace, as virtual time since the start of the run.
 struct Elapsed;
 
 impl FormatTime for Elapsed {

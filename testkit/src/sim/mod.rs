@@ -1,5 +1,5 @@
-//! Tests of an application on a simulated cluster: whole nodes, in one process, from one seed, while
-//! machines crash, networks part and disks stall.
+//! Deterministic simulation testing for applications. A cluster of complete nodes runs in one
+//! process, driven by one seed, while machines crash, the network partitions and disks stall.
 //!
 //! ```
 //! use duractor::{Command, Context, Effect, Event, EventSourced, Handle, NodeBuilder, Persist};
@@ -29,7 +29,7 @@
 //! async fn no_deposit_is_lost(world: World) {
 //!     world.clients(3, |world, client| async move {
 //!         let key = if client == 0 { "alice" } else { "bob" };
-//!         // Its outcome is checked in the end, whatever it is.
+//!         // The final checks verify the outcome, whether it is a reply or an error.
 //!         let _ = world.ask::<Account, _>(key, Deposit { cents: 5 }).await;
 //!     });
 //!     world.nemesis(Nemesis::default());
@@ -43,44 +43,51 @@
 //! ```
 //!
 //! # What is simulated
-//! Everything is what the application runs in production, but for the seams: the network, the disks, the
-//! clocks and the entropy of each node are simulated, and follow from the seed. Time is virtual. So a run of a
-//! seed is the same each time, on any machine, and takes a tenth of a second or two. What reaches around the
-//! seams does not follow from the seed: the system's clock, random numbers of its own, threads, sockets and
-//! files. A handler has its time from [`Context::now`](duractor::Context::now); another system is an
+//!
+//! The nodes run the production code. Only the network and each node's disk, clock and entropy are
+//! simulated, and they are derived from the seed. Time is virtual. A seed therefore produces the
+//! same run every time on any machine, in about 0.1 to 0.2 seconds.
+//!
+//! Anything that bypasses these injected dependencies is not derived from the seed: the system
+//! clock, other random number generators, threads, sockets and files. Handlers should get the time
+//! from [`Context::now`](duractor::Context::now), and external systems should be modeled as an
 //! [`Endpoint`].
 //!
 //! # What is checked
-//! The script does what a test wants to see, and may assert what it likes. When it returns, clients end,
-//! everything heals, in half of the seeds every node loses power once more, and then each [`Check`] is made,
-//! and each [`invariant`](Sim::invariant) of the test. What must [`always`](Sim::always) hold is looked at
-//! meanwhile.
+//!
+//! The test's script drives the scenario and can make its own assertions. When it returns, the
+//! clients stop and all faults are healed. In half of the seeds, every node then loses power once
+//! more. Finally, each [`Check`] and each of the test's [`invariant`](Sim::invariant)s is checked.
+//! Invariants added with [`always`](Sim::always) are checked while the script runs.
 //!
 //! # When a seed fails
-//! The text has the violation, with the journal of the entity that shows it; the fewest faults of the
-//! [`Nemesis`] that still cause it, found by leaving others out; the end of the trace; and the line that
-//! replays it: `SIM_SEED=17 SIM_FAULTS=3,7 cargo test no_deposit_is_lost`. With `RUST_LOG` that shows what
-//! the nodes log, too.
 //!
-//! # How it is made
-//! Each module uses only those above it, but for `world`, which has the doors to `ask` and `nemesis`:
+//! The failure message contains the violation, the journal of the affected entity, a minimized set
+//! of [`Nemesis`] faults that still causes it, the end of the trace, and a command that replays it:
+//! `SIM_SEED=17 SIM_FAULTS=3,7 cargo test no_deposit_is_lost`. Set `RUST_LOG` to see the nodes'
+//! logs during the replay.
 //!
-//! | module | what it holds |
+//! # Implementation
+//!
+//! Each module uses only those listed above it, except that `world` has entry points into `ask` and
+//! `nemesis`:
+//!
+//! | module | contents |
 //! |---|---|
-//! | `logs` | what nodes log, for a seed that is run again |
-//! | `notes` | what is written down of a run; marks of coverage |
-//! | `sweep` | whether commands fit a journal |
-//! | `book` | what a journal says, and where in it what was asked is to be found |
-//! | `subject` | what was asked of an entity, and its journal |
-//! | `world`, `ask` | a run: its nodes, and what a test does to them; asking entities |
-//! | `transaction` | asking several entities at once |
-//! | `disks`, `nemesis` | what goes wrong with disks; faults at random |
-//! | `outside` | other systems |
-//! | `settle`, `formed` | the end of a run; what runs begin with |
-//! | `thread` | a thread for each run, whose random numbers follow from the seed |
-//! | `run`, `seeds` | one run; many, and what is said of one that fails |
-//! | `builder` | what a test is about |
-//! | [`app`] | a test as users write it, run by the binary `sim` |
+//! | `logs` | node logs for a replayed seed |
+//! | `notes` | the recorded trace and counters of a run; coverage marks |
+//! | `sweep` | the linearizability check of commands against a journal |
+//! | `history` | a journal's states, and the location of each command in it |
+//! | `subject` | the commands sent to an entity, and its journal |
+//! | `world`, `ask` | a run's nodes and the test's controls; sending commands |
+//! | `transaction` | transactions over several entities |
+//! | `disks`, `nemesis` | disk faults; random fault injection |
+//! | `outside` | external systems |
+//! | `settle`, `formed` | the final checks; the initial cluster state |
+//! | `thread` | a thread per run, with seeded random numbers |
+//! | `run`, `seeds` | one run; many runs and failure reports |
+//! | `builder` | test configuration |
+//! | [`app`](crate::scenarios::app) | a sample application test, run by the `sim` binary |
 
 mod ask;
 mod builder;
@@ -117,7 +124,7 @@ pub use self::{
 #[doc(hidden)]
 pub use crate::scenarios::app;
 
-/// A test's name for `cargo test`, from its path: without the crate's.
+/// Returns a test's name for `cargo test`: its path without the crate name.
 #[doc(hidden)]
 #[must_use]
 pub fn test_name(path: &str) -> &str {

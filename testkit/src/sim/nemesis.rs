@@ -1,5 +1,5 @@
-//! What goes wrong at random, drawn before it happens: each fault follows from the seed and its own number
-//! alone, so that a run with fewer of them still has the others as they were.
+//! Random fault injection. Each fault is derived only from the seed and its own number, so omitting
+//! some faults leaves the others unchanged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,10 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// What goes wrong at random while a test runs: [`World::nemesis`](super::World::nemesis).
+/// Configuration of random fault injection during a test. Pass it to
+/// [`World::nemesis`](super::World::nemesis).
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_testkit::sim::{Fault, Nemesis};
@@ -38,7 +41,7 @@ pub struct Nemesis {
 }
 
 impl Default for Nemesis {
-    /// All kinds of faults but full disks; each seed has its own choice of them.
+    /// Enables all kinds of faults except full disks. Each seed picks its own subset.
     fn default() -> Self {
         let faults = Fault::ALL.into_iter().filter(|fault| *fault != Fault::FullDisk);
         Self { swarm: true, ..Self::of(faults) }
@@ -46,38 +49,40 @@ impl Default for Nemesis {
 }
 
 impl Nemesis {
-    /// These kinds of faults, all of them in each seed.
+    /// Creates a nemesis that uses all of these kinds of faults in every seed.
     pub fn of(faults: impl IntoIterator<Item = Fault>) -> Self {
         let (faults, every) = (faults.into_iter().collect(), Duration::from_millis(400));
         Self { faults, every, at_most: 1_000, down: None, swarm: false }
     }
 
-    /// How much time passes between two faults on average; 400 ms unless set.
+    /// Sets the mean time between faults. Defaults to 400 ms.
     #[must_use]
     pub fn every(self, every: Duration) -> Self {
         Self { every, ..self }
     }
 
-    /// The budget: no more faults than this in a run; 1 000 unless set.
+    /// Sets the maximum number of faults per run. Defaults to 1,000.
     #[must_use]
     pub fn at_most(self, faults: usize) -> Self {
         Self { at_most: faults, ..self }
     }
 
-    /// How many nodes may be down at once; less than half of them unless set, and the only one where there is one.
+    /// Sets how many nodes may be down at once. Defaults to fewer than half of them, or 1 in a
+    /// single-node cluster.
     #[must_use]
     pub fn at_most_down(self, nodes: usize) -> Self {
         Self { down: Some(nodes), ..self }
     }
 
-    /// Each seed draws which of the kinds strike in it, so that each kind is also seen without the others.
+    /// Enables swarm testing: each seed picks a random subset of the fault kinds, so that each kind
+    /// is also tested without the others.
     #[must_use]
     pub fn swarm(self) -> Self {
         Self { swarm: true, ..self }
     }
 }
 
-/// Which kinds strike in a run, and what the place and time of each fault follow from.
+/// Draws a run's fault kinds, and the base seed for each fault's target and time.
 fn draw(nemesis: &Nemesis, rng: &mut Rng) -> (Vec<Fault>, u64) {
     if !nemesis.swarm {
         return (nemesis.faults.clone(), rng.next_u64());
@@ -91,19 +96,19 @@ fn draw(nemesis: &Nemesis, rng: &mut Rng) -> (Vec<Fault>, u64) {
         faults.extend(rng.pick(any));
     }
     let base = rng.next_u64();
-    // Drawn last, and none of them in most seeds: those go on as they did before there were these.
+    // Drawn last and rarely, so that most seeds are unaffected by these kinds.
     faults.extend(later.into_iter().filter(|_| rng.chance(0.2)));
     (faults, base)
 }
 
-/// Has faults strike until the run ends.
+/// Injects faults until the run ends.
 pub(super) async fn strike(inner: Arc<Inner>, nemesis: Nemesis) {
     let mut rng = inner.notes.fork_rng();
     let ((faults, base), mut at) = (draw(&nemesis, &mut rng), Instant::now());
     for number in 0..nemesis.at_most {
         let mut rng = Rng::new(crate::simulator::rng::mix(base ^ number as u64));
         at += nemesis.every.mul_f64(rng.below(2_000) as f64 / 1_000.0);
-        // The run does not wait for a fault that comes after it.
+        // Do not keep the run waiting for a fault scheduled after its end.
         tokio::select! {
             biased;
             () = inner.until_end() => return,
@@ -150,7 +155,7 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
                 inner.shut_down(node).await;
                 inner.back_after(node, Duration::from_millis(away_ms));
             });
-            format!("node {node} is restarted, {away_ms} ms later")
+            format!("node {node} shuts down and restarts {away_ms} ms later")
         }
         Fault::Partition | Fault::OneWay => {
             let lines = from_whom.iter().flat_map(|other| match (fault, reverse) {
@@ -164,22 +169,22 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             }
             let text: Vec<_> = lines.iter().map(|(a, b)| format!("{a} to {b}")).collect();
             inner.cut_for(lines, Duration::from_millis(away_ms));
-            format!("nothing gets from {} for {away_ms} ms", text.join(", "))
+            format!("traffic from {} is blocked for {away_ms} ms", text.join(", "))
         }
         Fault::SlowLink => {
             let (Some(other), delay) = (other, Duration::from_millis(amount % 100)) else { return };
             inner.machines().net.slow(node, other, delay, 0);
-            format!("from node {node} to {other} it takes {delay:?} from now on")
+            format!("the link from node {node} to {other} is delayed by {delay:?}")
         }
         Fault::Freeze => {
             let ms = away_ms.min(1_000);
             inner.freeze(node, ms);
-            format!("node {node} stands still for {ms} ms")
+            format!("node {node} is frozen for {ms} ms")
         }
         Fault::SlowDisk => {
             let time = Duration::from_millis(amount % 300);
             inner.place(node).sim().stall(time);
-            format!("node {node}'s disk stands still for {time:?}")
+            format!("node {node}'s disk stalls for {time:?}")
         }
         Fault::Skew => {
             let ms = (amount % 7_200_000) as i64 - 3_600_000;
@@ -195,7 +200,7 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             let how = if reverse { DiskFault::MarkClean } else { DiskFault::DropPages };
             let rule = Rule::on(Op::Sync, how).file(LOG).nth(1 + amount % 5);
             inner.fail_sync(node, rule, Duration::from_millis(away_ms));
-            format!("node {node}'s log fails to sync, and the node is back {away_ms} ms later")
+            format!("node {node}'s log fails to sync, and the node restarts {away_ms} ms later")
         }
         Fault::LostDisk => {
             if !inner.can_lose_a_disk() {
@@ -204,7 +209,7 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             inner.stop(node, Stop::Crashed);
             inner.replace_disk(node);
             inner.start(node, false);
-            format!("node {node} loses its disk, and has an empty one")
+            format!("node {node}'s disk is replaced with an empty one")
         }
     };
     inner.notes.fault(fault.name());
@@ -214,7 +219,7 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
 }
 
 impl World {
-    /// Has things go wrong at random from now until the test ends.
+    /// Injects random faults from now until the test ends.
     pub fn nemesis(&self, nemesis: Nemesis) {
         let inner = self.inner.clone();
         self.spawn(strike(inner, nemesis));

@@ -1,4 +1,4 @@
-//! What is written down of one run.
+//! The recorded trace and counters of one run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +16,10 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// Only so many lines of a trace are kept: the newest.
+/// Maximum number of trace lines kept. The oldest are dropped.
 const LINES: usize = 4_000;
 
-/// What is written down of a run.
+/// The recorded trace and counters of a run.
 pub(super) struct Notes {
     inner: Mutex<Inner>,
     begun: Instant,
@@ -27,7 +27,7 @@ pub(super) struct Notes {
 
 struct Inner {
     trace: Trace,
-    /// Whether lines are kept.
+    /// Whether trace lines are kept.
     keeps: bool,
     lines: std::collections::VecDeque<String>,
     rng: Rng,
@@ -60,12 +60,12 @@ impl Notes {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long the run has been going on.
+    /// Returns the virtual time since the start of the run.
     pub(super) fn elapsed(&self) -> Duration {
         self.begun.elapsed()
     }
 
-    /// An instant later than all before.
+    /// Returns a strictly increasing logical time.
     pub(super) fn tick(&self) -> u64 {
         let mut inner = self.lock();
         inner.clock += 1;
@@ -76,7 +76,7 @@ impl Notes {
         self.lock().rng.fork()
     }
 
-    /// Notes what is done: as part of the hash always, as text where lines are kept.
+    /// Records a trace event: always in the hash, and as text if lines are kept.
     pub(super) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.elapsed();
         let mut inner = self.lock();
@@ -98,12 +98,12 @@ impl Notes {
         *self.lock().counts.entry(what).or_default() += by;
     }
 
-    /// What an entity answered cannot be compared with its journal.
+    /// Records that an entity's replies cannot be checked against its journal.
     pub(super) fn not_checked(&self, entity: &EntityId) {
         self.lock().not_checked.insert(entity.to_string());
     }
 
-    /// The first violation counts.
+    /// Records a violation. Only the first one is reported.
     pub(super) fn violated(&self, what: String) {
         self.say(1, || format!("VIOLATION {}", what.lines().next().unwrap_or_default()));
         self.lock().violation.get_or_insert(what);
@@ -126,7 +126,7 @@ impl Notes {
     }
 }
 
-/// What a run left.
+/// A snapshot of a run's records.
 pub(super) struct Noted {
     pub(super) hash: u64,
     pub(super) lines: Vec<String>,
@@ -136,17 +136,18 @@ pub(super) struct Noted {
     pub(super) violation: Option<String>,
 }
 
-/// Begins to note marks on this thread.
+/// Starts recording coverage marks on this thread.
 pub(super) fn begin_marks() {
     replace_marks(Some(BTreeMap::new()));
 }
 
-/// The marks since then, each with how often it was so.
+/// Stops recording and returns each mark with the number of times it was true.
 pub(super) fn take_marks() -> BTreeMap<&'static str, u64> {
     replace_marks(None).unwrap_or_default()
 }
 
-/// Runs something beside what happens: its marks do not count, and a panic is none. `None` where it panics.
+/// Runs a closure without recording its marks or treating a panic as a violation. Returns `None` if
+/// it panics.
 pub(super) fn aside<T>(run: impl FnOnce() -> T) -> Option<T> {
     let marks = replace_marks(None);
     let ran = unwatched(run);

@@ -1,4 +1,4 @@
-//! The world outside of a cluster: another system that is called, and may fail; what outlives the nodes.
+//! The world outside the cluster: unreliable external systems, and values that outlive the nodes.
 
 use std::{
     fmt,
@@ -12,8 +12,13 @@ use super::world::World;
 use crate::simulator::rng::Rng;
 
 impl World {
-    /// Something of which there is one in each run, whoever asks for it first: the application has it at each start
-    /// of each node, and so does the test. Clones of one value, as of an [`Endpoint`] or an `Arc`.
+    /// Returns a clone of the run's shared value with this name, creating it with `make` on first
+    /// use.
+    ///
+    /// The test and every start of every node see the same value. Use a type whose clones share
+    /// state, such as an [`Endpoint`] or an `Arc`.
+    ///
+    /// # Examples
     ///
     /// ```
     /// use duractor::NodeBuilder;
@@ -39,12 +44,13 @@ impl World {
     /// ```
     ///
     /// # Panics
-    /// If there is something of this name and another type.
+    ///
+    /// Panics if a value with this name exists and has a different type.
     pub fn shared<T: Clone + Send + 'static>(&self, name: &str, make: impl FnOnce() -> T) -> T {
         let found = self.inner.shared().get(name).map(|found| found.downcast_ref::<T>().cloned());
         match found {
             Some(Some(value)) => value,
-            Some(None) => panic!("what is shared as {name:?} is of another type"),
+            Some(None) => panic!("shared value {name:?} has a different type"),
             None => {
                 let value = make();
                 self.inner.shared().insert(name.to_owned(), Box::new(value.clone()));
@@ -54,26 +60,29 @@ impl World {
     }
 }
 
-/// How long a caller waits for an answer that is lost.
+/// How long a caller waits for a lost response.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// How often calls of an [`Endpoint`] go wrong; none does unless set.
+/// Failure rates of calls to an [`Endpoint`]. By default, no call fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Unreliable {
-    /// This part of the calls fails before it reaches the other system.
+    /// Fraction of calls that fail before reaching the external system.
     pub refused: f64,
-    /// This part of the calls is carried out, and its answer is lost: callers give up after a tenth of a
-    /// second more.
+    /// Fraction of calls that are executed but whose response is lost. The caller times out after
+    /// another 100 ms.
     pub lost: f64,
-    /// This part of the calls is carried out twice.
+    /// Fraction of calls that are executed twice.
     pub doubled: f64,
-    /// A question takes up to so long, and so does its answer. One that nothing slows takes a millisecond:
-    /// time passes also where a caller tries again at once.
+    /// Maximum latency of the request, and separately of the response. A request always takes at
+    /// least 1 ms, so that time passes even if a caller retries immediately.
     pub slow: Duration,
 }
 
-/// Another system, as an HTTP service or a queue: it has a handler for calls, remembers what it was asked,
-/// and is as [`Unreliable`] as it is told to be. Cheap to clone; it outlives the nodes.
+/// A simulated external system, such as an HTTP service or a queue. It handles calls, records the
+/// requests it receives, and fails as configured by [`Unreliable`]. It outlives the nodes and is
+/// cheap to clone.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_testkit::sim::{Endpoint, Sim, Unreliable, World};
@@ -109,20 +118,20 @@ impl<Q, A> Clone for Endpoint<Q, A> {
     }
 }
 
-/// A call came to nothing, as far as its caller knows.
+/// An error from a call to an [`Endpoint`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallFailed {
-    /// It did not reach the other system.
+    /// The call did not reach the external system.
     Refused,
-    /// It may have been carried out.
+    /// The call may have been executed.
     TimedOut,
 }
 
 impl fmt::Display for CallFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            CallFailed::Refused => "the other system refused the call",
-            CallFailed::TimedOut => "the other system did not answer",
+            CallFailed::Refused => "the external system rejected the call",
+            CallFailed::TimedOut => "the call to the external system timed out",
         })
     }
 }
@@ -130,7 +139,7 @@ impl fmt::Display for CallFailed {
 impl std::error::Error for CallFailed {}
 
 impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
-    /// Another system that answers so.
+    /// Creates an external system that responds using `handle`.
     pub fn new(
         world: &World,
         faults: Unreliable,
@@ -139,8 +148,9 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         Self::drawing(world.rng(), faults, handle)
     }
 
-    /// As [`new`](Self::new) without a world: for an [`EntityTestKit`](crate::EntityTestKit), or a test on
-    /// real processes, each of which has its own. The seed says which calls go wrong.
+    /// Like [`new`](Self::new), but without a world. Use it with an
+    /// [`EntityTestKit`](crate::EntityTestKit), or in a test on real processes, where each process
+    /// has its own endpoint. The seed determines which calls fail.
     pub fn seeded(
         seed: u64,
         faults: Unreliable,
@@ -160,16 +170,21 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         }
     }
 
-    /// Calls it. What was sent arrives, also where its caller is gone by then, as with its node.
+    /// Calls the external system. A request that was sent still arrives if this future is dropped,
+    /// for example because the caller's node crashed.
     ///
     /// # Errors
-    /// As its faults are drawn, and while it is [down](Self::set_down).
+    ///
+    /// - [`CallFailed::Refused`] at the configured rate, and while the system is
+    ///   [down](Self::set_down).
+    /// - [`CallFailed::TimedOut`] if the response is lost.
     pub async fn call(&self, question: Q) -> Result<A, CallFailed> {
         let Unreliable { refused, lost, doubled, slow } = self.inner.faults;
         let (before, after, refused, lost, doubled) = {
             let State { rng, down, .. } = &mut *self.lock();
             let most = slow.as_millis() as u64 + 1;
-            // A loop that calls until it is heard would keep virtual time from passing, and hang the test.
+            // Take at least 1 ms, or a retry loop would keep virtual time from advancing and hang
+            // the test.
             let times = (rng.below(most).max(1), rng.below(most));
             let refused = rng.chance(refused) || *down;
             (times.0, times.1, refused, rng.chance(lost), rng.chance(doubled))
@@ -179,7 +194,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
             sleep(Duration::from_millis(before)).await;
             (!refused).then(|| other.carry_out(question, doubled))
         });
-        // A panic of the other system is noted where panics are.
+        // A panic in the handler is recorded like any other panic.
         let answer = on_its_way.await.map_err(|_| CallFailed::TimedOut)?;
         let answer = answer.ok_or(CallFailed::Refused)?;
         sleep(Duration::from_millis(after)).await;
@@ -193,7 +208,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     fn carry_out(&self, question: Q, doubled: bool) -> A {
         let answer = (self.inner.handle)(&question);
         if doubled {
-            // Its answer reaches nobody.
+            // The duplicate's response is discarded.
             (self.inner.handle)(&question);
             self.lock().received.push(question.clone());
         }
@@ -201,13 +216,13 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         answer
     }
 
-    /// Everything that reached it, in order; what was doubled is there twice.
+    /// Returns all requests received, in order. Duplicated requests appear twice.
     #[must_use]
     pub fn received(&self) -> Vec<Q> {
         self.lock().received.clone()
     }
 
-    /// Whether it refuses every call from now on.
+    /// Sets whether the system rejects every call.
     pub fn set_down(&self, down: bool) {
         self.lock().down = down;
     }

@@ -25,42 +25,44 @@ use crate::simulator::{
     watchdog::{LOOK, Watchdog, end},
 };
 
-/// What a run gave.
+/// The result of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Outcome {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// What was found to be wrong, if anything was. It begins with the invariant's letter: A (acknowledged,
-    /// once), L (order), W (writers), C (replicas), V (everything serves again), S (a node's own errors), or
-    /// with `panic`.
+    /// The violation found, if any. It starts with `panic` or with the invariant's letter: A
+    /// (acknowledged writes are stored once), L (linearizability), W (single writer), C (replica
+    /// consistency), V (availability after healing) or S (unexpected node errors).
     pub violation: Option<String>,
-    /// How many commands that were answered were checked against a journal.
+    /// Number of commands whose replies were checked against a journal.
     pub checked: u64,
-    /// Entities whose answers were not checked, as their first events were deleted. Those with durable state
-    /// are checked from the first state that is left.
+    /// Entities whose replies were not checked because their first events were deleted. Entities
+    /// with durable state are checked from the oldest retained state.
     pub not_checked: BTreeSet<String>,
-    /// How often each kind of fault struck.
+    /// Number of injected faults of each kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What else is worth counting, by name.
+    /// Other counters, by name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What the nemesis did.
+    /// The faults that the nemesis injected.
     pub struck: Vec<Struck>,
-    /// Each mark of [`sometimes!`](crate::sometimes) that was looked at, with how often it was so.
+    /// Each [`sometimes!`](crate::sometimes) condition that was evaluated, with the number of times
+    /// it was true.
     pub marks: BTreeMap<&'static str, u64>,
-    /// A hash of what happened: two runs of a seed have the same.
+    /// A hash of the trace. It is equal for two runs of a seed.
     pub trace_hash: u64,
-    /// What happened, line by line; the newest 4 000.
+    /// The last 4,000 lines of the trace.
     pub trace: Vec<String>,
-    /// How much virtual time it took, in milliseconds.
+    /// Duration of the run in virtual milliseconds.
     pub virtual_ms: u64,
 }
 
 impl Outcome {
-    /// Nothing was wrong.
+    /// Asserts that the run had no violation.
     ///
     /// # Panics
-    /// If something was: with its text and the trace.
+    ///
+    /// Panics with the violation and the trace if there was one.
     pub fn passed(&self) {
         if let Some(what) = &self.violation {
             panic!("seed {}: {what}\n{}", self.seed, self.trace.join("\n"));
@@ -68,15 +70,15 @@ impl Outcome {
     }
 }
 
-/// What is run.
+/// The parameters of one run.
 pub(super) struct Scenario<'a> {
     pub(super) sim: &'a Sim,
-    /// The test's, for `cargo test name`, where it has one.
+    /// The test's name for `cargo test`, if it has one.
     pub(super) name: Option<&'a str>,
     pub(super) seed: u64,
-    /// The faults of the nemesis that strike, by their numbers; all unless set.
+    /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
-    /// Whether the trace's lines are kept.
+    /// Whether trace lines are kept.
     pub(super) keeps: bool,
 }
 
@@ -84,7 +86,8 @@ pub(super) fn run_one<T: Passes>(
     scenario: &Scenario<'_>,
     test: &(impl AsyncFn(World) -> T + Sync),
 ) -> Outcome {
-    // Not on the run's thread: only the first run of a process forms a cluster, and would draw more than the others.
+    // Form the cluster off the run's thread. Only a process's first run forms one, and it would
+    // consume more random numbers than later runs.
     let left = formed(&scenario.sim.setup);
     on_own_thread(scenario.seed, || run_here(scenario, left.as_deref(), test))
 }
@@ -107,7 +110,7 @@ fn run_here<T: Passes>(
     outcome
 }
 
-/// The whole run.
+/// Performs the whole run.
 async fn whole<T: Passes>(
     scenario: &Scenario<'_>,
     left: Option<&Left>,
@@ -117,7 +120,7 @@ async fn whole<T: Passes>(
     let Scenario { sim, name, seed, only, keeps } = scenario;
     let inner = Inner::new(sim.setup.clone(), left, *seed, only.clone(), *keeps);
     let _watchdog = watch(&inner, *name);
-    // A panic ends the run here, and what is known by then is the outcome.
+    // Fills in the outcome on drop, so that a panic still reports what is known.
     let write_up = WriteUp { inner: inner.clone(), outcome };
     for id in inner.machines().nodes.keys() {
         inner.start(*id, left.is_none() && *id == NodeId(1));
@@ -137,11 +140,11 @@ async fn whole<T: Passes>(
     drop(write_up);
     drop(inner.take_tasks());
     inner.close().await;
-    // It may hold the world, which holds it.
+    // Shared values may hold the world, forming a reference cycle.
     inner.shared().clear();
 }
 
-/// Ends the process where the run hangs: a task that never waits cannot be ended by itself.
+/// Exits the process if the run hangs, because a task that never yields cannot be cancelled.
 fn watch(inner: &Arc<Inner>, name: Option<&str>) -> Watchdog {
     let (seed, inner) = (inner.seed, Arc::downgrade(inner));
     let named = name.unwrap_or("a simulation").to_owned();
@@ -149,14 +152,15 @@ fn watch(inner: &Arc<Inner>, name: Option<&str>) -> Watchdog {
     Watchdog::new(LOOK, move || {
         let noted = inner.upgrade().map(|inner| inner.notes.write_up());
         let mut text = noted.map(|noted| noted.lines.join("\n")).unwrap_or_default();
-        text += &format!("\n{named} hangs with seed {seed}: virtual time stands still. Something ");
-        text += "never waits, as a loop that tries again at once, or blocks the thread.\n";
+        text +=
+            &format!("\n{named} hangs with seed {seed}: virtual time is not advancing. A task ");
+        text += "never yields, such as a retry loop without a delay, or blocks the thread.\n";
         text += &replay.unwrap_or_default();
         end(&text)
     })
 }
 
-/// What the test does, until it is over, something is violated, or its time is up.
+/// Runs the test's script until it returns, a violation is found, or it times out.
 async fn script<T: Passes>(inner: &Arc<Inner>, test: &impl AsyncFn(World) -> T) {
     let within = inner.setup.ends_within;
     let result = tokio::select! {
@@ -167,7 +171,7 @@ async fn script<T: Passes>(inner: &Arc<Inner>, test: &impl AsyncFn(World) -> T) 
     match result.map(T::wrong) {
         Ok(None) => {}
         Ok(Some(what)) => inner.violated(format!("the test failed: {what}")),
-        Err(_) => inner.violated(format!("V: the script does not end within {within:?}")),
+        Err(_) => inner.violated(format!("V: the script did not finish within {within:?}")),
     }
 }
 
@@ -196,7 +200,7 @@ impl Drop for WriteUp<'_> {
 }
 
 impl Sim {
-    /// Runs one seed, on a thread of its own.
+    /// Runs one seed on its own thread.
     pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T + Sync) -> Outcome {
         run_one(&Scenario { sim: self, name: None, seed, only: None, keeps: true }, &test)
     }

@@ -1,4 +1,4 @@
-//! Many seeds of a test, and what is said of the first that fails.
+//! Running many seeds of a test, and reporting the first failure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,43 +19,45 @@ use super::{
 };
 use crate::simulator::rng::mix;
 
-/// How many runs the search for fewer faults may take.
+/// Maximum number of runs for minimizing the faults.
 const SHRINK_RUNS: usize = 60;
-/// And how much virtual time, in milliseconds: a test that never ends takes all of its time in each run.
+/// Maximum virtual milliseconds for minimizing the faults. A test that never finishes uses its
+/// whole time limit in every run.
 const SHRINK_MS: u64 = 600_000;
-/// How many lines of the trace are printed, and a quarter of it after the command that fails.
+/// Number of trace lines printed. A quarter as many are added after the failing command.
 const TRACE_LINES: usize = 40;
-/// Said where two runs of a seed differ: what is easily overlooked.
-const DIFFERS: &str = "Something does not follow from the seed: a clock, a thread, a `static`; a `select!` \
-                       without `biased;`; without the feature `entropy`, random numbers and the order of a \
-                       `HashMap` or `HashSet`. See \"Rules for what is simulated\" in docs/testing.md.";
-/// How a violation begins that `SIM_TWICE` found.
+/// Hint for nondeterministic runs, listing easily overlooked causes.
+const DIFFERS: &str = "Something is not derived from the seed: a clock, a thread, a `static`, a \
+                       `select!` without `biased;`, or, without the `entropy` feature, random \
+                       numbers and the order of a `HashMap` or `HashSet`. See \"Rules for what is \
+                       simulated\" in docs/testing.md.";
+/// Prefix of a violation found by `SIM_TWICE`.
 const TWO_DIFFER: &str = "two runs of the seed differ";
-/// So many entities are named that were not checked.
+/// Maximum number of unchecked entities listed by name.
 const NAMED: usize = 10;
-/// What `SIM_FAULTS` is where none is to strike.
+/// The value of `SIM_FAULTS` that disables all faults.
 const NO_FAULTS: &str = "none";
-/// From so many seeds on a mark that was never so fails the test.
+/// Minimum number of seeds for a `sometimes!` condition that was never true to fail the test.
 const MARKS_FROM: u64 = 50;
 
-/// What the environment says.
+/// Run options after applying environment variables.
 struct Wanted {
     seeds: Range<u64>,
-    /// One seed alone, by `SIM_SEED`.
+    /// Whether `SIM_SEED` selected a single seed.
     replay: bool,
-    /// The faults of the nemesis that strike in it, by `SIM_FAULTS`; all unless set.
+    /// The nemesis faults selected by `SIM_FAULTS`. `None` injects all.
     faults: Option<Vec<usize>>,
     threads: usize,
-    /// Each seed is run twice, by `SIM_TWICE`.
+    /// Whether `SIM_TWICE` runs each seed twice.
     twice: bool,
 }
 
 fn number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, and is {value:?}")))
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is {value:?}")))
 }
 
-/// The value of `SIM_FAULTS` for these faults.
+/// Formats these faults as a `SIM_FAULTS` value.
 fn listed(faults: &[Struck]) -> String {
     match faults {
         [] => NO_FAULTS.to_owned(),
@@ -70,7 +72,10 @@ fn faults() -> Option<Vec<usize>> {
     }
     let numbers: Result<Vec<usize>, _> = value.split(',').map(str::parse).collect();
     Some(numbers.unwrap_or_else(|_| {
-        panic!("SIM_FAULTS must be numbers, as 3,7, or {NO_FAULTS}, and is {value:?}")
+        panic!(
+            "SIM_FAULTS must be a list of numbers such as 3,7, or {NO_FAULTS}, but is \
+                {value:?}"
+        )
     }))
 }
 
@@ -86,18 +91,18 @@ fn wanted(sim: &Sim) -> Wanted {
     Wanted { seeds, replay: false, faults: None, threads: threads.max(1), twice }
 }
 
-/// What all seeds gave.
+/// Aggregated results of all seeds.
 #[derive(Default)]
 struct Sum {
     runs: u64,
     checked: u64,
-    /// Entities that were not, in some seed.
+    /// Entities that were not checked in at least one seed.
     not_checked: BTreeSet<String>,
     virtual_ms: u64,
     faults: BTreeMap<&'static str, u64>,
     marks: BTreeMap<&'static str, u64>,
     counts: BTreeMap<&'static str, u64>,
-    /// Of all traces, in any order.
+    /// Order-independent hash of all traces.
     hash: u64,
     failed: Option<Outcome>,
 }
@@ -122,31 +127,34 @@ impl Sum {
         }
     }
 
-    /// What the test was to do and did in no seed: it would pass whatever the application does. `checks`
-    /// where answers are checked.
+    /// Describes work that the test attempted but completed in no seed, which would make it pass
+    /// vacuously. `checks` is whether replies are checked.
     fn undone(&self, checks: bool) -> Option<String> {
         let count = |what: &str| self.counts.get(what).copied().unwrap_or(0);
         let (clients, commands) = (count("clients"), count("commands_asked"));
         let transactions = count("transactions_asked");
         if clients > 0 && count("client_calls") == 0 {
-            let why = "no time passed: `world.advance(..)`";
-            return Some(format!("{clients} clients did nothing, as {why}"));
+            let why = "no time passed: call `world.advance(..)`";
+            return Some(format!("{clients} clients did nothing because {why}"));
         }
         let undone = if commands > 0 && self.checked == 0 {
-            format!("{commands} commands were asked, and none was answered and checked")
+            format!("{commands} commands were sent, but no reply was received and checked")
         } else if transactions > 0 && count("transactions_answered") == 0 {
-            format!("{transactions} transactions were asked, and none was carried out or vetoed")
+            format!("{transactions} transactions were started, but none was committed or vetoed")
         } else {
             return None;
         };
-        let meant = "Where that is meant, leave `Check::Linearizable` out";
+        let meant = "If this is intended, disable `Check::Linearizable`";
         checks.then(|| format!("{undone}. {meant}"))
     }
 }
 
 pub(super) fn run_all<T: Passes>(sim: &Sim, name: &str, test: &(impl AsyncFn(World) -> T + Sync)) {
     let Wanted { seeds, replay, faults, threads, twice } = wanted(sim);
-    assert!(!seeds.is_empty(), "{name}: there is no seed in {seeds:?}, so nothing would be tested");
+    assert!(
+        !seeds.is_empty(),
+        "{name}: the seed range {seeds:?} is empty, so nothing would be tested"
+    );
     if replay {
         logs::show();
     }
@@ -186,7 +194,9 @@ pub(super) fn run_all<T: Passes>(sim: &Sim, name: &str, test: &(impl AsyncFn(Wor
     if !sum.not_checked.is_empty() {
         let some: Vec<_> = sum.not_checked.iter().take(NAMED).collect();
         let all = sum.not_checked.len();
-        println!("{name}: {all} entities were not checked, as events were deleted: {some:?}");
+        println!(
+            "{name}: {all} entities were not checked because their events were deleted: {some:?}"
+        );
     }
     let undone = sum.undone(sim.setup.checks(Check::Linearizable));
     if let Some(undone) = undone.filter(|_| !replay) {
@@ -197,12 +207,12 @@ pub(super) fn run_all<T: Passes>(sim: &Sim, name: &str, test: &(impl AsyncFn(Wor
     let enough = !replay && sum.runs >= MARKS_FROM;
     assert!(
         never.is_empty() || !enough,
-        "{name}: in {} seeds it was never so: {never:?}",
+        "{name}: `sometimes!` conditions were never true in {} seeds: {never:?}",
         sum.runs
     );
 }
 
-/// Where two runs of a seed differ.
+/// Describes how two runs of a seed differ, if they do.
 fn difference(one: &Outcome, other: &Outcome) -> Option<String> {
     if one == other {
         return None;
@@ -212,13 +222,13 @@ fn difference(one: &Outcome, other: &Outcome) -> Option<String> {
     Some(format!("{TWO_DIFFER}{}\n{DIFFERS}", lines.unwrap_or_default()))
 }
 
-/// What is said of a seed that was asked for.
+/// Formats the failure report for a seed selected with `SIM_SEED`.
 fn replayed(name: &str, failed: &Outcome) -> String {
     let (seed, what) = (failed.seed, failed.violation.as_deref().unwrap_or_default());
     format!("{name} failed with seed {seed}\n\n{}\n\nviolation: {what}\n", failed.trace.join("\n"))
 }
 
-/// What is said of a seed that failed.
+/// Formats the failure report for a seed, after minimizing its faults.
 fn tell<T: Passes>(
     sim: &Sim,
     name: &str,
@@ -228,22 +238,21 @@ fn tell<T: Passes>(
 ) -> String {
     let (seed, all) = (failed.seed, failed.struck.len());
     let differs = failed.violation.as_ref().is_some_and(|what| what.starts_with(TWO_DIFFER));
-    // No fault is to blame for that.
+    // Nondeterminism is not caused by a fault, so do not minimize.
     let small = if differs { failed } else { shrink(sim, name, test, failed) };
     let what = small.violation.as_deref().unwrap_or_default();
-    let mut text = format!("{name} failed with seed {seed}, the first of {runs} that were run\n\n");
-    // A String takes everything.
+    let mut text = format!("{name} failed with seed {seed}, the first failure in {runs} runs\n\n");
+    // Writing to a `String` cannot fail.
     let _ = writeln!(text, "violation: {what}\n");
     if all > 0 {
         let left = small.struck.len();
-        let _ = writeln!(text, "{left} of the {all} faults that struck are enough for it:");
+        let _ = writeln!(text, "{left} of the {all} injected faults are enough to reproduce it:");
         for struck in &small.struck {
             let _ = writeln!(text, "  {struck}");
         }
     }
     let lines = telling(&small);
-    let _ =
-        writeln!(text, "\n{} of the {} lines of what happened:", lines.len(), small.trace.len());
+    let _ = writeln!(text, "\n{} of the {} trace lines:", lines.len(), small.trace.len());
     for line in lines {
         let _ = writeln!(text, "  {line}");
     }
@@ -256,8 +265,8 @@ fn tell<T: Passes>(
     text
 }
 
-/// The lines of the trace that tell most: what happened to machines, and to the entity that shows the
-/// violation, up to some time after the command that does. The newest ones where no command is named.
+/// Selects the most relevant trace lines: those about machines and the affected entity, up to
+/// shortly after the failing command. If the violation names no command, returns the last lines.
 fn telling(failed: &Outcome) -> Vec<&String> {
     let what = failed.violation.as_deref().unwrap_or_default();
     let mut parts = what.split(": ").skip(1);
@@ -277,12 +286,13 @@ fn telling(failed: &Outcome) -> Vec<&String> {
     lines
 }
 
-/// Whether a line of the trace is of a node or a fault, and not of an entity.
+/// Returns whether a trace line is about a node or fault rather than an entity.
 fn is_of_machines(line: &str) -> bool {
     ["  node ", "  fault ", "  cut ", "  VIOLATION "].iter().any(|begin| line.contains(begin))
 }
 
-/// Leaves out faults as long as the seed still fails in the same way: first many at once, then fewer.
+/// Minimizes the faults by omitting ever smaller groups of them while the seed still fails in the
+/// same way.
 fn shrink<T: Passes>(
     sim: &Sim,
     name: &str,
@@ -293,14 +303,15 @@ fn shrink<T: Passes>(
     let run = |only| run_one(&Scenario { sim, name: Some(name), seed, only, keeps: true }, test);
     let kind = |outcome: &Outcome| {
         let text = outcome.violation.as_deref()?;
-        // A panic's first line says where it was: another assertion is another failure.
+        // A panic's first line gives its location, so a different assertion counts as a different
+        // failure.
         let end = if text.starts_with("panic") { '\n' } else { ':' };
         Some(text.split(end).next().unwrap_or_default().to_owned())
     };
     let (wanted, mut runs) = (kind(&failed), 1);
     let mut best = run(None);
     if kind(&best) != wanted {
-        // Two runs of the seed differ, which is a finding of its own.
+        // The seed is nondeterministic, which is itself worth reporting.
         let differs = format!(
             "{:?}; a second run of the seed differs: {:?}\n{DIFFERS}",
             failed.violation, best.violation
@@ -328,17 +339,24 @@ fn shrink<T: Passes>(
 }
 
 impl Sim {
-    /// Runs all seeds, in several threads. `name` is the test's, for `cargo test name`.
+    /// Runs all seeds in parallel. `name` is the test's name, as passed to `cargo test`.
     ///
-    /// The environment may change what is run: `SIM_SEED` runs this seed alone and prints its trace (and what
-    /// the nodes log, where `RUST_LOG` is set), `SIM_FAULTS` with only these faults of the nemesis;
-    /// `SIM_SEEDS` runs so many instead, `SIM_THREADS` on so many threads, `SIM_TWICE=1` each seed twice, and
-    /// compares the runs.
+    /// These environment variables change what is run:
+    ///
+    /// - `SIM_SEED` runs only that seed and prints its trace, and the nodes' logs if `RUST_LOG` is
+    ///   set.
+    /// - `SIM_FAULTS` restricts that seed to the listed nemesis faults.
+    /// - `SIM_SEEDS` overrides the number of seeds.
+    /// - `SIM_THREADS` overrides the number of threads.
+    /// - `SIM_TWICE=1` runs each seed twice and compares the runs.
     ///
     /// # Panics
-    /// If a seed shows a violation: with the seed, how to run it again, the fewest faults that still show
-    /// one, and the end of the trace. Also if a mark of [`sometimes!`](crate::sometimes) was never so, or if
-    /// the test did nothing: no command was answered, no transaction carried out, or no client ever began.
+    ///
+    /// Panics if a seed has a violation. The message gives the seed, a replay command, a minimized
+    /// set of faults, and the end of the trace.
+    ///
+    /// Also panics if a [`sometimes!`](crate::sometimes) condition was never true, or if the test
+    /// did nothing: no command got a reply, no transaction completed, or no client started.
     pub fn test<T: Passes>(&self, name: &str, test: impl AsyncFn(World) -> T + Sync) {
         run_all(self, name, &test);
     }

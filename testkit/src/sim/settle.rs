@@ -1,5 +1,5 @@
-//! The end of a run: everything heals, everybody must serve again, and what callers were told is compared
-//! with what the nodes hold.
+//! The end of a run: all faults are healed, every node must serve again, and the results that
+//! callers received are compared with the stored data.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -17,19 +17,19 @@ use crate::simulator::{
     network::Stop,
 };
 
-/// So long may the cluster take until it is whole.
+/// Time limit for the cluster to become fully replicated.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
-/// So long an entity until it answers.
+/// Time limit for an entity to reply.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
-/// So long may go on what it was sent.
+/// How long to wait for an entity's in-flight commands to finish.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
-/// And so long what a test began.
+/// Time limit for the test's tasks to finish.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// So long an invariant until it holds: what entities deliver to each other may be on its way.
+/// Time limit for an invariant to hold, because deliveries may still be in flight.
 const HOLDS_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(20);
-/// Between two looks at an invariant, which may ask much.
+/// Polling interval for invariants, which may send many commands.
 const LOOK_AT_ALL: Duration = Duration::from_millis(100);
 
 /// Waits until all nodes are up and every shard has its replicas and a leader.
@@ -41,13 +41,14 @@ pub(super) async fn whole(inner: &Arc<Inner>) {
             let processes = inner.processes().into_iter();
             let clusters = processes.filter_map(|process| process.up().cluster);
             let problems: Vec<_> = clusters.map(|cluster| cluster.status().problems).collect();
-            return inner.violated(format!("V: the cluster is never whole: {problems:?}"));
+            return inner
+                .violated(format!("V: the cluster never became fully replicated: {problems:?}"));
         }
         sleep(LOOK).await;
     }
 }
 
-/// Looks at what must hold all the time, until the run ends.
+/// Spawns tasks that check the `always` invariants until the run ends.
 pub(super) fn always(inner: &Arc<Inner>) {
     for (name, invariant) in inner.setup.always.clone() {
         let world = World { inner: inner.clone() };
@@ -55,7 +56,7 @@ pub(super) fn always(inner: &Arc<Inner>) {
         world.spawn(async move {
             let inner = &looked_at.inner;
             loop {
-                // Known before the look, so that there is one after all that the test did.
+                // Read this before checking, so that one check follows the end of the script.
                 let last = inner.is_ending();
                 if let Err(what) = invariant(looked_at.clone()).await {
                     return inner.violated(format!("{name}: {what}"));
@@ -73,21 +74,21 @@ pub(super) fn always(inner: &Arc<Inner>) {
     }
 }
 
-/// What the test began comes to its end.
+/// Heals all faults and waits for the test's tasks to finish.
 pub(super) async fn ended(inner: &Arc<Inner>) {
     inner.end();
     inner.heal();
     let mut tasks = inner.take_tasks();
     let all = async { while tasks.join_next().await.is_some() {} };
     if timeout(ENDS_WITHIN, all).await.is_err() {
-        inner.violated("V: something that the test began never ends".into());
+        inner.violated("V: a task spawned by the test never finished".into());
     }
 }
 
-/// All checks. How many commands were checked.
+/// Runs all final checks and returns the number of commands checked.
 pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
     whole(inner).await;
-    // What is acknowledged outlives everything: all nodes lose power, one after the other or at once.
+    // Acknowledged data must survive a power loss of all nodes.
     if inner.notes.fork_rng().chance(0.5) {
         inner.machines().nodes.keys().for_each(|id| inner.stop(*id, Stop::Crashed));
         inner.machines().nodes.keys().for_each(|id| inner.start(*id, false));
@@ -107,18 +108,19 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
         if inner.setup.checks(Check::Ledger)
             && timeout(WHOLE_WITHIN, inner.shut_down(*id)).await.is_err()
         {
-            return Err(format!("V: node {id} never shuts down"));
+            return Err(format!("V: node {id} never finished shutting down"));
         }
     }
     Ok(checked)
 }
 
-/// Looks at an invariant until it holds.
+/// Polls an invariant until it holds.
 async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<(), String> {
     let (end, within) = (Instant::now() + HOLDS_WITHIN, inner.setup.ends_within);
     loop {
         let looked = timeout(within, invariant(World { inner: inner.clone() })).await;
-        let looked = looked.map_err(|_| format!("V: {name}: no answer within {within:?}"))?;
+        let looked = looked
+            .map_err(|_| format!("V: {name}: the invariant did not return within {within:?}"))?;
         let Err(what) = looked else { return Ok(()) };
         if Instant::now() > end || inner.notes.is_violated() {
             return Err(format!("{name}: {what}"));
@@ -127,8 +129,8 @@ async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<
     }
 }
 
-/// One entity: every node has the same journal, its state is what that makes, its writers came one after
-/// the other, and callers were told what fits.
+/// Checks one entity: all replicas have the same journal, the state matches it, there was one
+/// writer at a time, and the replies are consistent with it.
 async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
     let ((last, state), journals) = settled(inner, subject).await?;
     let mut all = journals.iter();
@@ -139,7 +141,7 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
         && let Some((other, _)) = all.find(|(_, other)| *other != journal)
     {
         return Err(format!(
-            "C: nodes {first} and {other} have other journals of {}",
+            "C: nodes {first} and {other} have different journals for {}",
             subject.id()
         ));
     }
@@ -160,11 +162,11 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
 }
 
 type Journals = BTreeMap<NodeId, Vec<EventRecord>>;
-/// An entity's last event and its state.
+/// An entity's revision and encoded state.
 type Held = (Seq, Bytes);
 
-/// The state, and the journal of every replica, once they stand still: what an entity was sent may still be on
-/// its way. As they are then, where they never do.
+/// Returns the state and every replica's journal once they stop changing, since commands may still
+/// be in flight. If they never stop, returns them as of the timeout.
 async fn settled(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<(Held, Journals), String> {
     let end = Instant::now() + SETTLES_WITHIN;
     loop {
@@ -177,8 +179,8 @@ async fn settled(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<(Held, Jou
             return Ok((before, journals));
         }
         if Instant::now() > end {
-            // Something writes all the time, as a singleton may. Every replica has what made the state; what came
-            // since is in those that were read later.
+            // The entity is written continuously, for example by a singleton. Every replica has the
+            // events behind the state, but those read later have newer events too, so drop them.
             let last = before.0;
             journals.values_mut().for_each(|journal| journal.retain(|record| record.seq <= last));
             return Ok((before, journals));
@@ -200,14 +202,15 @@ async fn journals(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Journals,
     Ok(journals)
 }
 
-/// W: terms of writers do not go back.
+/// Checks invariant W: writer epochs never decrease.
 fn single_writer(id: &EntityId, journal: &[EventRecord]) -> Result<(), String> {
     let mut newest = Term::default();
     for record in journal {
         if record.epoch < newest {
             let (seq, epoch) = (record.seq, record.epoch);
             return Err(format!(
-                "W: event {seq} of {id} is of epoch {epoch}, after one of {newest}"
+                "W: event {seq} of {id} has epoch {epoch}, but follows an event with epoch \
+                 {newest}"
             ));
         }
         newest = record.epoch;
@@ -220,7 +223,7 @@ fn has_replica(inner: &Inner, id: NodeId, shard: ShardId) -> bool {
     cluster.is_some_and(|it| it.groups().group(shard).voters.contains(&it.me()))
 }
 
-/// The state, at whichever node runs the entity.
+/// Returns the state from the node that runs the entity.
 async fn state(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Held, String> {
     let end = Instant::now() + SERVES_WITHIN;
     let mut last = "no node is up".to_owned();
@@ -235,10 +238,10 @@ async fn state(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Held, String
         }
         sleep(LOOK).await;
     }
-    Err(format!("V: {} does not answer anywhere: {last}", subject.id()))
+    Err(format!("V: {} does not reply on any node: {last}", subject.id()))
 }
 
-/// Asks a node again and again.
+/// Retries a request on a node until it succeeds or times out.
 async fn until<T, F: Future<Output = Result<T, AskError>>>(
     inner: &Arc<Inner>,
     id: NodeId,
@@ -248,7 +251,7 @@ async fn until<T, F: Future<Output = Result<T, AskError>>>(
     let end = Instant::now() + SERVES_WITHIN;
     loop {
         let why = match inner.process(id) {
-            None => "it is not up".to_owned(),
+            None => "the node is not up".to_owned(),
             Some((_, node)) => match ask(node).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error.to_string(),

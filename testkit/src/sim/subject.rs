@@ -1,4 +1,4 @@
-//! What was asked of entities, and whether what they answered fits their journals.
+//! The commands sent to each entity, and the check of their replies against its journal.
 
 #[cfg(test)]
 mod tests;
@@ -18,13 +18,13 @@ use futures_util::future::BoxFuture;
 
 use super::history::{About, Asked, Book, Settled, Wrong, reply};
 
-/// All entities that were asked, by kind and key.
+/// All entities that received commands, by kind and key.
 #[derive(Default)]
 pub(super) struct Subjects {
     all: Mutex<BTreeMap<String, Known>>,
 }
 
-/// An entity as something to check, and by its type.
+/// An entity as a `Subject`, and as `Any` for downcasting to its type.
 type Known = (Arc<dyn Subject>, Arc<dyn Any + Send + Sync>);
 
 impl Subjects {
@@ -35,10 +35,10 @@ impl Subjects {
             let of = Arc::new(Of::<E> { id: id.clone(), commands: Mutex::default() });
             (of.clone(), of)
         });
-        // Two kinds of one name cannot be on one node.
+        // A node cannot have two entity types with the same kind name.
         of.1.clone().downcast().map_err(|_| AskError::UnknownCommand {
             kind: E::KIND.to_owned(),
-            command: "of two types of this kind".to_owned(),
+            command: "for two entity types with this kind name".to_owned(),
         })
     }
 
@@ -48,25 +48,26 @@ impl Subjects {
     }
 }
 
-/// An entity that was asked.
+/// An entity to check at the end of a run.
 pub(super) trait Subject: Send + Sync {
     fn id(&self) -> &EntityId;
 
-    /// The entity's journal, as a node has it once it has everything.
+    /// Returns the entity's journal from a node, once that node has caught up.
     fn journal<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Vec<EventRecord>, AskError>>;
 
-    /// The entity's last event and its state in memory, encoded: at whichever node runs it.
+    /// Returns the entity's revision and encoded in-memory state, from the node that runs it.
     fn state<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<(Seq, Bytes), AskError>>;
 
-    /// Whether what handlers saw can be known again from a journal whose last event this is. Where the first
-    /// events were deleted it can from the first one on that is a whole state.
+    /// Returns whether the states that handlers saw can be reconstructed from a journal that ends
+    /// at `last`. If the first events were deleted, that is possible from the first event that
+    /// holds a complete state.
     fn is_known(&self, journal: &[EventRecord], last: Seq) -> bool;
 
-    /// Checks what callers heard against the journal. How many commands were checked.
+    /// Checks the callers' results against the journal, and returns the number of commands checked.
     fn check(&self, node: &Node, journal: &[EventRecord], state: &[u8]) -> Result<u64, String>;
 }
 
-/// One entity of a kind, and what it was asked.
+/// One entity and the commands sent to it.
 pub(super) struct Of<E: EventSourced> {
     id: EntityId,
     commands: Mutex<Vec<Asked<E>>>,
@@ -81,7 +82,8 @@ impl<E: EventSourced> Of<E> {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A command is about to be sent: its number among those of this entity, and its request id.
+    /// Records a command before it is sent. Returns its number within this entity and its request
+    /// id.
     pub(super) fn begin<C: Command>(&self, began: u64, payload: Bytes) -> (u64, RequestId)
     where
         E: Handle<C>,
@@ -93,8 +95,8 @@ impl<E: EventSourced> Of<E> {
         };
         let mut commands = self.commands();
         let number = commands.len() as u64;
-        // Digits and a dash: always allowed.
-        let request = RequestId::new(&format!("sim-{number}")).expect("a request id");
+        // This format is always a valid request id.
+        let request = RequestId::new(&format!("sim-{number}")).expect("the request id is valid");
         commands.push(Asked {
             name: C::NAME,
             request: request.clone(),

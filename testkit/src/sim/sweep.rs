@@ -1,31 +1,32 @@
-//! Whether what callers were told fits an entity's journal: the order in which the journal has the
-//! events is the order in which the commands that wrote them took effect, so only those that wrote
-//! nothing have to be placed. Each is placed as early as it may be; if that is too late for one, no
-//! other order is better.
+//! A linearizability check of callers' results against an entity's journal.
+//!
+//! The journal fixes the order of the commands that wrote events, so only read-only commands need
+//! to be placed. Each is placed as early as possible; if that is too late for one of them, no other
+//! order would work either.
 
-/// A command, as its caller saw it.
+/// A command as its caller saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Told {
-    /// Of one clock with `ended`, no two instants equal.
+    /// Start time, from the same clock as `ended`. All times are distinct.
     pub(super) began: u64,
-    /// When its caller was answered, if it was.
+    /// When the caller received a reply, if it did.
     pub(super) ended: Option<u64>,
-    /// What it wrote: from after so many events of the journal to so many. `None` where it wrote none.
+    /// The half-open range of journal events that it wrote, or `None` if it wrote none.
     pub(super) written: Option<(usize, usize)>,
 }
 
-/// What does not fit, by the places of the commands.
+/// An inconsistency. Commands are identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Misfit {
-    /// `later` began when `earlier` had been answered, and is before it in the journal.
+    /// `later` started after `earlier` got its reply, but precedes it in the journal.
     Order { earlier: usize, later: usize },
-    /// The answer was right in no state that the entity had meanwhile: from the first number of events
-    /// to the second.
+    /// The reply matches none of the states after `from` to `to` events, which the entity had
+    /// during the call.
     Answer { command: usize, from: usize, to: usize },
 }
 
-/// Checks commands against a journal with so many events. `fits` says whether a command that wrote nothing
-/// is answered so after this many events.
+/// Checks commands against a journal of `events` events. `fits(command, n)` returns whether a
+/// read-only command's reply matches the state after `n` events.
 pub(super) fn sweep(
     commands: &[Told],
     events: usize,
@@ -34,7 +35,8 @@ pub(super) fn sweep(
     let mut by_end: Vec<usize> =
         (0..commands.len()).filter(|n| commands[*n].ended.is_some()).collect();
     by_end.sort_by_key(|n| commands[*n].ended);
-    // Where commands that were answered took effect, by when: never falling.
+    // Journal positions at which completed commands took effect, by completion time. They never
+    // decrease.
     let mut effects: Vec<(u64, usize, usize)> = Vec::new();
     for n in by_end {
         let Told { began, ended, written } = commands[n];
@@ -58,7 +60,7 @@ pub(super) fn sweep(
         };
         effects.push((ended, place, command));
     }
-    // Those that nobody heard of are only bound by what ended before they began.
+    // Commands without a reply are constrained only by those that ended before they started.
     for (n, command) in commands.iter().enumerate() {
         let (None, Some((begin, _))) = (command.ended, command.written) else { continue };
         let before = effects.partition_point(|(at, ..)| *at < command.began);
@@ -70,7 +72,8 @@ pub(super) fn sweep(
     Ok(())
 }
 
-/// How many events there can have been at most when a command ended: none of a command that began later.
+/// Returns the maximum number of events when a command ended, which excludes those of commands that
+/// started later.
 fn latest(commands: &[Told], ended: u64, events: usize) -> usize {
     let later = commands.iter().filter(|other| other.began > ended);
     later.filter_map(|other| other.written).map(|(begin, _)| begin).min().unwrap_or(events)
@@ -93,18 +96,18 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_placed_between_what_ended_and_what_began_later() {
+    fn read_is_placed_between_earlier_and_later_writes() {
         let commands = [wrote(1, 2, 1), wrote(3, 8, 2), read(4, 5), wrote(9, 10, 3)];
         let at = |seen: usize| sweep(&commands, 3, |_, place| place == seen);
         assert_eq!(at(1), Ok(()));
         assert_eq!(at(2), Ok(()));
         let misfit = Misfit::Answer { command: 2, from: 1, to: 2 };
         assert_eq!(at(0), Err(misfit.clone()), "the first write had ended");
-        assert_eq!(at(3), Err(misfit), "the third had not begun");
+        assert_eq!(at(3), Err(misfit), "the third write had not started");
     }
 
     #[test]
-    fn reads_do_not_go_back() {
+    fn reads_are_monotonic() {
         let commands = [wrote(1, 20, 1), read(2, 3), read(4, 5)];
         let seen = |places: [usize; 2]| sweep(&commands, 1, |n, place| places[n - 1] == place);
         assert_eq!(seen([0, 0]), Ok(()));
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_in_the_order_of_time() {
+    fn writes_respect_real_time_order() {
         let misfit = Err(Misfit::Order { earlier: 0, later: 1 });
         assert_eq!(sweep(&[wrote(1, 2, 2), wrote(3, 4, 1)], 2, |_, _| true), misfit);
         let unheard = Told { began: 3, ended: None, written: Some((0, 1)) };
@@ -122,9 +125,9 @@ mod tests {
         assert_eq!(sweep(&[wrote(1, 4, 2), unheard], 2, |_, _| true), Ok(()));
     }
 
-    /// A register whose writes are in the journal: the sweep and the search say the same of it.
+    /// For a register whose writes are in the journal, the sweep and the general checker agree.
     #[test]
-    fn it_agrees_with_the_search() {
+    fn agrees_with_general_checker() {
         let (mut good, mut bad) = (0, 0);
         for seed in 0..3_000 {
             let mut rng = Rng::new(seed);

@@ -1,14 +1,14 @@
-//! A new thread for each run. What a thread keeps, as the keys of its next `HashMap`, then comes of the seed, and
-//! not of the runs that it had before.
+//! A new thread for each run, so that thread-local state, such as the keys of the next `HashMap`,
+//! depends on the seed and not on earlier runs.
 
 use std::{panic::resume_unwind, thread};
 
-/// What `run` gives on a new thread. With the feature `entropy`, the random numbers of the operating system follow
-/// from `seed` there.
+/// Calls `run` on a new thread and returns its result. With the `entropy` feature, that thread's
+/// operating system randomness is derived from `seed`.
 #[cfg_attr(not(feature = "entropy"), expect(unused_variables))]
 pub(super) fn on_own_thread<T: Send>(seed: u64, run: impl FnOnce() -> T + Send) -> T {
     let seeded = || {
-        // Mixed, so that neighbouring seeds do not begin alike.
+        // Mix the seed so that consecutive seeds do not start alike.
         #[cfg(feature = "entropy")]
         duractor_testkit_entropy::seed_thread(crate::simulator::rng::mix(seed));
         run()

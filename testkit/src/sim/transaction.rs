@@ -1,4 +1,4 @@
-//! Commands on several entities of a simulated cluster, of which all are carried out or none is.
+//! Atomic transactions over several entities of a simulated cluster.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -14,22 +14,24 @@ use super::{
 };
 use crate::simulator::{machines::Site, rng::Rng};
 
-/// A transaction that is put together: [`World::transaction`].
+/// A transaction under construction, passed to the closure of [`World::transaction`].
 pub struct SimTransaction {
     world: World,
     node: Arc<Node>,
     transaction: Transaction,
-    /// Those of its entities.
+    /// The shards of its entities.
     shards: BTreeSet<ShardId>,
-    /// Whether all of them remember requests.
+    /// Whether all of its entities deduplicate requests.
     remember: bool,
 }
 
 impl SimTransaction {
-    /// Adds a command for an entity: one for each, 64 at most. The ticket finds its reply.
+    /// Adds a command for an entity, and returns the key for retrieving its reply. A transaction
+    /// can have one command per entity, and at most 64.
     ///
     /// # Panics
-    /// If the application has no such entity.
+    ///
+    /// Panics if the application has no such entity.
     pub fn ask<E: Handle<C>, C: Command>(&mut self, key: &str, command: C) -> Ticket<C> {
         self.world.entity::<E>(key).watch();
         match self.node.entity::<E>(key) {
@@ -44,13 +46,18 @@ impl SimTransaction {
 }
 
 impl World {
-    /// Carries out a [transaction](duractor::Transaction) as an application would: at any node that is up,
-    /// again and again with one request id until its outcome is known, for 20 s at most. Each try puts it
-    /// together anew. Where all of its entities are on one shard and one remembers no requests, there is no
-    /// other try once one may have been carried out.
+    /// Runs a [transaction](duractor::Transaction) as an application would: through any running
+    /// node, retrying with the same request id for up to 20 s until its outcome is known.
     ///
-    /// Its entities are checked in the end as if they were [watched](super::SimEntity::watch). What its
-    /// commands were answered is not: say by an [invariant](super::Sim::invariant) what must hold.
+    /// Each attempt calls `parts` to build the transaction again. If all of its entities are on one
+    /// shard and one of them has deduplication disabled, it is not retried once an attempt may have
+    /// taken effect.
+    ///
+    /// The final checks cover its entities as if they were [watched](super::SimEntity::watch), but
+    /// not the replies to its commands. Use an [invariant](super::Sim::invariant) to state what
+    /// must hold.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Persist};
@@ -83,19 +90,21 @@ impl World {
     /// ```
     ///
     /// # Errors
-    /// The last try's. Where an earlier one may have taken effect, [`TransactionError::effect`] of this one
-    /// does not tell. What cannot be a transaction at all is a violation as well.
+    ///
+    /// Returns the last attempt's error. Its [`TransactionError::effect`] does not reflect earlier
+    /// attempts that may have taken effect. An invalid transaction is also reported as a violation.
     pub async fn transaction<T>(
         &self,
         parts: impl Fn(&mut SimTransaction) -> T,
     ) -> Result<(Done, T), TransactionError> {
         let notes = &self.inner.notes;
-        // What invariants ask is not the test's.
+        // Transactions run by invariants do not count as the test's.
         let counts = !self.inner.is_ending();
         notes.count("transactions_asked", u64::from(counts));
         let (mut rng, number) = (notes.fork_rng(), notes.tick());
-        // Letters, digits and dashes: always allowed.
-        let id = RequestId::new(&format!("sim-transaction-{number}")).expect("a request id");
+        // This format is always a valid request id.
+        let id =
+            RequestId::new(&format!("sim-transaction-{number}")).expect("the request id is valid");
         let end = Instant::now() + PATIENCE;
         loop {
             match once(self, &id, &parts, &mut rng).await {
@@ -112,7 +121,7 @@ impl World {
     }
 }
 
-/// One try: whether another would have no effect where this one had one, and what came of it.
+/// Makes one attempt. Returns whether a retry would be deduplicated, and the result.
 async fn once<T>(
     world: &World,
     id: &RequestId,
@@ -127,21 +136,21 @@ async fn once<T>(
         SimTransaction { world: world.clone(), node, transaction, shards, remember: true };
     let tickets = parts(&mut wanted);
     let SimTransaction { transaction, shards, remember, .. } = wanted;
-    // On one shard nobody but the entities knows the request.
+    // On a single shard, only the entities themselves can deduplicate the request.
     let repeatable = remember || shards.len() > 1;
     let transaction = match repeatable {
         true => transaction.request_id(id.clone()),
-        // Under an id its errors would speak of earlier tries as well, of which none had an effect.
+        // With a request id, errors would also cover earlier attempts, none of which had an effect.
         false => transaction,
     };
     let ran = inner.call(&process, TRY + LATER, transaction.run()).await;
     if ran.is_none() && !process.is_dead() {
         let node = process.node;
-        inner.violated(format!("V: node {node} does not answer a transaction at all"));
+        inner.violated(format!("V: node {node} never responded to a transaction"));
     }
     let result = ran.unwrap_or_else(|| Err(unheard()));
     inner.say(31, || {
-        let came = result.as_ref().map_or_else(ToString::to_string, |_| "carried out".to_owned());
+        let came = result.as_ref().map_or_else(ToString::to_string, |_| "committed".to_owned());
         format!("{} at node {}: {came}", id.as_str(), process.node)
     });
     match &result {
@@ -154,7 +163,7 @@ async fn once<T>(
     (repeatable, result.map(|done| (done, tickets)))
 }
 
-/// Whether another try may come to something else, or find out.
+/// Returns whether a retry may succeed or resolve the outcome.
 fn may_pass(error: &TransactionError, repeatable: bool) -> bool {
     match error {
         TransactionError::Failed { error, .. } => error.may_pass(),

@@ -1,4 +1,4 @@
-//! A run: its nodes, and what a test does to them.
+//! A run's nodes and the test's controls over them.
 
 use std::{
     any::Any,
@@ -30,15 +30,15 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// What is violated where a task of the test panics.
+/// The violation reported if a task of the test panics.
 const PANICKED: &str = "a task of the test panicked";
-/// Between two looks at a condition.
+/// Polling interval for conditions.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// A cluster of simulated nodes, in the hands of a test. Cheap to clone.
+/// A test's handle to a cluster of simulated nodes. Cheap to clone.
 ///
-/// Nodes have numbers from 1. All of them are up, and every shard has a leader, when a test begins. Time
-/// is virtual: it passes only where something waits for it.
+/// Nodes are numbered from 1. When a test starts, all of them are up and every shard has a leader.
+/// Time is virtual: it advances only while something is waiting for it.
 #[derive(Clone)]
 pub struct World {
     pub(super) inner: Arc<Inner>,
@@ -47,39 +47,39 @@ pub struct World {
 pub(super) struct Inner {
     pub(super) setup: Setup,
     pub(super) seed: u64,
-    /// Which faults of the nemesis strike; all unless set.
+    /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
     struck: Mutex<Vec<Struck>>,
     pub(super) notes: Notes,
     pub(super) subjects: Subjects,
-    /// What the application and the test have in common, by its name.
+    /// Values shared between the application and the test, by name.
     shared: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
     machines: Machines,
     tasks: Mutex<JoinSet<()>>,
     broken: Mutex<Broken>,
     ending: AtomicBool,
-    /// Wakes those who wait for that.
+    /// Notified when `ending` is set.
     ends: Notify,
-    /// A violation was found.
+    /// Notified when a violation is found.
     pub(super) over: Notify,
 }
 
-/// What the test itself has broken: it stays so whatever the nemesis does, which mends its own faults.
+/// Faults that the test injected itself. They persist when the nemesis heals its own faults.
 #[derive(Default)]
 pub(super) struct Broken {
     down: BTreeSet<NodeId>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Whose disks are full.
+    /// Nodes whose disks are full.
     pub(super) full: BTreeSet<NodeId>,
-    /// Whose logs the nemesis has fail now.
+    /// Nodes whose log the nemesis is currently failing.
     pub(super) failing: BTreeSet<NodeId>,
-    /// How many faults of the nemesis cut a line, since everything was healed last.
+    /// Number of nemesis faults that cut each link since the last `heal`.
     struck: BTreeMap<(NodeId, NodeId), u32>,
     healed: u32,
 }
 
 impl Inner {
-    /// Its machines are as others were left, or empty.
+    /// Creates a run whose machines start from `left`, or with empty disks.
     pub(super) fn new(
         setup: Setup,
         left: Option<&Left>,
@@ -115,9 +115,9 @@ impl Inner {
         self.ends.notify_waiters();
     }
 
-    /// Until the test is at its end.
+    /// Waits until the test is ending.
     pub(super) async fn until_end(&self) {
-        // Made before the look: it hears of an end that comes after it.
+        // Register before checking, so that a later end is not missed.
         let ends = self.ends.notified();
         if !self.is_ending() {
             ends.await;
@@ -140,7 +140,7 @@ impl Inner {
         self.struck.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many nodes cannot be asked.
+    /// Returns the number of unavailable nodes.
     pub(super) fn down(&self) -> usize {
         let failing = self.broken().failing.clone();
         let fails = |id: NodeId| failing.contains(&id) || self.process(id).is_none();
@@ -151,7 +151,7 @@ impl Inner {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The nemesis cuts lines for a while.
+    /// Cuts links for a while on behalf of the nemesis.
     pub(super) fn cut_for(self: &Arc<Self>, lines: Vec<(NodeId, NodeId)>, time: Duration) {
         for (from, to) in &lines {
             self.machines.net.cut(*from, *to);
@@ -174,7 +174,8 @@ impl Inner {
         });
     }
 
-    /// A node that the nemesis took down starts again, unless the test wants it down. In the end all do.
+    /// Restarts a node that the nemesis stopped, unless the test stopped it too. At the end of the
+    /// run it restarts regardless.
     pub(super) fn back_after(self: &Arc<Self>, id: NodeId, time: Duration) {
         let inner = self.clone();
         tokio::spawn(async move {
@@ -189,7 +190,7 @@ impl Inner {
         std::mem::take(&mut *self.tasks())
     }
 
-    /// Any node that is up.
+    /// Picks a random node and returns it if it is up.
     pub(super) fn any(&self, rng: &mut Rng) -> Option<(Arc<Process>, Arc<Node>)> {
         let nodes: Vec<_> = self.machines.nodes.keys().copied().collect();
         rng.pick(&nodes).and_then(|id| self.process(*id))
@@ -214,9 +215,9 @@ impl Site for Inner {
         self.notes.count("starts_failed", 1);
     }
 
-    /// Where its disk is at fault, the process is started again, as often as need be.
+    /// Restarts the process if a disk fault explains the failure, as often as necessary.
     fn unfit(self: &Arc<Self>, process: &Process, what: String) {
-        // What is left of one that has ended fails at its disk, and is not to end its successor.
+        // An ended process's leftover tasks get disk errors, which must not stop its successor.
         if process.is_dead() {
             return;
         }
@@ -229,7 +230,7 @@ impl Site for Inner {
         self.back_after(process.node, LOOK);
     }
 
-    /// Who starts a node again makes room on its disk first.
+    /// Frees the disk space of stopped nodes, as an operator would before restarting them.
     fn stopped(&self, _: Boot) {
         let ended = self.machines.nodes.values().filter(|place| !place.is_up());
         ended.for_each(|place| self.make_room(place.id));
@@ -243,11 +244,11 @@ impl Site for Inner {
             ("cluster.shards", self.setup.shards.to_string()),
             ("net.listen", SimNetwork::address(id)),
             ("discovery.seeds", self.machines.addresses().join(",")),
-            // Twice as long as by default: what an idle cluster does is most of what a run costs.
+            // Twice the defaults, because idle cluster activity dominates the cost of a run.
             ("timing.heartbeat_ms", "100".into()),
             ("timing.election_min_ms", "300".into()),
             ("timing.election_max_ms", "600".into()),
-            // Small, so that full ones are compacted within a run too.
+            // Small segments fill up and are compacted within a run.
             ("log.segment_bytes", (64 << 10).to_string()),
             ("timing.settle_ms", "300".into()),
             ("timing.join_timeout_ms", "5000".into()),
@@ -263,67 +264,71 @@ impl Site for Inner {
 }
 
 impl World {
-    // ----- what there is
+    // ----- accessors
 
-    /// The seed of this run.
+    /// Returns the seed of this run.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.inner.seed
     }
 
-    /// How many nodes there are, up or not.
+    /// Returns the number of nodes, including those that are down.
     #[must_use]
     pub fn nodes(&self) -> u32 {
         self.inner.setup.nodes
     }
 
-    /// How much virtual time has passed.
+    /// Returns the virtual time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.inner.notes.elapsed()
     }
 
-    /// What handlers see for the time, where no clock is wrong.
+    /// Returns the wall-clock time that handlers see on a node without clock skew.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.sim(1).time()
     }
 
-    /// Random numbers that follow from the seed, others at each call. The only ones that a test may use.
+    /// Returns a new random generator derived from the seed. A test must not use any other source
+    /// of randomness.
     #[must_use]
     pub fn rng(&self) -> Rng {
         self.inner.notes.fork_rng()
     }
 
-    /// A node's entities, singletons, locks and so on; `None` while it is not up. What is asked of it
-    /// directly is not among what is checked in the end: see [`entity`](Self::entity).
+    /// Returns a node, with its entities, singletons, locks and so on, or `None` while it is down.
+    ///
+    /// The final checks do not cover commands sent to it directly; use [`entity`](Self::entity) for
+    /// that.
     ///
     /// # Panics
-    /// If there is no node with this number, as all that take one.
+    ///
+    /// Panics if there is no node with this number, like every method that takes a node number.
     #[must_use]
     pub fn node(&self, node: u32) -> Option<Arc<Node>> {
         Some(self.inner.process(self.id(node))?.1)
     }
 
-    /// A node's place in the cluster; `None` while it is not up.
+    /// Returns a node's cluster handle, or `None` while it is down.
     #[must_use]
     pub fn cluster(&self, node: u32) -> Option<Cluster> {
         self.inner.process(self.id(node))?.0.up().cluster
     }
 
-    /// Whether a node's entities can be asked.
+    /// Returns whether a node can accept commands.
     #[must_use]
     pub fn is_up(&self, node: u32) -> bool {
         self.node(node).is_some()
     }
 
-    /// A node's disk, for faults that are not named here.
+    /// Returns a node's disk, for injecting faults that have no method here.
     #[must_use]
     pub fn disk(&self, node: u32) -> Arc<SimDisk> {
         self.sim(node).disk().clone()
     }
 
-    /// Whether the test is at its end: loops of clients end then.
+    /// Returns whether the test is ending. Client loops should stop then.
     #[must_use]
     pub fn is_ending(&self) -> bool {
         self.inner.is_ending()
@@ -334,15 +339,21 @@ impl World {
     }
 
     fn id(&self, node: u32) -> NodeId {
-        assert!((1..=self.nodes()).contains(&node), "there is no node {node} of {}", self.nodes());
+        assert!(
+            (1..=self.nodes()).contains(&node),
+            "there is no node {node}; the cluster has {} nodes",
+            self.nodes()
+        );
         NodeId(node)
     }
 
-    // ----- what a test does
+    // ----- test actions
 
-    /// Has so many clients do something at once, each again and again until the test ends, with a drawn
-    /// pause of up to 50 ms in between. They get their number, from 0, and begin once the script waits for
-    /// something, as for time to [`advance`](Self::advance).
+    /// Spawns `count` concurrent clients. Each calls `client` repeatedly until the test ends, with
+    /// a random pause of up to 50 ms between calls.
+    ///
+    /// Each client receives its number, starting from 0. Clients start once the script waits for
+    /// something, such as [`advance`](Self::advance).
     pub fn clients<F: Future<Output = ()> + Send + 'static>(
         &self,
         count: usize,
@@ -363,43 +374,45 @@ impl World {
         }
     }
 
-    /// Has something done beside the test. It must come to an end within a minute (of virtual time) after
-    /// the test does.
+    /// Spawns a background task. It must finish within one minute of virtual time after the script
+    /// returns.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let inner = self.inner.clone();
         self.inner.tasks().spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-                // Its text and place are noted where panics are.
+                // The panic hook records the message and location.
                 inner.violated(PANICKED.to_owned());
             }
         });
     }
 
-    /// Lets time pass.
+    /// Waits for `time` of virtual time while the cluster runs.
     pub async fn advance(&self, time: Duration) {
         sleep(time).await;
     }
 
-    /// All wall clocks go on by so much at once, as by hours or days that nobody has to simulate: reminders
-    /// and schedules that are due by then come within some seconds, and what entities remember of requests is
-    /// as much older. Timers, leases and timeouts do not notice.
+    /// Moves all wall clocks forward at once, to skip hours or days without simulating them.
+    ///
+    /// Reminders and schedules that become due fire within a few seconds, and entries in the
+    /// entities' deduplication windows age by the same amount. Timers, leases and timeouts are not
+    /// affected.
     pub fn pass(&self, time: Duration) {
-        self.inner.say(61, || format!("{time:?} pass by all clocks"));
+        self.inner.say(61, || format!("all wall clocks advance by {time:?}"));
         (1..=self.nodes()).for_each(|node| self.sim(node).pass(time));
     }
 
-    /// Waits until something is so. Where it is not within this time, that is a violation.
+    /// Waits until a condition is true. Reports a violation if that takes longer than `within`.
     pub async fn until(&self, what: &str, within: Duration, mut is: impl AsyncFnMut() -> bool) {
         let end = Instant::now() + within;
         while !is().await {
             if Instant::now() > end {
-                return self.fail(format!("it is never so that {what}, not in {within:?}"));
+                return self.fail(format!("timed out after {within:?} waiting until {what}"));
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Ends the run: something is that must not be. A panic does the same.
+    /// Ends the run with a violation. A panic has the same effect.
     pub fn fail(&self, what: impl Into<String>) {
         self.inner.violated(what.into());
     }
@@ -412,14 +425,14 @@ impl World {
         self.inner.say(mark, || line);
     }
 
-    // ----- what goes wrong
+    // ----- fault injection
 
-    /// A node loses power: what was not synced may be gone.
+    /// Cuts a node's power. Unsynced data may be lost.
     pub fn crash(&self, node: u32) {
         self.stop(node, Stop::Crashed, "crash");
     }
 
-    /// A node's process is killed: what it wrote is there.
+    /// Kills a node's process. Data that it wrote survives.
     pub fn kill(&self, node: u32) {
         self.stop(node, Stop::Killed, "kill");
     }
@@ -430,23 +443,23 @@ impl World {
         self.inner.stop(self.id(node), how);
     }
 
-    /// A node is shut down in good order.
+    /// Shuts a node down gracefully.
     pub async fn shut_down(&self, node: u32) {
         self.inner.notes.fault("shut_down");
         self.inner.broken().down.insert(self.id(node));
         self.inner.shut_down(self.id(node)).await;
     }
 
-    /// Starts a node that is not up.
+    /// Starts a node that is down.
     pub fn restart(&self, node: u32) {
         self.inner.broken().down.remove(&self.id(node));
         self.inner.start(self.id(node), false);
     }
 
-    /// Nothing gets from a side to the other any more, in either direction, until [`heal`](Self::heal).
+    /// Blocks traffic between two sets of nodes in both directions, until [`heal`](Self::heal).
     pub fn partition(&self, one: &[u32], other: &[u32]) {
         self.inner.notes.fault("partition");
-        self.inner.say(53, || format!("{one:?} and {other:?} are cut off from each other"));
+        self.inner.say(53, || format!("{one:?} and {other:?} are partitioned"));
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.cut_line(a, b);
             self.cut_line(b, a);
@@ -459,35 +472,35 @@ impl World {
         self.inner.machines.net.cut(from, to);
     }
 
-    /// Nothing gets from a node to another any more, in this direction, until [`heal`](Self::heal).
+    /// Blocks traffic from one node to another in one direction, until [`heal`](Self::heal).
     pub fn cut(&self, from: u32, to: u32) {
         self.inner.notes.fault("cut");
         self.inner.say(53, || format!("cut from node {from} to {to}"));
         self.cut_line(from, to);
     }
 
-    /// Frames from a node to another take so long from now on.
+    /// Delays all further frames from one node to another by `delay`.
     pub fn slow_link(&self, from: u32, to: u32, delay: Duration) {
         self.inner.notes.fault("slow_link");
-        self.inner.say(57, || format!("from node {from} to {to} it takes {delay:?}"));
+        self.inner.say(57, || format!("the link from node {from} to {to} is delayed by {delay:?}"));
         self.inner.machines.net.slow(self.id(from), self.id(to), delay, 0);
     }
 
-    /// No other node reaches a node or hears of it for a while, as where its machine stands still. It goes on
-    /// by itself, and so do its calls of an [`Endpoint`](super::Endpoint).
+    /// Stops all traffic between a node and the others for a while, as if its machine were paused.
+    /// The node's own tasks keep running, including its calls to an [`Endpoint`](super::Endpoint).
     pub fn freeze(&self, node: u32, time: Duration) {
         self.inner.notes.fault("freeze");
         self.inner.freeze(self.id(node), time.as_millis() as u64);
     }
 
-    /// Sets how far a node's clock is ahead of the others, in milliseconds; below 0 it is behind.
+    /// Sets how far a node's clock is ahead, in milliseconds. A negative value sets it behind.
     pub fn skew_clock(&self, node: u32, ms: i64) {
         self.inner.notes.fault("skew");
         self.inner.say(58, || format!("node {node}'s clock is {ms} ms ahead"));
         self.sim(node).set_skew_ms(ms);
     }
 
-    /// A node's disk is full from now on, until [`heal`](Self::heal).
+    /// Makes a node's disk full until [`heal`](Self::heal).
     pub fn fill_disk(&self, node: u32) {
         self.inner.notes.fault("disk_full");
         self.inner.say(59, || format!("node {node}'s disk is full"));
@@ -496,15 +509,17 @@ impl World {
         disk.set_capacity(Some(disk.used_bytes()));
     }
 
-    /// A node's disk does not answer for a while, or until [`heal`](Self::heal).
+    /// Stalls a node's disk for `time`, or until [`heal`](Self::heal).
     pub fn stall_disk(&self, node: u32, time: Duration) {
         self.inner.notes.fault("disk_slow");
-        self.inner.say(60, || format!("node {node}'s disk stands still for {time:?}"));
+        self.inner.say(60, || format!("node {node}'s disk stalls for {time:?}"));
         self.sim(node).stall(time);
     }
 
-    /// A node loses power and its disk; it comes back with an empty one. Where others are without theirs as
-    /// well, or not up to date, what was acknowledged may be gone: that is not the cluster's fault.
+    /// Crashes a node and restarts it with an empty disk.
+    ///
+    /// If other nodes have also lost their disks or are not up to date, acknowledged data may be
+    /// lost through no fault of the cluster.
     pub fn replace_disk(&self, node: u32) {
         self.crash(node);
         self.inner.notes.fault("disk_replaced");
@@ -513,8 +528,7 @@ impl World {
         self.restart(node);
     }
 
-    /// The network and the disks are as they were in the beginning, no clock is wrong, nobody is frozen. Nodes that
-    /// are down stay down.
+    /// Clears all network and disk faults, clock skews and freezes. Nodes that are down stay down.
     pub fn heal(&self) {
         let mut broken = self.inner.broken();
         let (down, healed) = (std::mem::take(&mut broken.down), broken.healed + 1);
@@ -524,7 +538,7 @@ impl World {
         self.inner.machines.net.restore(&self.inner.setup.net);
     }
 
-    /// How often each fault struck so far.
+    /// Returns how often each kind of fault has been injected so far.
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
         self.inner.notes.write_up().faults
@@ -536,27 +550,32 @@ pub(super) type App = Arc<dyn Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sy
 pub(super) type Invariant =
     Arc<dyn Fn(World) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// How long a test may take, unless it says: a hundred times what tests take. A cluster that idles for so long is
-/// simulated in some minutes at most, also where nothing is optimised: whoever waits learns the seed.
+/// Default virtual time limit of a test, about 100 times what tests need. Simulating an idle
+/// cluster for this long takes at most a few minutes even in an unoptimized build, so a stuck test
+/// still reports its seed.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
-/// What is checked at the end of each run, beside what a test itself looks at.
+/// A built-in check that runs at the end of each run, in addition to the test's own assertions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// A and L: what was acknowledged is in the entity's journal, once; all answers fit one order of the
-    /// commands that fits when they were asked and answered. The model is the entity's own `handle` and
-    /// `apply`: a command that wrote must be in the journal as its handler decides on the state before it,
-    /// and the answer to one that wrote nothing must be the handler's on the state that it saw, which the
-    /// entity must have had meanwhile. Switch it off for entities whose answers depend on anything but state,
-    /// command and context. Entities whose first events were deleted are left out; of those with durable
-    /// state, what came before the first one that is left.
+    /// A and L: every acknowledged command is in the entity's journal exactly once, and all replies
+    /// are consistent with one order of the commands that respects real time.
+    ///
+    /// The model is the entity's own `handle` and `apply`. A command that wrote events must be
+    /// stored as its handler decides on the preceding state. A command that wrote nothing must have
+    /// got the handler's reply for the state that it saw, and the entity must have had that state
+    /// during the call.
+    ///
+    /// Disable this check for entities whose replies depend on anything other than the state,
+    /// command and context. Entities whose first events were deleted are skipped. For entities with
+    /// durable state, only commands before the oldest retained state are skipped.
     Linearizable,
     /// C: all replicas of a shard have the same events.
     Replicas,
-    /// W: an entity's events were written by one writer after the other: terms do not go back.
+    /// W: an entity's events were written by one writer at a time, so their epochs never decrease.
     SingleWriter,
-    /// The ledger of commands balances on a node that shuts down: each command that was accepted was
-    /// answered, refused, or its caller was gone.
+    /// The command counters balance when a node shuts down: every accepted command got a reply, was
+    /// rejected, or had no caller waiting any more.
     Ledger,
 }
 
@@ -568,10 +587,10 @@ pub(super) struct Setup {
     pub(super) net: NetConfig,
     pub(super) config: Vec<(&'static str, String)>,
     pub(super) invariants: Vec<(String, Invariant)>,
-    /// What must hold all the time.
+    /// Invariants that must hold throughout the run.
     pub(super) always: Vec<(String, Invariant)>,
     pub(super) without: BTreeSet<Check>,
-    /// How long the test itself may take, and each invariant.
+    /// Virtual time limit of the script, and of each invariant.
     pub(super) ends_within: Duration,
 }
 

@@ -1,4 +1,5 @@
-//! All seams of one node, simulated: disk, clock, entropy and offload, from one seed.
+//! The simulated environment of one node: disk, clock, entropy and blocking work, all derived from
+//! one seed.
 
 use std::{
     io,
@@ -29,11 +30,11 @@ use crate::simulator::{
     watchdog::alive,
 };
 
-/// What the simulated clock shows first: 14 November 2023, 22:13:20 UTC.
+/// The initial time of the simulated clock: 14 November 2023, 22:13:20 UTC.
 pub const SIM_START: Timestamp = Timestamp(1_700_000_000_000);
 
-/// The simulated seams of one node, which outlive its process: make one per node, and take an
-/// [`Env`] from it for each start of the node.
+/// The simulated environment of one node, which outlives the node's process. Create one per node,
+/// and get a new [`Env`] from it each time the node starts.
 pub struct SimEnv {
     seed: u64,
     disk: Arc<SimDisk>,
@@ -43,25 +44,25 @@ pub struct SimEnv {
 }
 
 impl SimEnv {
-    /// Seams with a disk that has no faults but what a crash does. Use it within one runtime with
-    /// a paused clock, as [`run_sim`] makes it.
+    /// Creates an environment whose disk has no faults other than the effects of a crash. Use it
+    /// within a single runtime with a paused clock, such as the one that [`run_sim`] creates.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self::with_faults(seed, DiskFaults::default())
     }
 
-    /// Seams with a disk that behaves so.
+    /// Creates an environment whose disk has the given faults.
     #[must_use]
     pub fn with_faults(seed: u64, faults: DiskFaults) -> Self {
         Self::made(seed, SimClock::after(Duration::ZERO), |seed| SimDisk::new(seed, faults))
     }
 
-    /// The seams of a node that was in use for so long and left this disk, which is copied.
+    /// Creates the environment of a node that has already run for `time`, with a copy of `disk`.
     pub(crate) fn used(seed: u64, disk: &SimDisk, time: Duration) -> Self {
         Self::made(seed, SimClock::after(time), |seed| disk.fork(seed))
     }
 
-    /// The same node with an empty disk: its clock goes on.
+    /// Returns the same node's environment with an empty disk. The clock keeps running.
     pub(crate) fn emptied(&self, seed: u64) -> Self {
         Self::made(seed, self.clock.clone(), |seed| self.disk.emptied(seed))
     }
@@ -73,8 +74,8 @@ impl SimEnv {
         Self { seed, disk, clock, entropy, offload: Arc::default() }
     }
 
-    /// The seams for the process that runs now. After a crash take new ones: through the old ones
-    /// the disk cannot be reached any more.
+    /// Returns the [`Env`] for the current process. Call this again after a crash, because an older
+    /// `Env` can no longer access the disk.
     #[must_use]
     pub fn env(&self) -> Env {
         Env {
@@ -85,62 +86,65 @@ impl SimEnv {
         }
     }
 
-    /// The seed that everything follows from.
+    /// Returns the seed from which the environment is derived.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// The node's disk.
+    /// Returns the node's disk.
     #[must_use]
     pub fn disk(&self) -> &Arc<SimDisk> {
         &self.disk
     }
 
-    /// Sets how far the node's clock is ahead of the others, in milliseconds; below 0 it is behind.
+    /// Sets the node's clock skew in milliseconds. A negative value puts the clock behind.
     pub fn set_skew_ms(&self, skew_ms: i64) {
         self.clock.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
-    /// What the node's clock shows where it is not wrong.
+    /// Returns the node's wall-clock time without skew.
     #[must_use]
     pub fn time(&self) -> Timestamp {
         self.clock.time()
     }
 
-    /// So much time passes at once by the node's clock, and by nothing else: timers do not notice.
+    /// Advances the node's wall clock instantly. Timers are not affected.
     pub fn pass(&self, time: Duration) {
         self.clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Holds the node's workers up for so long from now, as a disk does that is slow to sync: what
-    /// is handed to them waits.
+    /// Pauses the node's workers for `time`, simulating a disk that is slow to sync. Work submitted
+    /// to them waits.
     pub fn stall(&self, time: Duration) {
         self.offload.stall.set(Some(Instant::now() + time));
     }
 
-    /// Ends that before its time.
+    /// Ends a stall early.
     pub fn end_stall(&self) {
         self.offload.stall.set(None);
         self.offload.stall.ended.notify_waiters();
     }
 
-    /// Loses power: workers are aborted before their next step, and the disk keeps what it draws.
+    /// Simulates a power failure. Workers are aborted before their next step, and the disk keeps a
+    /// random part of its unsynced data.
     pub fn crash(&self) {
         self.offload.abort();
         self.disk.crash();
     }
 
-    /// Ends the process alone, as SIGKILL does: workers are aborted before their next step, and
-    /// the disk keeps everything.
+    /// Kills only the process, like SIGKILL. Workers are aborted before their next step, and the
+    /// disk keeps all data.
     pub fn kill(&self) {
         self.offload.abort();
         self.disk.kill();
     }
 }
 
-/// Runs a test on simulated seams, on one thread and with tokio's clock paused: it jumps to the
-/// next timer when nothing else is left to do. A panic is reported with the seed.
+/// Runs a test in a simulated environment, on one thread and with Tokio's clock paused. The clock
+/// jumps to the next timer whenever the runtime is idle. If the test panics, the seed is printed.
+///
+/// # Examples
 ///
 /// ```
 /// use duractor_testkit::run_sim;
@@ -155,22 +159,24 @@ impl SimEnv {
 /// ```
 ///
 /// # Panics
-/// If the test does, or if the operating system gives no runtime.
+///
+/// Panics if the test panics or the runtime cannot be created.
 pub fn run_sim<T>(seed: u64, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
     run_sim_with(seed, DiskFaults::default(), test)
 }
 
-/// As [`run_sim`], on a disk that behaves so.
+/// Like [`run_sim`], on a disk with the given faults.
 ///
 /// # Panics
-/// As [`run_sim`] does.
+///
+/// Panics in the same cases as [`run_sim`].
 pub fn run_sim_with<T>(seed: u64, faults: DiskFaults, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
     let _told = TellSeed(seed);
-    let runtime = paused_runtime().expect("a runtime for the simulation");
+    let runtime = paused_runtime().expect("failed to create the simulation runtime");
     runtime.block_on(async { test(SimEnv::with_faults(seed, faults)).await })
 }
 
-/// One thread, and a clock that jumps to the next timer when nothing else is left to do.
+/// Creates a single-threaded runtime whose clock jumps to the next timer when it is idle.
 pub(crate) fn paused_runtime() -> io::Result<runtime::Runtime> {
     let mut builder = runtime::Builder::new_current_thread();
     builder.on_thread_park(alive).enable_time().start_paused(true).build()
@@ -181,33 +187,33 @@ struct TellSeed(u64);
 impl Drop for TellSeed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("failed with seed {}: the same run follows from run_sim({0}, ..)", self.0);
+            eprintln!("failed with seed {}: reproduce with run_sim({0}, ..)", self.0);
         }
     }
 }
 
-/// Follows tokio's clock from [`SIM_START`].
+/// A wall clock that starts at [`SIM_START`] and follows Tokio's clock.
 #[derive(Default)]
 struct SimClock {
-    /// Tokio's time when this clock began.
+    /// Tokio's time when this clock started.
     base: OnceLock<Instant>,
-    /// What it showed then, in milliseconds from its start, and by how much it was set forward since.
+    /// The initial offset from `SIM_START` plus all later jumps, in milliseconds.
     passed_ms: AtomicU64,
     skew_ms: AtomicI64,
 }
 
 impl SimClock {
-    /// One that has been going on for so long.
+    /// Creates a clock that has already run for `time`.
     fn after(time: Duration) -> Arc<Self> {
         let clock = Self { passed_ms: AtomicU64::new(time.as_millis() as u64), ..Self::default() };
-        // Time counts from here where there is a runtime already.
+        // Start the clock now if a runtime already exists.
         clock.time();
         Arc::new(clock)
     }
 
-    /// What it shows where it is not wrong.
+    /// Returns the time without skew.
     fn time(&self) -> Timestamp {
-        // Without a runtime tokio would tell the real time.
+        // Outside a runtime, Tokio would return the real time.
         let passed = runtime::Handle::try_current().map_or(0, |_| {
             let now = Instant::now();
             now.saturating_duration_since(*self.base.get_or_init(|| now)).as_millis() as u64
@@ -233,18 +239,18 @@ impl Entropy for SimEntropy {
     }
 }
 
-/// Runs jobs at once, and workers as tasks of the runtime.
+/// Runs jobs inline, and workers as tasks on the runtime.
 #[derive(Default)]
 struct Inline {
     workers: Mutex<Vec<AbortHandle>>,
     stall: Arc<Stall>,
 }
 
-/// What holds workers up.
+/// A pause of the workers.
 #[derive(Default)]
 struct Stall {
     until: Mutex<Option<Instant>>,
-    /// It ended before its time.
+    /// Notified when the stall is ended early.
     ended: Notify,
 }
 
@@ -253,13 +259,13 @@ impl Stall {
         *self.until.lock().unwrap_or_else(PoisonError::into_inner) = until;
     }
 
-    /// Until when, if it is not over.
+    /// Returns the end of the stall, if one is active.
     fn until(&self) -> Option<Instant> {
         let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
         until.filter(|until| *until > Instant::now())
     }
 
-    /// Then, or when it ends before its time.
+    /// Waits until `until`, or until the stall is ended early.
     async fn over(self: Arc<Self>, until: Instant) {
         let _ = timeout_at(until, self.ended.notified()).await;
     }
@@ -288,7 +294,7 @@ impl Offload for Inline {
     }
 }
 
-/// A worker that goes on only while nothing holds it up.
+/// A worker that is only polled while no stall is active.
 struct Worker {
     work: BoxFuture<'static, ()>,
     stall: Arc<Stall>,
@@ -323,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_follows_tokios_and_its_skew() {
+    fn clock_follows_tokio_time_and_skew() {
         run_sim(1, async |sim| {
             assert_eq!(clock(&sim), 0);
             tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -335,11 +341,11 @@ mod tests {
             sim.pass(Duration::from_secs(60));
             assert_eq!((clock(&sim), sim.time().0 - SIM_START.0), (60_500, 61_500));
         });
-        assert_eq!(clock(&SimEnv::new(1)), 0, "no runtime, no time");
+        assert_eq!(clock(&SimEnv::new(1)), 0, "time should not advance without a runtime");
     }
 
     #[test]
-    fn entropy_follows_from_the_seed() {
+    fn seed_determines_entropy() {
         let draw = |seed| {
             let env = SimEnv::new(seed).env();
             [env.entropy.next_u64(), env.entropy.next_u64()]
@@ -350,14 +356,14 @@ mod tests {
     }
 
     #[test]
-    fn jobs_run_at_once() {
+    fn jobs_run_inline() {
         run_sim(1, async |sim| {
             let job = sim.env().offload(|| 7);
             assert_eq!(job.await, Some(7));
         });
     }
 
-    /// A worker that appends to a file for ever.
+    /// Starts a worker that appends to a file forever.
     fn start_worker(sim: &SimEnv) -> std::io::Result<()> {
         let env = sim.env();
         let file = env.disk.create(Path::new("/log"))?;
@@ -415,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_a_seed_are_equal() {
+    fn runs_with_same_seed_are_identical() {
         let run = |seed| {
             run_sim(seed, async |sim| {
                 start_worker(&sim).map_err(|error| error.kind())?;

@@ -1,5 +1,5 @@
-//! What goes wrong with nodes, be they journals alone, as here, or whole ones, as in
-//! [`nodes`](crate::nodes). When it does is for others to say.
+//! Fault injection for both journal-only nodes and the complete nodes of [`nodes`](crate::scenarios::cluster).
+//! The callers decide when to inject each fault.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -15,44 +15,45 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// Where each node has its log.
+/// The log directory of each node.
 pub(crate) const LOG: &str = "/data/log";
 
-/// How much there is.
+/// The dimensions of a cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Size {
-    /// Numbered from 1.
+    /// Number of nodes. Their ids start at 1.
     pub(crate) nodes: u32,
     pub(crate) shards: u16,
-    /// How long a group may be without a leader until somebody wants to be it.
+    /// Maximum election timeout.
     pub(crate) election_ms: u64,
 }
 
-/// Nodes that things go wrong with.
+/// A cluster into which faults can be injected.
 pub(crate) trait Nodes: Send + Sync + 'static {
     fn size(&self) -> Size;
 
     fn net(&self) -> &SimNetwork;
 
-    /// The seams of a node, with the disk that it has now.
+    /// Returns a node's simulated environment, with its current disk.
     fn sim(&self, id: NodeId) -> Arc<SimEnv>;
 
-    /// Whether there is a process on a node.
+    /// Returns whether a node's process is running.
     fn is_up(&self, id: NodeId) -> bool;
 
-    /// A node that takes itself for the shard's leader.
+    /// Returns a node that believes that it leads the shard.
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
 
-    /// Whether nothing is to go wrong any more.
+    /// Returns whether fault injection has ended.
     fn is_ending(&self) -> bool;
 
-    /// Notes what is done: the mark always, the text when asked for.
+    /// Records a step. The mark always goes into the trace hash; the text is printed only when
+    /// tracing.
     fn say(&self, mark: u64, text: impl FnOnce() -> String);
 
-    /// Starts a process on a node where there is none.
+    /// Starts a node's process unless it is running.
     fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()>;
 
-    /// Ends a node's process, if there is one. Called from anywhere.
+    /// Stops a node's process if it is running. May be called from any context.
     fn stop(&self, id: NodeId, how: Stop);
 }
 
@@ -74,13 +75,14 @@ pub(crate) fn two<N: Nodes>(world: &Arc<N>, rng: &mut Rng) -> (NodeId, NodeId) {
     (NodeId(1 + one as u32), NodeId(1 + ((one + step) % nodes) as u32))
 }
 
-/// Whoever takes itself for the leader of some shard, or any.
+/// Returns the presumed leader of a random shard, or else a random node.
 pub(crate) fn leader<N: Nodes>(world: &Arc<N>, rng: &mut Rng) -> NodeId {
     let shard = ShardId(rng.below(u64::from(world.size().shards)) as u16);
     world.leader(shard).unwrap_or_else(|| any(world, rng))
 }
 
-/// How long a node is away: as often some milliseconds as some hundred.
+/// Returns a random downtime, log-distributed so that a few milliseconds are as likely as a few
+/// hundred.
 pub(crate) fn away_ms(rng: &mut Rng) -> u64 {
     let most = 1 << rng.below(11);
     1 + rng.below(most)
@@ -88,7 +90,7 @@ pub(crate) fn away_ms(rng: &mut Rng) -> u64 {
 
 // ----- processes
 
-/// A node's process ends, and the next one begins so much later.
+/// Stops a node's process and restarts it after `away_ms`.
 pub(crate) fn down<N: Nodes>(world: &Arc<N>, node: NodeId, how: Stop, away_ms: u64) {
     if world.is_up(node) {
         world.stop(node, how);
@@ -100,7 +102,7 @@ pub(crate) fn down<N: Nodes>(world: &Arc<N>, node: NodeId, how: Stop, away_ms: u
     });
 }
 
-/// All nodes lose power, or all but one.
+/// Cuts power to all nodes, or to all except `but`.
 pub(crate) fn crash_many<N: Nodes>(world: &Arc<N>, but: NodeId, rng: &mut Rng) {
     let every = rng.chance(0.5);
     for id in all(world).into_iter().filter(|id| every || *id != but) {
@@ -108,21 +110,22 @@ pub(crate) fn crash_many<N: Nodes>(world: &Arc<N>, but: NodeId, rng: &mut Rng) {
     }
 }
 
-/// Power fails everywhere, and comes back at once or soon. Called where an acknowledgement is heard.
+/// Cuts power to all nodes and restores it shortly afterwards. Called when an acknowledgement is
+/// received.
 pub(crate) fn crash_at_ack<N: Nodes>(world: &Arc<N>, mut rng: Rng) {
-    world.say(52, || "power fails everywhere, right after an acknowledgement".into());
+    world.say(52, || "all nodes lose power right after an acknowledgement".into());
     for id in all(world) {
         down(world, id, Stop::Crashed, 1 + rng.below(40));
     }
 }
 
-/// A node comes back, and ends soon after, several times: also while it recovers.
+/// Repeatedly restarts a node and stops it soon after, including during recovery.
 pub(crate) fn crash_loop<N: Nodes>(world: &Arc<N>, node: NodeId, mut rng: Rng) {
     let world = world.clone();
     tokio::spawn(async move {
         world.stop(node, Stop::Crashed);
         sleep(ms(rng.below(800))).await;
-        // Whatever happens, it is up in the end.
+        // The node always ends up running.
         for _ in 0..2 + rng.below(4) {
             world.start(node).await;
             let within = if rng.chance(0.5) { 15 } else { 200 };
@@ -137,8 +140,8 @@ pub(crate) fn crash_loop<N: Nodes>(world: &Arc<N>, node: NodeId, mut rng: Rng) {
     });
 }
 
-/// A voter is asked by one candidate, loses power right after its answer left, and is asked by
-/// another candidate of the same term. The candidates cannot hear each other.
+/// Tries to make a voter vote twice in one term: it responds to one candidate, loses power right
+/// afterwards, and is then asked by another. The candidates are partitioned from each other.
 pub(crate) async fn two_votes<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let voter = leader(world, rng);
     let others: Vec<_> = all(world).into_iter().filter(|id| *id != voter).collect();
@@ -169,7 +172,7 @@ pub(crate) async fn two_votes<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
             world.stop(voter, Stop::Crashed);
         }
     }
-    // Whoever was promised the vote is heard late, so that the other asks first.
+    // Delay the candidate that got the vote, so that the other one asks first.
     if let Some(first) = rng.pick(&others)
         && !world.is_ending()
     {
@@ -179,9 +182,9 @@ pub(crate) async fn two_votes<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     world.start(voter).await;
 }
 
-// ----- lines
+// ----- links
 
-/// Cuts lines: one, both directions of a pair, or all of a node, which may go one way only.
+/// Cuts one direction of a link, both directions, or all links of a node in one or both directions.
 pub(crate) fn cut<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let (one, other) = two(world, rng);
     let one = if rng.chance(0.4) { leader(world, rng) } else { one };
@@ -208,7 +211,8 @@ fn cut_for<N: Nodes>(world: &Arc<N>, lines: Vec<(NodeId, NodeId)>, for_ms: u64) 
     });
 }
 
-/// A leader is cut off while its lease runs, and those on whose word it runs forget that they gave it.
+/// Isolates a leader during its lease and restarts the other nodes, so that they forget having
+/// granted it.
 pub(crate) fn leader_alone<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let alone = leader(world, rng);
     let others: Vec<_> = all(world).into_iter().filter(|id| *id != alone).collect();
@@ -221,7 +225,7 @@ pub(crate) fn leader_alone<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
 
 // ----- disks
 
-/// A slow disk for a while: each of its syncs may have to wait up to a tenth of a second.
+/// Slows a node's disk for a while. Each sync may wait for up to 100 ms.
 pub(crate) fn stall<N: Nodes>(world: &Arc<N>, node: NodeId, mut rng: Rng) {
     let world = world.clone();
     tokio::spawn(async move {
@@ -232,20 +236,23 @@ pub(crate) fn stall<N: Nodes>(world: &Arc<N>, node: NodeId, mut rng: Rng) {
     });
 }
 
-/// A sync of a node's log fails soon, and the log stops for good. Whoever runs the node restarts it.
+/// Makes an upcoming sync of a node's log fail, which stops the log permanently. The simulation
+/// then restarts the node.
 pub(crate) fn fail_sync<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) {
     let fault = if rng.chance(0.5) { Fault::MarkClean } else { Fault::DropPages };
     let rule = Rule::on(Op::Sync, fault).file(LOG).nth(1 + rng.below(5));
     world.sim(node).disk().inject(rule);
 }
 
-/// Bits flip in a node's log, in what is durable and not at its end. It must be noticed, at the
-/// latest when they are read. False where nothing is durable yet; else the disk is to be replaced,
-/// whether it was noticed or not.
+/// Flips a bit in the durable part of a node's log, before its tail. The corruption must be
+/// detected no later than when the data is read.
+///
+/// Returns `false` if nothing is durable yet. Otherwise, the caller must replace the disk, whether
+/// or not the corruption was detected.
 pub(crate) async fn rot<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) -> bool {
     let sim = world.sim(node);
     let Some((path, at)) = durable_byte(sim.disk(), rng) else { return false };
-    world.say(63, || format!("node {node}: byte {at} of {} rots", path.display()));
+    world.say(63, || format!("node {node}: corrupting byte {at} of {}", path.display()));
     sim.disk().flip_bit(&path, at as u64, rng.below(8) as u32);
     if rng.chance(0.5) {
         sleep(ms(rng.below(300))).await;
@@ -259,7 +266,7 @@ pub(crate) async fn rot<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) -
     true
 }
 
-/// A byte of a log file before the last group commit of the newest segment.
+/// Picks a random byte of a log file that precedes the last group commit of the newest segment.
 fn durable_byte(disk: &SimDisk, rng: &mut Rng) -> Option<(PathBuf, usize)> {
     let files = disk.files();
     let of = |ending: &str| {
@@ -267,7 +274,7 @@ fn durable_byte(disk: &SimDisk, rng: &mut Rng) -> Option<(PathBuf, usize)> {
         of.filter(|path| path.extension().is_some_and(|e| e == ending)).cloned().collect::<Vec<_>>()
     };
     let (live, sealed) = (of("log"), of("sealed"));
-    // The newest segment that anything is in; later ones are made ahead of need.
+    // Find the newest non-empty segment. Later ones are only preallocated.
     let newest = live.iter().rev().find_map(|path| {
         let frames = frames(&disk.peek(path)?);
         Some((path.clone(), frames.last()?.flush))

@@ -1,11 +1,11 @@
-//! Where a log file's frames are, by what their headers say.
+//! Frame offsets in a log file, derived from the frame headers.
 
 use std::path::{Path, PathBuf};
 
-/// Bytes of a frame's header.
+/// Size of a frame header in bytes.
 const HEADER: usize = 32;
 
-/// A frame, by what its header says.
+/// A frame as described by its header.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Frame {
     pub(crate) at: usize,
@@ -14,7 +14,7 @@ pub(crate) struct Frame {
     pub(crate) kind: u8,
 }
 
-/// Where the last group commit and the mark after it are.
+/// Offsets of the last group commit and the marker that follows it.
 pub(crate) struct End {
     pub(crate) path: PathBuf,
     pub(crate) commit: usize,
@@ -34,7 +34,7 @@ pub(crate) fn is_log(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log" || extension == "sealed")
 }
 
-/// The frames of a log file, which begin after its header of 64 bytes.
+/// Returns the frames of a log file. They start after the 64-byte file header.
 pub(crate) fn frames(bytes: &[u8]) -> Vec<Frame> {
     let number = |at: usize| {
         let bytes = bytes.get(at..at + 4).and_then(|bytes| bytes.first_chunk::<4>());

@@ -1,4 +1,4 @@
-//! What a seed gave: counts, faults, the violation.
+//! The result of a seed: counts, faults and any violation.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,7 +13,7 @@ use crate::simulator::{
     rng::{STEP, mix},
 };
 
-/// What must not be: the seed that showed it follows from the report.
+/// A description of a violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation(pub String);
 
@@ -24,41 +24,42 @@ impl fmt::Display for Violation {
 }
 
 impl From<io::Error> for Violation {
-    /// The system does not give what a run needs: nothing that a simulation does has real errors.
+    /// Converts an error from setting up a run. The simulation itself performs no real I/O.
     fn from(error: io::Error) -> Self {
-        Self(format!("the run cannot begin: {error}"))
+        Self(format!("failed to start the run: {error}"))
     }
 }
 
-/// The way of a check: a violation ends the seed.
+/// The result of a check. A violation ends the seed.
 pub(crate) type Checked<T = ()> = Result<T, Violation>;
 
-/// A [`Violation`] as an error, with its text.
+/// Returns a [`Violation`] with the given text as an error.
 pub(crate) fn violated<T>(what: impl Into<String>) -> Checked<T> {
     Err(Violation(what.into()))
 }
 
-/// What one seed gave, or many together.
+/// The result of one seed, or the sum of many.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Batches, saves and deletions that were acknowledged.
+    /// Number of acknowledged batches, snapshot saves and deletions.
     pub acked: u64,
-    /// Records and snapshots that were read back and compared.
+    /// Number of records and snapshots that were read back and compared.
     pub checked: u64,
-    /// How often a process lived, or (of flips) how often files were damaged.
+    /// Number of process lifetimes. For the flips scenario, the number of times that files were
+    /// corrupted.
     pub lives: u64,
-    /// Faults that struck, by kind.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What else is worth counting, by name.
+    /// Other counters, by name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// A hash of all that was done and answered: two runs of a seed have the same.
+    /// A hash of all operations and responses, which is the same for every run of a seed.
     pub trace: u64,
-    /// What went wrong, if anything did.
+    /// The violation, if any.
     pub violation: Option<Violation>,
 }
 
 impl Report {
-    /// Adds another seed's figures.
+    /// Adds another seed's counts.
     pub fn add(&mut self, other: &Report) {
         self.acked += other.acked;
         self.checked += other.checked;
@@ -80,7 +81,7 @@ impl Report {
         }
     }
 
-    /// Takes over what struck the disk.
+    /// Adds the faults that were injected into the disk.
     pub(crate) fn take_faults(&mut self, disk: &SimDisk) {
         const KINDS: [(Fault, &str); 8] = [
             (Fault::Eio, "eio"),
@@ -98,7 +99,7 @@ impl Report {
     }
 }
 
-/// Notes what is done: as a hash always, as text when asked for.
+/// Records the steps of a run: always in a hash, and as text when tracing.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) hash: u64,
@@ -126,14 +127,14 @@ thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Panics of a watched thread are noted and not printed. Those inside of redb are the snapshot
-/// store's to contain.
+/// Installs a hook that records panics on watched threads instead of printing them. Panics inside
+/// redb are ignored, because the snapshot store must contain them.
 fn watch_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            // A panic while unwinding ends the process: this is the last chance to tell.
+            // A panic during unwinding aborts the process, so this is the last chance to print it.
             let fatal = panic.payload_as_str().is_some_and(|text| text.contains("destructor"));
             if !WATCHED.get() || fatal {
                 return before(panic);
@@ -145,7 +146,7 @@ fn watch_panics() {
     });
 }
 
-/// Runs something whose panic is no violation. `None` where it panics.
+/// Runs a closure whose panics do not count as violations. Returns `None` if it panics.
 pub(crate) fn unwatched<T>(run: impl FnOnce() -> T) -> Option<T> {
     let before = PANICS.with_borrow(Vec::len);
     let ran = catch_unwind(AssertUnwindSafe(run)).ok();
@@ -153,7 +154,7 @@ pub(crate) fn unwatched<T>(run: impl FnOnce() -> T) -> Option<T> {
     ran
 }
 
-/// Runs a seed, and makes a violation of every panic, also of those in tasks.
+/// Runs a seed and reports any panic as a violation, including panics in tasks.
 pub(crate) fn watched(seed: impl FnOnce(&mut Report) -> Checked) -> Report {
     watch_panics();
     PANICS.take();
@@ -164,7 +165,7 @@ pub(crate) fn watched(seed: impl FnOnce(&mut Report) -> Checked) -> Report {
     let panics = PANICS.take();
     let panicked = format!("panic: {}", panics.join("; "));
     report.violation = match run {
-        // A panic beside it may be why: it comes first.
+        // Report the panic first, because it may have caused the violation.
         Ok(Err(Violation(what))) if !panics.is_empty() => {
             Some(Violation(format!("{panicked}; then: {what}")))
         }

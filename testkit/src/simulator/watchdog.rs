@@ -1,5 +1,5 @@
-//! An end for simulated runs that nothing else can end. Where a task never waits, virtual time stands still,
-//! and no timeout ever comes.
+//! A watchdog for hung simulations. If a task never yields, virtual time stops and no timeout can
+//! fire.
 
 use std::{
     io::Write,
@@ -11,36 +11,36 @@ use std::{
     time::Duration,
 };
 
-/// Between two looks, in real time.
+/// Interval between checks, in real time.
 pub(crate) const LOOK: Duration = Duration::from_secs(1);
-/// So many looks without a sign of life are enough. Looks are counted and not the time, so that a process
-/// that somebody stops for a while, as with a debugger, goes on.
+/// Number of consecutive checks without a heartbeat after which a run is considered hung. Counting
+/// checks rather than time lets a process survive being suspended, for example by a debugger.
 const LOOKS: u32 = 60;
 
 thread_local! {
     static SIGNS: Arc<AtomicU64> = Arc::default();
 }
 
-/// A sign of life of this thread: it comes to rest, as it must for virtual time to pass, or is seen to get
-/// on.
+/// Records a heartbeat for this thread. Called when the thread parks, which it must do for virtual
+/// time to advance, or otherwise shows progress.
 pub(crate) fn alive() {
     SIGNS.with(|signs| signs.fetch_add(1, Ordering::Relaxed));
 }
 
-/// Watches the thread that made it, for as long as there is this.
+/// Watches the thread that created it, until dropped.
 pub(crate) struct Watchdog {
     _watched: mpsc::Sender<()>,
 }
 
 impl Watchdog {
-    /// Calls `hung`, on a thread of its own, once there is no sign of life at so many looks.
-    #[allow(clippy::disallowed_methods, reason = "it looks at a simulation from outside")]
+    /// Calls `hung` on a separate thread once too many checks have seen no heartbeat.
+    #[allow(clippy::disallowed_methods, reason = "the watchdog runs outside the simulation")]
     pub(crate) fn new(look: Duration, hung: impl FnOnce() + Send + 'static) -> Self {
         let (_watched, ends) = mpsc::channel::<()>();
         let signs = SIGNS.with(Arc::clone);
         std::thread::spawn(move || {
             let (mut seen, mut looks) = (signs.load(Ordering::Relaxed), 0);
-            // It is over when the other end is dropped.
+            // The loop ends when the sender is dropped.
             while ends.recv_timeout(look) == Err(RecvTimeoutError::Timeout) {
                 let now = signs.load(Ordering::Relaxed);
                 looks = if now == seen { looks + 1 } else { 0 };
@@ -54,20 +54,22 @@ impl Watchdog {
     }
 }
 
-/// Ends the process where a step of a test kit never ends: a task that never waits cannot be ended by itself.
+/// Exits the process if a test kit step hangs, because a task that never yields cannot be
+/// cancelled.
 pub(crate) fn watch(kit: &'static str) -> Watchdog {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     Watchdog::new(LOOK, move || {
         let text = format!(
-            "\n{test} hangs: a step of its `{kit}` never ends, as time stands still. Something never \
-             waits, as entities that send each other commands for ever, or blocks the thread.\n"
+            "\n{test} hangs: a step of its `{kit}` cannot finish because virtual time has \
+             stopped. A task never yields, such as entities that send each other commands \
+             forever, or blocks the thread.\n"
         );
         end(&text)
     })
 }
 
-/// Ends the process where a seed of one of `sim`'s scenarios never ends, and says which. Not where it is traced: whoever
-/// reads the trace may hold it up.
+/// Exits the process and reports the seed if a `sim` scenario hangs. Disabled while tracing,
+/// because a slow reader of the trace can block the run.
 pub(crate) fn watch_seed(
     scenario: &str,
     seed: u64,
@@ -76,15 +78,15 @@ pub(crate) fn watch_seed(
 ) -> Option<Watchdog> {
     let planted = planted.map(|bug| format!(" --planted {bug}")).unwrap_or_default();
     let text = format!(
-        "\nA seed hangs: virtual time stands still, as something never waits.\n\
-         replay: sim --scenario {scenario} --seed {seed} --seeds 1{planted} --trace\n"
+        "\nA seed hangs: virtual time has stopped because a task never yields.\nreplay: sim \
+         --scenario {scenario} --seed {seed} --seeds 1{planted} --trace\n"
     );
     (!trace).then(|| Watchdog::new(LOOK, move || end(&text)))
 }
 
-/// Ends the process of a test that hangs, and says why.
+/// Prints `text` and exits the process of a hung test.
 pub(crate) fn end(text: &str) -> ! {
-    // What `eprintln!` writes is kept for the end of the test, which never comes.
+    // The test harness buffers `eprintln!` output until the test ends, which would never happen.
     let _ = std::io::stderr().write_all(text.as_bytes());
     std::process::exit(101);
 }
@@ -93,7 +95,7 @@ pub(crate) fn end(text: &str) -> ! {
 mod tests {
     use super::*;
 
-    /// A watchdog of this thread, and who hears of it.
+    /// Returns a watchdog for this thread and a receiver that is notified when it fires.
     fn watchdog(look: Duration) -> (Watchdog, mpsc::Receiver<()>) {
         let (told, hears) = mpsc::channel();
         let hung = move || {
@@ -103,16 +105,16 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_without_a_sign_of_life_is_told() {
+    fn fires_without_heartbeats() {
         let (_watchdog, hears) = watchdog(Duration::from_millis(1));
         assert_eq!(hears.recv(), Ok(()));
     }
 
     #[test]
-    fn what_is_over_is_not_watched() {
+    fn dropped_watchdog_does_not_fire() {
         let (watchdog, hears) = watchdog(Duration::from_secs(3_600));
         drop(watchdog);
-        // Who would tell is gone.
+        // The callback was dropped without being called.
         assert!(hears.recv().is_err());
     }
 }

@@ -1,7 +1,7 @@
-//! One script for simulated nodes and for real processes.
+//! Test scripts that run on both simulated nodes and real processes.
 //!
-//! A simulation tries thousands of orders in which things can happen; real processes show what only an
-//! operating system does. A script that takes a [`Stage`] does both:
+//! A simulation explores thousands of interleavings, while real processes expose the behavior of
+//! the operating system. A script that takes a [`Stage`] runs on both:
 //!
 //! ```no_run
 //! use duractor::{AskError, NodeBuilder};
@@ -51,10 +51,10 @@
 //! # fn main() {}
 //! ```
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | here | what a script can do |
-//! | `processes` | real nodes, each a process of the test's own program |
+//! | this one | the operations available to a script |
+//! | `processes` | real nodes, each a process of the test binary |
 
 mod processes;
 
@@ -66,31 +66,36 @@ pub use duractor_testkit_derive::process_test;
 pub use self::processes::{OnProcesses, Processes};
 use crate::sim::World;
 
-/// What a script can do, wherever the nodes run. They have numbers from 1, and all of them are up when a
-/// script begins.
+/// The operations available to a test script, wherever its nodes run. Nodes are numbered from 1,
+/// and all of them are up when a script starts.
 ///
-/// [`World`] and [`Processes`] are stages. What only one of them can do is there, as a disk that is full.
+/// [`World`] and [`Processes`] implement this trait. Operations that only one of them supports,
+/// such as filling a disk, are methods of that type.
 pub trait Stage: Clone + Send + Sync + 'static {
-    /// How many nodes there are, up or not.
+    /// Returns the number of nodes, including those that are down.
     fn nodes(&self) -> u32;
 
-    /// Asks an entity, again and again with one request id until the outcome is known, for 20 s at most.
-    /// [`Processes`] do not know how the entity's kind is set: one that remembers no requests
-    /// ([`dedup_count`](duractor::EntitySettings::dedup_count) is 0) may carry out a command twice there.
+    /// Sends a command to an entity, retrying with the same request id for up to 20 s until the
+    /// outcome is known.
+    ///
+    /// [`Processes`] does not know the entity's settings, so an entity without deduplication
+    /// ([`dedup_count`](duractor::EntitySettings::dedup_count) is 0) may execute a command twice
+    /// there.
     ///
     /// # Errors
-    /// The last try's. An earlier one may have taken effect.
+    ///
+    /// Returns the last attempt's error. An earlier attempt may have taken effect.
     fn ask<E: Handle<C>, C: Command>(
         &self,
         key: &str,
         command: C,
     ) -> impl Future<Output = Result<C::Reply, AskError>> + Send;
 
-    /// Lets time pass.
+    /// Waits for `time` while the cluster runs.
     fn advance(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Waits until something is so. Where it is not within this time, the test fails. For the script itself,
-    /// and not for what it [spawns](Self::spawn).
+    /// Waits until a condition is true, and fails the test if that takes longer than `within`. Use
+    /// it in the script itself, not in [spawned](Self::spawn) tasks.
     fn until(
         &self,
         what: &str,
@@ -98,30 +103,30 @@ pub trait Stage: Clone + Send + Sync + 'static {
         is: impl AsyncFnMut() -> bool,
     ) -> impl Future<Output = ()>;
 
-    /// Has something done beside the script. It must come to an end within a minute after that.
+    /// Spawns a background task. It must finish within one minute after the script returns.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Has so many clients do something at once, each again and again until the script ends. They get their
-    /// number, from 0.
+    /// Spawns `count` concurrent clients, each of which calls `client` repeatedly until the script
+    /// ends. Each receives its number, starting from 0.
     fn clients<F: Future<Output = ()> + Send + 'static>(
         &self,
         count: usize,
         client: impl Fn(Self, usize) -> F + Send + Sync + 'static,
     );
 
-    /// A node's process is killed: what it wrote is there.
+    /// Kills a node's process. Data that it wrote survives.
     fn kill(&self, node: u32) -> impl Future<Output = ()> + Send;
 
-    /// A node is shut down in good order.
+    /// Shuts a node down gracefully.
     fn shut_down(&self, node: u32) -> impl Future<Output = ()> + Send;
 
-    /// Starts a node that is not up. It takes a while until it is.
+    /// Starts a node that is down, without waiting for it to come up.
     fn restart(&self, node: u32);
 
-    /// Nothing gets from a node to another any more, in this direction, until [`heal`](Self::heal).
+    /// Blocks traffic from one node to another in one direction, until [`heal`](Self::heal).
     fn cut(&self, from: u32, to: u32);
 
-    /// Nothing gets from a side to the other any more, in either direction, until [`heal`](Self::heal).
+    /// Blocks traffic between two sets of nodes in both directions, until [`heal`](Self::heal).
     fn partition(&self, one: &[u32], other: &[u32]) {
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.cut(a, b);
@@ -129,10 +134,10 @@ pub trait Stage: Clone + Send + Sync + 'static {
         }
     }
 
-    /// A node stands still for a while.
+    /// Pauses a node for `time`.
     fn freeze(&self, node: u32, time: Duration);
 
-    /// The network is whole again, and nobody is frozen. Nodes that are down stay down.
+    /// Clears all network faults and freezes. Nodes that are down stay down.
     fn heal(&self);
 }
 

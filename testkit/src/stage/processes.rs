@@ -1,4 +1,4 @@
-//! A stage of real processes: each node is the test's own program, started again to be that node.
+//! A [`Stage`] of real processes. Each node is another instance of the test binary.
 
 use std::{
     collections::BTreeMap,
@@ -29,22 +29,23 @@ use crate::{
     sim::Passes,
 };
 
-/// How long a command is tried.
+/// How long a command is retried.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a try may take.
+/// Timeout of one attempt.
 const TRY: Duration = Duration::from_secs(2);
-/// Between two tries.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long everything may take to work again when a script is over.
+/// Time limit for the cluster to recover after a script ends.
 const END: Duration = Duration::from_secs(60);
 
 type App = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
-/// A test on real processes. [`process_test`](super::process_test) makes one of a function.
+/// A test on real processes. The [`process_test`](super::process_test) attribute builds one from a
+/// function.
 ///
-/// The test's program is started once for each node, to run this test alone; there it is the node and never
-/// comes to the script. So what is before the test's call of this, as in a `fn main` of its own, runs in
-/// each node as well.
+/// The test binary is started once per node to run only this test. There it acts as the node and
+/// never reaches the script. Any code before the call to [`test`](Self::test), such as a custom
+/// `fn main`, therefore also runs in each node.
 #[derive(Clone)]
 pub struct OnProcesses {
     app: App,
@@ -54,40 +55,44 @@ pub struct OnProcesses {
 }
 
 impl OnProcesses {
-    /// A test of this application: what it registers on each node. Three nodes and three shards unless told
-    /// otherwise.
+    /// Creates a test of an application. `app` registers the application with each node. Defaults
+    /// to three nodes and three shards.
     pub fn new(app: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
         Self { app: Arc::new(app), nodes: 3, shards: 3, config: Vec::new() }
     }
 
-    /// How many nodes; 1, or 3 and more.
+    /// Sets the number of nodes: 1, or at least 3.
     #[must_use]
     pub fn nodes(mut self, nodes: u32) -> Self {
         self.nodes = nodes;
         self
     }
 
-    /// How many shards.
+    /// Sets the number of shards.
     #[must_use]
     pub fn shards(mut self, shards: u16) -> Self {
         self.shards = shards;
         self
     }
 
-    /// A key of the nodes' [configuration](duractor::config).
+    /// Sets a [configuration](duractor::config) key on every node.
     #[must_use]
     pub fn config(mut self, key: &str, value: impl std::fmt::Display) -> Self {
         self.config.push((key.to_owned(), value.to_string()));
         self
     }
 
-    /// Runs the script on a new cluster in a temporary folder. `name` is the test's, for `cargo test name`.
+    /// Runs the script on a new cluster in a temporary directory. `name` is the test's name, as
+    /// passed to `cargo test`.
     ///
     /// # Panics
-    /// If the script fails; if a process ends that nobody ended; if afterwards, with all nodes up and
-    /// the network whole, there is a shard that is not served by all of its replicas within a minute.
+    ///
+    /// Panics if the script fails or a node process exits unexpectedly. Also panics if, after all
+    /// nodes are restarted and the network is healed, some shard is not served by all of its
+    /// replicas within a minute.
     pub fn test<T: Passes>(&self, name: &str, script: impl AsyncFn(Processes) -> T) {
-        let runtime = Runtime::new().unwrap_or_else(|error| panic!("no runtime: {error}"));
+        let runtime = Runtime::new()
+            .unwrap_or_else(|error| panic!("failed to create a Tokio runtime: {error}"));
         if let Ok(config) = std::env::var(NODE_OF_A_TEST) {
             let ended = runtime.block_on(whole::run(&config, Arc::new(Tested(self.app.clone()))));
             if let Err(error) = &ended {
@@ -118,7 +123,7 @@ impl OnProcesses {
     }
 }
 
-/// The application, in the process of a node.
+/// The application under test, inside a node process.
 struct Tested(App);
 
 impl Application for Tested {
@@ -131,15 +136,15 @@ impl Application for Tested {
         _: Arc<WholeNode>,
         _: Value,
     ) -> BoxFuture<'static, Result<Value, Failure>> {
-        Box::pin(async { Err("nothing is asked of it but entities".into()) })
+        Box::pin(async { Err("test nodes do not handle program-specific requests".into()) })
     }
 }
 
-/// A cluster of real processes, in the hands of a test. Cheap to clone.
+/// A test's handle to a cluster of real processes. Cheap to clone.
 ///
-/// The test is a [`Client`] of the cluster. The nodes are linked by mutual TLS through a proxy on
-/// this machine, which cuts them off from each other; on Linux only, as nowhere else it can tell whose a
-/// connection is.
+/// The test is a [`Client`] of the cluster. The nodes are linked by mutual TLS through a local
+/// proxy, which implements partitions. Partitions work only on Linux, because elsewhere the proxy
+/// cannot identify the source of a connection.
 #[derive(Clone)]
 pub struct Processes {
     inner: Arc<Inner>,
@@ -150,9 +155,9 @@ struct Inner {
     client: Client,
     asked: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
-    /// The script is over.
+    /// Whether the script has ended.
     ending: AtomicBool,
-    /// Nodes on their way up.
+    /// Nodes that are starting.
     starting: Mutex<BTreeMap<u32, JoinHandle<()>>>,
     wrong: Mutex<Vec<String>>,
 }
@@ -173,13 +178,13 @@ impl Processes {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// A client of the cluster, as an application outside of it has.
+    /// Returns a client of the cluster, like the one an external application would use.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.inner.client
     }
 
-    /// What must be so when a script is over.
+    /// Heals the cluster and runs the final checks after a script.
     async fn end(&self) -> Result<(), Failure> {
         let Inner { cluster, client, ending, .. } = self.inner.as_ref();
         ending.store(true, Ordering::Relaxed);
@@ -191,7 +196,7 @@ impl Processes {
             Ok(())
         };
         let ended: Result<(), tokio::task::JoinError> =
-            timeout(END, all).await.map_err(|_| "a task of the test never ends")?;
+            timeout(END, all).await.map_err(|_| "a task spawned by the test never finished")?;
         ended?;
         for node in cluster.nodes() {
             self.started(node).await;
@@ -207,11 +212,11 @@ impl Processes {
         cluster.shutdown().await
     }
 
-    /// Waits for a node that is on its way up.
+    /// Waits for a node that is starting.
     async fn started(&self, node: u32) {
         let starting = lock(&self.inner.starting).remove(&node);
         if let Some(starting) = starting {
-            // It says by itself what went wrong.
+            // The task records its own failure.
             let _ = starting.await;
         }
     }
@@ -232,7 +237,7 @@ impl Stage for Processes {
         command: C,
     ) -> Result<C::Reply, AskError> {
         let entity = self.inner.client.entity::<E>(key);
-        let entity = entity.unwrap_or_else(|error| panic!("the key {key:?}: {error}"));
+        let entity = entity.unwrap_or_else(|error| panic!("invalid key {key:?}: {error}"));
         let number = self.inner.asked.fetch_add(1, Ordering::Relaxed);
         let request = RequestId::new(&format!("test-{number}"));
         let request = request.unwrap_or_else(|error| unreachable!("{error}"));
@@ -255,7 +260,7 @@ impl Stage for Processes {
     async fn until(&self, what: &str, within: Duration, mut is: impl AsyncFnMut() -> bool) {
         let end = Instant::now() + within;
         while !is().await {
-            assert!(Instant::now() < end, "it is never so that {what}, not in {within:?}");
+            assert!(Instant::now() < end, "timed out after {within:?} waiting until {what}");
             sleep(PAUSE).await;
         }
     }
@@ -284,15 +289,15 @@ impl Stage for Processes {
     async fn kill(&self, node: u32) {
         let starting = lock(&self.inner.starting).remove(&node);
         if let Some(starting) = starting {
-            // Its process is killed with it.
+            // Aborting the task also kills its process.
             starting.abort();
             let _ = starting.await;
         }
         let child = self.inner.cluster.node(node);
         if let Err(error) = self.inner.cluster.kill(&[node]).await {
-            self.went_wrong(format!("node {node} is not killed: {error}"));
+            self.went_wrong(format!("failed to kill node {node}: {error}"));
         }
-        // One that ended by itself does not pass for killed.
+        // Report a process that had already exited by itself.
         if let Some(child) = child
             && let Ok(Some(status)) = child.fell().await
         {
@@ -303,7 +308,7 @@ impl Stage for Processes {
     async fn shut_down(&self, node: u32) {
         self.started(node).await;
         if let Err(error) = self.inner.cluster.stop(node).await {
-            self.went_wrong(format!("node {node} does not shut down: {error}"));
+            self.went_wrong(format!("node {node} failed to shut down: {error}"));
         }
     }
 
@@ -319,7 +324,7 @@ impl Stage for Processes {
             node,
             tokio::spawn(async move {
                 if let Err(error) = stage.inner.cluster.restart(node).await {
-                    stage.went_wrong(format!("node {node} does not start: {error}"));
+                    stage.went_wrong(format!("node {node} failed to start: {error}"));
                 }
             }),
         );
@@ -334,11 +339,11 @@ impl Stage for Processes {
     fn freeze(&self, node: u32, time: Duration) {
         let Some(child) = self.inner.cluster.node(node) else { return };
         if let Err(error) = child.freeze() {
-            return self.went_wrong(format!("node {node} does not stand still: {error}"));
+            return self.went_wrong(format!("failed to freeze node {node}: {error}"));
         }
         tokio::spawn(async move {
             sleep(time).await;
-            // It may be gone.
+            // The process may have exited.
             let _ = child.thaw();
         });
     }
@@ -349,7 +354,7 @@ impl Stage for Processes {
             proxy.heal();
         }
         for child in cluster.nodes().filter_map(|node| cluster.node(node)) {
-            // It may be gone.
+            // The process may have exited.
             let _ = child.thaw();
         }
     }

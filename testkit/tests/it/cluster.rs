@@ -1,5 +1,5 @@
-//! A short run of journal groups on several simulated nodes, the same at every run; and planted bugs
-//! are found. The binary `sim` runs as many seeds as one likes.
+//! A short, deterministic simulation of journal groups on several nodes, and a check that planted
+//! bugs are detected. The `sim` binary runs any number of seeds.
 
 use duractor_testkit::{
     cluster::{self, Planted},
@@ -8,13 +8,13 @@ use duractor_testkit::{
 
 use crate::pages::patience;
 
-/// Whether a run only did not come back in time, and nothing was wrong.
+/// Returns whether a violation concerns only liveness, not safety.
 fn is_liveness(violation: &impl std::fmt::Display) -> bool {
     violation.to_string().starts_with("V:")
 }
 
 #[test]
-fn the_invariants_hold() {
+fn invariants_hold() {
     let mut sum = Report::default();
     for seed in 0..100 {
         let report = cluster::run(seed, None, false);
@@ -26,7 +26,7 @@ fn the_invariants_hold() {
     println!("{sum:?}");
     assert!(sum.acked > 3_000 && sum.checked > 10_000, "{sum:?}");
     for kind in ["crash", "kill", "cut", "freeze", "disk_replaced", "frames_lost"] {
-        assert!(sum.faults.contains_key(kind), "{kind} never struck: {sum:?}");
+        assert!(sum.faults.contains_key(kind), "{kind} was never injected: {sum:?}");
     }
 }
 
@@ -40,10 +40,9 @@ fn runs_of_a_seed_are_equal() {
     assert_ne!(one.trace, other.trace);
 }
 
-/// A run on another thread has the same trace: nothing of the thread's, or of earlier runs on it,
-/// comes into it.
+/// The trace does not depend on the thread or on earlier runs on it.
 #[test]
-fn threads_do_not_matter() {
+fn trace_is_independent_of_thread() {
     let traces = |seeds: [u64; 3]| {
         let run = move || seeds.map(|seed| (seed, cluster::run(seed, None, false).trace));
         let mut traces = std::thread::scope(|scope| scope.spawn(run).join().expect("no panic"));
@@ -53,7 +52,7 @@ fn threads_do_not_matter() {
     assert_eq!(traces([5, 6, 7]), traces([7, 5, 6]));
 }
 
-/// How many seeds each bug is given at most, whatever the catalogue says.
+/// Returns the maximum number of seeds for a bug, regardless of the catalogue.
 fn most(bug: Planted) -> u64 {
     match bug {
         Planted::AckBeforeFsync | Planted::SkipEpochCheck | Planted::SkipSeqCheck => 40,
@@ -61,11 +60,11 @@ fn most(bug: Planted) -> u64 {
     }
 }
 
-/// And about as soon as the catalogue says.
+/// Each bug must also be found about as quickly as the catalogue states.
 #[test]
 fn every_planted_bug_is_found() {
     for bug in Planted::ALL {
-        // It costs a group its service, and nothing else.
+        // This bug only makes a group unavailable.
         let any = bug == Planted::HalfCheckpoint;
         let found = (0..patience(bug.name(), "journal").min(most(bug))).find_map(|seed| {
             let violation = cluster::run(seed, Some(bug), false).violation;

@@ -1,5 +1,5 @@
-//! A short run of every consistency scenario, the same at every run; and every planted bug is found.
-//! The binary `sim` runs as many seeds as one likes.
+//! A short, deterministic run of every consistency scenario, and a check that every planted bug is
+//! detected. The `sim` binary runs any number of seeds.
 
 use duractor_testkit::consistency::{Planted, Report, Scenario};
 
@@ -20,15 +20,16 @@ fn sound(scenario: Scenario, seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn the_log_is_consistent() {
+fn log_is_consistent() {
     sound(Scenario::Log, 0..150);
 }
 
-/// A process without power that never gets up, and writes that are given up because they waited for room at a
-/// shutdown, were taken for faults of the log. So were a process that waits for room when it starts, and a write of
-/// which nobody knows what became of it, as an entry before it could not be applied.
+/// These outcomes were once reported as bugs in the log, but are valid: a process without power
+/// that never starts; writes abandoned at shutdown while waiting for disk space; a process that
+/// waits for space at startup; and a write with an unknown outcome because an earlier entry could
+/// not be applied.
 #[test]
-fn what_a_full_or_dead_disk_does_is_no_violation() {
+fn full_or_dead_disk_is_not_a_violation() {
     for seed in [341, 493, 495, 7_000_462, 7_000_080, 7_004_470, 7_003_753] {
         let report = Scenario::Log.run(seed, None, false);
         assert_eq!(report.violation, None, "seed {seed}");
@@ -36,12 +37,12 @@ fn what_a_full_or_dead_disk_does_is_no_violation() {
 }
 
 #[test]
-fn the_snapshots_are_consistent() {
+fn snapshots_are_consistent() {
     sound(Scenario::Snapshot, 0..300);
 }
 
 #[test]
-fn rot_is_noticed() {
+fn corruption_is_detected() {
     sound(Scenario::Flips, 0..300);
 }
 
@@ -58,14 +59,15 @@ fn runs_of_a_seed_are_equal() {
     }
 }
 
-/// Cause: a replica that needed a damaged part of the log did not work, and whoever opened the log heard that alone.
-/// Consequence: nobody was told which file is damaged. Fix: a log that cannot be opened for it is read through.
+/// Cause: a replica that needed a corrupted part of the log failed, and opening the log reported
+/// only that failure. Consequence: the corrupted file was not identified. Fix: a log that fails to
+/// open this way is scanned for corruption.
 #[test]
-fn a_log_that_does_not_open_for_damage_says_so() {
+fn open_failure_reports_corruption() {
     assert_eq!(Scenario::Flips.run(80_003_135, None, false).violation, None);
 }
 
-/// How many seeds each bug is given at most, whatever the catalogue says.
+/// Returns the maximum number of seeds for a bug, regardless of the catalogue.
 fn most(bug: Planted) -> u64 {
     match bug {
         Planted::LeftoverTail => 1_500,
@@ -74,7 +76,7 @@ fn most(bug: Planted) -> u64 {
     }
 }
 
-/// And about as soon as the catalogue says.
+/// Each bug must also be found about as quickly as the catalogue states.
 #[test]
 fn every_planted_bug_is_found() {
     for bug in Planted::ALL {

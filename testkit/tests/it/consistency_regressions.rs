@@ -1,4 +1,4 @@
-//! What the consistency tests found, each as small as it gets: cause, consequence, fix.
+//! Minimal regression tests for bugs that the consistency simulations found.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -40,12 +40,11 @@ async fn claim(journal: &LogJournal) -> Term {
     journal.claim(id().shard(1)).await.unwrap()
 }
 
-/// Cause: opening made a file and failed to sync the folder; the process died, and the next one
-/// found the file and built on its name. Consequence: after a power failure the file was gone, and
-/// every acknowledged event in it. Fix: opening syncs the folder and the one above, whatever is
-/// there already.
+/// Cause: opening created a file but failed to sync the directory. The process died, and the next
+/// one found the file and relied on its name. Consequence: a power failure lost the file and every
+/// acknowledged event in it. Fix: opening always syncs the directory and its parent.
 #[test]
-fn names_that_a_dead_process_left_are_made_durable() {
+fn open_syncs_names_left_by_dead_process() {
     for n in 1..8 {
         run_sim(n, async |sim| {
             sim.disk().inject(Rule::on(Op::SyncDir, Fault::Eio).nth(n));
@@ -63,11 +62,11 @@ fn names_that_a_dead_process_left_are_made_durable() {
     }
 }
 
-/// Cause: a deletion that was asked for twice was acknowledged the second time at once, while the
-/// first was still on its way. Consequence: after a crash an acknowledged deletion was undone. Fix:
-/// only a committed deletion makes another one needless.
+/// Cause: a repeated deletion was acknowledged immediately while the first was still in flight.
+/// Consequence: a crash undid an acknowledged deletion. Fix: a deletion is skipped only if an
+/// earlier one is committed.
 #[test]
-fn a_deletion_is_acknowledged_when_it_is_durable() {
+fn deletion_is_acknowledged_only_when_durable() {
     run_sim(1, async |sim| {
         let journal = open(&sim).await.unwrap();
         let epoch = claim(&journal).await;
@@ -80,12 +79,12 @@ fn a_deletion_is_acknowledged_when_it_is_durable() {
     });
 }
 
-/// Cause: a merge whose folder sync failed left its file behind, under its own name, while the log
-/// went on without it and later merged other neighbours. Consequence: files that overlap, and a log
-/// that did not open any more. Fix: such a file is removed at once, and opening takes the files that
-/// follow one another.
+/// Cause: a merge whose directory sync failed left its output under its final name, while the log
+/// continued without it and later merged other neighbors. Consequence: files overlapped and the log
+/// no longer opened. Fix: such a file is removed immediately, and opening selects a contiguous
+/// sequence of files.
 #[test]
-fn a_merge_that_failed_leaves_no_file_behind() {
+fn failed_merge_leaves_no_file_behind() {
     for n in 1..12 {
         run_sim(n, async |sim| {
             let journal = open(&sim).await.unwrap();
@@ -94,7 +93,7 @@ fn a_merge_that_failed_leaves_no_file_behind() {
             for round in 0..4 {
                 if round == 2 {
                     sim.disk().inject(Rule::on(Op::SyncDir, Fault::Eio).nth(n));
-                    // Not even where it cannot be removed.
+                    // The log must open even if the file cannot be removed.
                     sim.disk().inject(Rule::on(Op::Remove, Fault::Eio).nth(n));
                 }
                 for _ in 0..7 {
@@ -120,10 +119,10 @@ async fn store(sim: &SimEnv) -> Result<Arc<RedbSnapshots>, SnapshotError> {
     RedbSnapshots::open("/data/snapshots.redb", options, sim.env()).await
 }
 
-/// Cause: the store's folder was made and the one above it not synced. Consequence: after a power
-/// failure the store was gone. Fix: folders are made durably, as the log's.
+/// Cause: the store's directory was created, but its parent was not synced. Consequence: a power
+/// failure lost the store. Fix: directories are created durably, as for the log.
 #[test]
-fn the_folder_of_the_snapshots_is_durable() {
+fn snapshot_directory_is_durable() {
     run_sim(1, async |sim| {
         let snapshots = store(&sim).await.unwrap();
         snapshots.save(vec![snapshot(1)], Retention::All).await.unwrap();
@@ -135,11 +134,11 @@ fn the_folder_of_the_snapshots_is_durable() {
     });
 }
 
-/// Cause: a page that could not be read while the store was opened after a crash looked torn, so
-/// redb went back to the commit before it. Consequence: one failed read undid an acknowledged save
-/// without a word. Fix: a failed read fails the opening, which is tried once more.
+/// Cause: a page that was unreadable while the store opened after a crash looked torn, so redb
+/// rolled back to the previous commit. Consequence: one failed read silently undid an acknowledged
+/// save. Fix: a failed read fails the open, which is retried once.
 #[test]
-fn a_failed_read_while_opening_undoes_nothing() {
+fn failed_read_during_open_loses_nothing() {
     for n in 1..60 {
         run_sim(n, async |sim| {
             let snapshots = store(&sim).await.unwrap();
@@ -156,12 +155,12 @@ fn a_failed_read_while_opening_undoes_nothing() {
     }
 }
 
-/// Cause: a bit flipped in a page of redb's free lists, which redb takes for pages as it commits,
-/// and dropping a database commits. Consequence: a panic, and one more while it unwound, so the
-/// process ended, and ended again after each restart. Fix: pages are verified before redb writes,
-/// and of a damaged file what verifies is copied, without a change to it.
+/// Cause: a bit flipped in redb's free lists, from which redb allocates pages when it commits, and
+/// dropping a database commits. Consequence: a second panic during unwinding aborted the process,
+/// again after every restart. Fix: pages are verified before redb writes, and the valid contents of
+/// a damaged file are copied without modifying it.
 #[test]
-fn a_bit_in_the_free_lists_does_not_end_the_process() {
+fn corrupted_free_list_does_not_abort_process() {
     let report = flips::run(2577, None, false);
     assert!(report.violation.is_none());
 }

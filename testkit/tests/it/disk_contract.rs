@@ -1,4 +1,4 @@
-//! The operating system's files and the simulated disk keep the same contract.
+//! The real file system and the simulated disk satisfy the same contract.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

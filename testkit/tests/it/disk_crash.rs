@@ -1,4 +1,4 @@
-//! What a crash leaves on the simulated disk.
+//! Tests of what survives a crash on the simulated disk.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -19,7 +19,7 @@ fn path(name: &str) -> PathBuf {
     Path::new("/").join(name)
 }
 
-/// A file whose name and contents are durable.
+/// Creates a file whose name and contents are durable.
 fn durable(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     let file = disk.create(&path(name)).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
@@ -29,7 +29,7 @@ fn durable(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     for seed in 0..200 {
         let disk = new(seed);
         let file = durable(&disk, "a", &[1; 5_000]);
@@ -46,7 +46,7 @@ fn what_was_synced_survives_every_crash() {
 }
 
 #[test]
-fn none_keeps_nothing_unsynced_and_all_keeps_everything() {
+fn keep_none_drops_and_keep_all_keeps_unsynced_data() {
     let disk = new(1);
     let file = durable(&disk, "a", b"old");
     file.write_at(0, b"newer").unwrap();
@@ -61,7 +61,7 @@ fn none_keeps_nothing_unsynced_and_all_keeps_everything() {
 }
 
 #[test]
-fn a_later_write_may_be_kept_and_an_earlier_one_lost() {
+fn unsynced_writes_survive_in_any_order() {
     let kept: BTreeSet<(bool, bool)> = (0..200)
         .map(|seed| {
             let disk = new(seed);
@@ -77,7 +77,7 @@ fn a_later_write_may_be_kept_and_an_earlier_one_lost() {
 }
 
 #[test]
-fn pages_are_whole_on_a_disk_that_promises_so() {
+fn large_sectors_are_atomic() {
     for seed in 0..100 {
         let faults = DiskFaults { sector_bytes: 4_096, ..DiskFaults::default() };
         let disk = SimDisk::new(seed, faults);
@@ -90,7 +90,7 @@ fn pages_are_whole_on_a_disk_that_promises_so() {
 }
 
 #[test]
-fn handles_and_locks_of_the_crashed_process_are_gone() {
+fn crash_invalidates_handles_and_locks() {
     let disk = new(1);
     let mount = disk.mount();
     let file = mount.create(&path("a")).unwrap();
@@ -109,7 +109,7 @@ fn handles_and_locks_of_the_crashed_process_are_gone() {
     assert_eq!(disk.peek(&path("a")).unwrap(), b"");
 
     let again = disk.lock(&path("lock")).unwrap();
-    // The dead process's guard must not set its successor's lock free.
+    // The dead process's guard must not release its successor's lock.
     drop(held);
     assert!(disk.lock(&path("lock")).is_err());
     drop(again);
@@ -117,20 +117,20 @@ fn handles_and_locks_of_the_crashed_process_are_gone() {
 }
 
 #[test]
-fn a_killed_process_leaves_what_it_wrote() {
+fn kill_keeps_unsynced_data() {
     let disk = new(1);
     let file = disk.create(&path("a")).unwrap();
     file.write_at(0, b"unsynced").unwrap();
     disk.kill();
     assert!(file.read_at(0, &mut [0]).is_err());
     assert_eq!(disk.peek(&path("a")).unwrap(), b"unsynced");
-    // It is no more durable for that.
+    // The data is still not durable.
     disk.crash_keeping(Keep::None);
     assert_eq!(disk.peek(&path("a")), None);
 }
 
 #[test]
-fn a_rename_is_there_or_not() {
+fn rename_is_atomic() {
     let seen: BTreeSet<Vec<u8>> = (0..100)
         .map(|seed| {
             let disk = new(seed);
@@ -150,14 +150,14 @@ fn a_rename_is_there_or_not() {
     durable(&disk, "a", b"old");
     durable(&disk, "new", b"new");
     disk.rename(&path("new"), &path("a")).unwrap();
-    assert_eq!(disk.used_bytes(), 3, "the replaced file is gone");
+    assert_eq!(disk.used_bytes(), 3, "the replaced file is freed");
     disk.sync_dir(Path::new("/")).unwrap();
     disk.crash_keeping(Keep::None);
     assert_eq!(disk.files(), [(path("a"), 3)]);
 }
 
 #[test]
-fn a_removed_file_may_come_back_until_its_folder_is_synced() {
+fn removed_file_may_return_until_directory_is_synced() {
     let disk = new(1);
     durable(&disk, "a", b"back");
     disk.remove(&path("a")).unwrap();
@@ -170,7 +170,7 @@ fn a_removed_file_may_come_back_until_its_folder_is_synced() {
 }
 
 #[test]
-fn a_synced_file_without_a_synced_name_is_lost() {
+fn synced_file_without_synced_name_is_lost() {
     let disk = new(1);
     let file = disk.create(&path("a")).unwrap();
     file.write_at(0, b"synced").unwrap();
@@ -189,7 +189,7 @@ fn three_changes(faults: DiskFaults, seed: u64) -> Vec<String> {
 }
 
 #[test]
-fn names_are_kept_in_order_or_in_any_combination() {
+fn names_survive_in_order_or_in_any_combination() {
     let ordered: BTreeSet<_> =
         (0..200).map(|seed| three_changes(DiskFaults::default(), seed).concat()).collect();
     assert_eq!(ordered.into_iter().collect::<Vec<_>>(), ["", "1", "12", "123"]);
@@ -200,14 +200,14 @@ fn names_are_kept_in_order_or_in_any_combination() {
 }
 
 #[test]
-fn unordered_names_never_undo_what_was_synced() {
+fn unordered_names_never_undo_synced_changes() {
     for seed in 0..300 {
         let disk = SimDisk::new(seed, DiskFaults::default().unordered());
         for dir in ["/a", "/b"] {
             disk.create_dir_all(Path::new(dir)).unwrap();
         }
         disk.sync_dir(Path::new("/")).unwrap();
-        // The folder that the file came from is not synced, the one that it went to is.
+        // The destination directory is synced, but the source directory is not.
         disk.create(Path::new("/a/x")).unwrap().write_at(0, b"x").unwrap();
         disk.rename(Path::new("/a/x"), Path::new("/b/x")).unwrap();
         disk.sync_dir(Path::new("/b")).unwrap();
@@ -218,7 +218,7 @@ fn unordered_names_never_undo_what_was_synced() {
 }
 
 #[test]
-fn a_folder_is_a_name_in_the_folder_above() {
+fn directory_is_durable_only_once_parent_is_synced() {
     let disk = SimDisk::new(1, DiskFaults::default().unordered());
     disk.create_dir_all(Path::new("/data/log")).unwrap();
     let file = disk.create(Path::new("/data/log/a")).unwrap();
@@ -227,7 +227,7 @@ fn a_folder_is_a_name_in_the_folder_above() {
     let lost = disk.fork(1);
     lost.crash_keeping(Keep::None);
     assert!(lost.list(Path::new("/data")).is_err());
-    assert!(lost.files().is_empty(), "what was in it is out of reach");
+    assert!(lost.files().is_empty(), "its contents are unreachable");
 
     disk.sync_dir(Path::new("/data")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
@@ -235,7 +235,7 @@ fn a_folder_is_a_name_in_the_folder_above() {
     assert_eq!(disk.list(Path::new("/data/log")).unwrap(), ["a"]);
 }
 
-/// One run of a small engine: append with sync, now and then a new file by rename.
+/// Runs a small storage engine that appends with syncs and occasionally creates a file by renaming.
 fn run(disk: &SimDisk, seed: u64) -> std::io::Result<()> {
     let mut rng = Rng::new(seed);
     let dir = Path::new("/data");
@@ -258,7 +258,7 @@ fn run(disk: &SimDisk, seed: u64) -> std::io::Result<()> {
 }
 
 #[test]
-fn the_power_fails_at_each_operation_that_changes_something() {
+fn power_can_fail_at_every_mutating_operation() {
     let whole = new(1);
     run(&whole, 1).unwrap();
     let changes = whole.counts().changes();
@@ -268,7 +268,7 @@ fn the_power_fails_at_each_operation_that_changes_something() {
         disk.crash_at(n);
         assert!(run(&disk, 1).is_err(), "{n}");
         assert!(disk.is_down());
-        assert_eq!(disk.counts().changes(), n, "nothing comes after the crash");
+        assert_eq!(disk.counts().changes(), n, "no operation runs after the crash");
         assert!(disk.create(Path::new("/more")).is_err());
         assert!(disk.restart());
         assert!(!disk.restart());
@@ -280,7 +280,7 @@ fn the_power_fails_at_each_operation_that_changes_something() {
 }
 
 #[test]
-fn the_operation_at_the_crash_is_kept_lost_or_torn() {
+fn operation_at_crash_is_kept_lost_or_torn() {
     let lens: BTreeSet<usize> = (0..100)
         .map(|seed| {
             let disk = new(seed);
@@ -308,7 +308,7 @@ fn the_operation_at_the_crash_is_kept_lost_or_torn() {
 }
 
 #[test]
-fn everything_follows_from_the_seed() {
+fn disk_is_deterministic_for_a_seed() {
     let outcome = |seed: u64| {
         let faults = DiskFaults::default()
             .rule(Rule::on(duractor_testkit::Op::Write, duractor_testkit::Fault::Eio).chance(0.05));
@@ -341,7 +341,7 @@ fn one_history_can_be_crashed_in_many_ways() {
         })
         .collect();
     assert!(outcomes.len() > 40);
-    // The original goes on as if nothing had been.
+    // The original disk is unaffected.
     file.sync_data().unwrap();
     assert_eq!(disk.peek_durable(&path("a")).unwrap(), [1; 8_192]);
 }

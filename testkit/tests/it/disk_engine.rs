@@ -1,5 +1,5 @@
-//! The simulated disk is fair and sharp: a small log that does everything right survives all of
-//! it, and one with a single bug does not.
+//! Checks that the simulated disk is both fair and sensitive: a small, correct log survives all
+//! faults, and a log with any one bug does not.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -15,19 +15,20 @@ const HEAD: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bug {
     None,
-    /// A record counts as stored once it is written, whatever becomes of its sync.
+    /// A record is acknowledged once it is written, even if its sync fails.
     AckBeforeSync,
-    /// A failed sync is tried again.
+    /// A failed sync is retried.
     RetrySync,
-    /// The log's name is never synced.
+    /// The log's directory entry is never synced.
     NoFolderSync,
-    /// The record's checksum is not looked at.
+    /// Record checksums are not verified.
     NoChecksum,
-    /// A bad record is taken for the end, whatever comes after it.
+    /// A bad record is treated as the end of the log, even if valid records follow.
     CutAtCorruption,
 }
 
-/// Records, each of a length and a checksum bound to its place, and a payload that names it.
+/// A log of records. Each has a length, a checksum bound to its offset, and a payload derived from
+/// its number.
 struct Log {
     file: Arc<dyn DiskFile>,
     end: u64,
@@ -47,7 +48,7 @@ fn frame(at: u64, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u64).to_le_bytes(), &sum.to_le_bytes(), payload].concat()
 }
 
-/// The payload of the frame at `at`.
+/// Returns the payload of the frame at `at`.
 fn parse(bytes: &[u8], at: usize, bug: Bug) -> Option<&[u8]> {
     let head = bytes.get(at..at + HEAD)?;
     let len = u64::from_le_bytes(head[..8].try_into().unwrap());
@@ -57,7 +58,7 @@ fn parse(bytes: &[u8], at: usize, bug: Bug) -> Option<&[u8]> {
 }
 
 impl Log {
-    /// Opens the log, cuts a torn tail off and refuses corruption.
+    /// Opens the log, truncating a torn tail and rejecting corruption.
     fn open(disk: &dyn Disk, bug: Bug) -> io::Result<(Self, Vec<Vec<u8>>)> {
         let (dir, path, tmp) = (Path::new("/d"), Path::new("/d/log"), Path::new("/d/tmp"));
         disk.create_dir_all(dir)?;
@@ -102,7 +103,7 @@ impl Log {
     }
 }
 
-/// Runs a log through some crashes; says what was violated.
+/// Runs a log through several crashes and returns any violation.
 fn run(seed: u64, faults: DiskFaults, bug: Bug) -> Result<(), String> {
     let disk = SimDisk::new(seed, faults);
     let mut rng = Rng::new(seed);
@@ -125,7 +126,7 @@ fn run(seed: u64, faults: DiskFaults, bug: Bug) -> Result<(), String> {
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                return Err("a torn tail was taken for corruption".to_owned());
+                return Err("a torn tail was mistaken for corruption".to_owned());
             }
             Err(_) => {}
         }
@@ -137,13 +138,15 @@ fn run(seed: u64, faults: DiskFaults, bug: Bug) -> Result<(), String> {
 fn check(found: &[Vec<u8>], acked: u64, tried: u64) -> Result<(), String> {
     let count = found.len() as u64;
     if count < acked || count > tried {
-        return Err(format!("{count} records of {acked} stored and {tried} tried"));
+        return Err(format!(
+            "found {count} records, with {acked} acknowledged and {tried} attempted"
+        ));
     }
     let wrong = (0..).zip(found).find(|(i, bytes)| payload(*i) != **bytes);
-    wrong.map_or(Ok(()), |(i, _)| Err(format!("record {i} is another")))
+    wrong.map_or(Ok(()), |(i, _)| Err(format!("record {i} has the wrong payload")))
 }
 
-/// How many seeds end in a violation.
+/// Returns the number of seeds that end in a violation.
 fn violations(faults: &DiskFaults, bug: Bug) -> u64 {
     let failed = |seed: &u64| run(*seed, faults.clone(), bug).is_err();
     (0..SEEDS).filter(failed).count() as u64
@@ -158,7 +161,7 @@ fn failing() -> DiskFaults {
 }
 
 #[test]
-fn a_correct_log_survives() {
+fn correct_log_survives() {
     for faults in [DiskFaults::default(), failing(), failing().unordered()] {
         for seed in 0..SEEDS {
             run(seed, faults.clone(), Bug::None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -182,8 +185,8 @@ fn each_bug_is_caught() {
     }
 }
 
-/// Flips a bit of a log of ten records that are all durable, and opens it again. `true` where all
-/// are returned, or the log is refused.
+/// Flips one bit in a log of ten durable records and reopens it. Returns `true` if all records are
+/// returned or the log is rejected.
 fn flip(seed: u64, bug: Bug) -> bool {
     let disk = SimDisk::new(seed, DiskFaults::default());
     let (mut log, _) = Log::open(&*disk.mount(), bug).unwrap();
@@ -194,14 +197,14 @@ fn flip(seed: u64, bug: Bug) -> bool {
     let flips = disk.flip_random_bits(1);
     disk.crash();
     match Log::open(&*disk.mount(), bug) {
-        // Of a single file nobody can tell a spoilt last record from a torn one.
+        // Within a single file, a corrupted last record is indistinguishable from a torn one.
         Ok((_, found)) => flips[0].offset >= last || check(&found, 10, 10).is_ok(),
         Err(error) => error.kind() == io::ErrorKind::InvalidData,
     }
 }
 
 #[test]
-fn bit_flips_show_who_cuts_at_corruption() {
+fn bit_flips_expose_truncation_at_corruption() {
     assert!((0..SEEDS).all(|seed| flip(seed, Bug::None)));
     assert!((0..SEEDS).filter(|seed| !flip(*seed, Bug::CutAtCorruption)).count() > 20);
     assert!((0..SEEDS).filter(|seed| !flip(*seed, Bug::NoChecksum)).count() > 20);

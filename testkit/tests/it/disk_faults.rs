@@ -1,4 +1,4 @@
-//! Each fault of the simulated disk, shown.
+//! Tests of each fault of the simulated disk.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -14,7 +14,7 @@ use duractor_testkit::{DiskFaults, Fault, Keep, Op, Rule, SimDisk};
 
 const EIO: Option<i32> = Some(5);
 
-/// A disk with a durable file `/a` of these bytes.
+/// Creates a disk with a durable file `/a` that holds these bytes.
 fn with_file(seed: u64, bytes: &[u8]) -> (Arc<SimDisk>, Arc<dyn DiskFile>) {
     let disk = SimDisk::new(seed, DiskFaults::default());
     let file = disk.create(Path::new("/a")).unwrap();
@@ -69,7 +69,7 @@ fn every_operation_can_fail() {
 }
 
 #[test]
-fn rules_choose_when_and_where() {
+fn rules_select_operations_and_files() {
     let disk = SimDisk::new(1, DiskFaults::default());
     let log = disk.create(Path::new("/log")).unwrap();
     let other = disk.create(Path::new("/other")).unwrap();
@@ -86,7 +86,7 @@ fn rules_choose_when_and_where() {
     disk.inject(Rule::on(Op::Write, Fault::Eio).chance(0.3));
     let often = (0..1_000).filter(|_| failed(&*log)).count();
     assert!((200..400).contains(&often), "{often}");
-    // By its present name, not by the one under which it was opened.
+    // Rules match the file's current name, not the name under which it was opened.
     disk.heal();
     disk.rename(Path::new("/log"), Path::new("/renamed")).unwrap();
     disk.inject(Rule::on(Op::Write, Fault::Eio).file("renamed"));
@@ -94,7 +94,7 @@ fn rules_choose_when_and_where() {
 }
 
 #[test]
-fn the_first_rule_decides_and_the_others_count_on() {
+fn first_rule_wins_and_others_keep_counting() {
     let (disk, file) = with_file(1, b"old");
     disk.inject(Rule::on(Op::Sync, Fault::Lie).nth(1));
     disk.inject(Rule::on(Op::Sync, Fault::Eio).from(1));
@@ -105,13 +105,13 @@ fn the_first_rule_decides_and_the_others_count_on() {
 }
 
 #[test]
-#[should_panic(expected = "cannot strike")]
-fn a_rule_that_could_never_strike_is_refused() {
+#[should_panic(expected = "does not apply to")]
+fn inapplicable_rule_panics() {
     let _ = Rule::on(Op::Read, Fault::DropPages);
 }
 
 #[test]
-fn of_a_failed_write_some_first_sectors_land() {
+fn failed_write_stores_leading_sectors() {
     let landed: BTreeSet<usize> = (0..100)
         .map(|seed| {
             let (disk, file) = with_file(seed, &[1; 2_048]);
@@ -127,7 +127,7 @@ fn of_a_failed_write_some_first_sectors_land() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits_and_recovers() {
+fn full_disk_stores_what_fits_and_recovers() {
     let disk = SimDisk::new(1, DiskFaults::default().capacity(1_000));
     let file = disk.create(Path::new("/a")).unwrap();
     file.write_at(0, &[1; 600]).unwrap();
@@ -135,11 +135,11 @@ fn a_full_disk_takes_what_fits_and_recovers() {
     assert_eq!(file.len().unwrap(), 1_000);
     assert_eq!(disk.used_bytes(), 1_000);
     assert_eq!(disk.counts().faults(Fault::Full), 1);
-    // What is there can be read and overwritten.
+    // Existing data can be read and overwritten.
     file.write_at(0, &[3; 1_000]).unwrap();
     assert_eq!(file.set_len(1_001).unwrap_err().kind(), ErrorKind::StorageFull);
 
-    // A removed file's room is free once nobody has it open.
+    // A removed file's space is freed once its last handle is closed.
     let other = disk.create(Path::new("/b")).unwrap();
     disk.remove(Path::new("/a")).unwrap();
     assert!(other.write_at(0, &[4]).is_err());
@@ -152,7 +152,7 @@ fn a_full_disk_takes_what_fits_and_recovers() {
 }
 
 #[test]
-fn no_space_at_the_nth_operation() {
+fn no_space_at_nth_operation() {
     let (disk, file) = with_file(1, b"old");
     disk.inject(Rule::on(Op::Sync, Fault::Full).nth(1));
     assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::StorageFull);
@@ -163,7 +163,7 @@ fn no_space_at_the_nth_operation() {
 }
 
 #[test]
-fn a_failed_sync_drops_pages() {
+fn failed_sync_drops_pages() {
     let mut lost = 0;
     for seed in 0..50 {
         let (disk, file) = with_file(seed, &[1; 4_096]);
@@ -171,7 +171,7 @@ fn a_failed_sync_drops_pages() {
         disk.inject(Rule::on(Op::Sync, Fault::DropPages).nth(1));
         assert_eq!(file.sync_data().unwrap_err().raw_os_error(), EIO);
         assert_eq!(peek(&disk), peek_durable(&disk));
-        // The second sync succeeds, and helps nothing.
+        // The second sync succeeds but does not restore the data.
         file.sync_data().unwrap();
         lost += usize::from(peek(&disk) != [2; 4_096]);
     }
@@ -179,7 +179,7 @@ fn a_failed_sync_drops_pages() {
 }
 
 #[test]
-fn a_failed_sync_marks_pages_clean() {
+fn failed_sync_marks_pages_clean() {
     let mut lost = 0;
     for seed in 0..50 {
         let (disk, file) = with_file(seed, &[1; 4_096]);
@@ -187,7 +187,7 @@ fn a_failed_sync_marks_pages_clean() {
         disk.inject(Rule::on(Op::Sync, Fault::MarkClean).nth(1));
         assert_eq!(file.sync_data().unwrap_err().raw_os_error(), EIO);
         file.sync_data().unwrap();
-        assert_eq!(peek(&disk), [2; 4_096], "it reads well");
+        assert_eq!(peek(&disk), [2; 4_096], "the written data is still readable");
         disk.crash_keeping(Keep::All);
         lost += usize::from(peek(&disk) != [2; 4_096]);
     }
@@ -195,7 +195,7 @@ fn a_failed_sync_marks_pages_clean() {
 }
 
 #[test]
-fn a_failed_sync_of_a_folder_keeps_some_first_changes() {
+fn failed_directory_sync_keeps_prefix_of_changes() {
     let kept: BTreeSet<usize> = (0..100)
         .map(|seed| {
             let disk = SimDisk::new(seed, DiskFaults::default());
@@ -211,7 +211,7 @@ fn a_failed_sync_of_a_folder_keeps_some_first_changes() {
 }
 
 #[test]
-fn a_lying_sync_loses_what_it_promised() {
+fn lying_sync_loses_data() {
     let (disk, file) = with_file(1, b"old");
     disk.inject(Rule::on(Op::Sync, Fault::Lie));
     disk.inject(Rule::on(Op::SyncDir, Fault::Lie));
@@ -226,7 +226,7 @@ fn a_lying_sync_loses_what_it_promised() {
 }
 
 #[test]
-fn bits_flip_wherever_the_byte_is_kept() {
+fn bit_flip_affects_volatile_and_durable_data() {
     let (disk, file) = with_file(1, &[0; 100]);
     file.write_at(50, &[0xff; 10]).unwrap();
     assert!(disk.flip_bit(Path::new("/a"), 55, 3));
@@ -234,14 +234,14 @@ fn bits_flip_wherever_the_byte_is_kept() {
     assert!(!disk.flip_bit(Path::new("/a"), 100, 0));
     assert!(!disk.flip_bit(Path::new("/b"), 0, 0));
     assert_eq!((peek(&disk)[55], peek(&disk)[7]), (0xf7, 1));
-    // The sync of a page that rotted in memory does not heal it.
+    // Syncing a page that was corrupted in memory does not repair it.
     file.sync_data().unwrap();
     assert_eq!((peek_durable(&disk)[55], peek_durable(&disk)[7]), (0xf7, 1));
     assert_eq!(disk.counts().flipped(), 2);
 }
 
 #[test]
-fn random_flips_reach_every_file_and_say_where() {
+fn random_flips_cover_all_files_and_report_locations() {
     let (disk, _file) = with_file(1, &[0; 100]);
     disk.create(Path::new("/b")).unwrap().write_at(0, &[0; 300]).unwrap();
     disk.create(Path::new("/empty")).unwrap();
@@ -258,7 +258,7 @@ fn random_flips_reach_every_file_and_say_where() {
 }
 
 #[test]
-fn a_misdirected_write_lands_elsewhere() {
+fn misdirected_write_lands_elsewhere() {
     let mut files = BTreeSet::new();
     for seed in 0..50 {
         let (disk, file) = with_file(seed, &[0; 4_096]);
@@ -278,7 +278,7 @@ fn a_misdirected_write_lands_elsewhere() {
 }
 
 #[test]
-fn a_sector_of_a_write_is_zeros() {
+fn zero_sector_fault_zeroes_one_sector() {
     let (disk, file) = with_file(3, &[1; 2_048]);
     disk.inject(Rule::on(Op::Write, Fault::ZeroSector).nth(1));
     file.write_at(0, &[2; 2_048]).unwrap();
@@ -294,7 +294,7 @@ fn a_sector_of_a_write_is_zeros() {
 }
 
 #[test]
-fn an_offset_out_of_range_is_an_error() {
+fn offset_out_of_range_is_an_error() {
     let (_disk, file) = with_file(1, b"old");
     assert_eq!(file.write_at(u64::MAX, b"x").unwrap_err().kind(), ErrorKind::FileTooLarge);
     assert_eq!(file.set_len(u64::MAX).unwrap_err().kind(), ErrorKind::FileTooLarge);

@@ -1,4 +1,4 @@
-//! The entity test kit on a small realistic entity: an account with limits.
+//! Tests of the entity test kit on a small, realistic entity: an account with limits.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -36,7 +36,7 @@ enum Moved {
     },
 }
 
-/// Version 1 had whole euros.
+/// Version 1 stored whole euros.
 #[derive(Payload)]
 struct DepositedV1 {
     euros: u32,
@@ -52,7 +52,7 @@ impl Upcast for DepositedV1 {
 #[derive(Default, Debug, PartialEq, Serialize, Deserialize)]
 struct Balance {
     cents: u64,
-    /// Most that one withdrawal may take; none unless set.
+    /// Maximum amount of one withdrawal, if any.
     limit: Option<u64>,
 }
 
@@ -84,7 +84,7 @@ struct SetLimit {
 #[command(reply = u64)]
 struct Get;
 
-/// Answered once there is money.
+/// Replies once the account has money.
 #[derive(Command)]
 #[command(reply = u64)]
 struct WhenFunded;
@@ -219,7 +219,7 @@ impl Handle<Leave> for Account {
 
 impl Handle<Panic> for Account {
     fn handle(&self, _: &Balance, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("as told")
+        panic!("deliberate panic")
     }
 }
 
@@ -236,7 +236,7 @@ fn request(id: &str) -> RequestId {
 }
 
 #[test]
-fn a_command_gives_events_states_and_a_reply() {
+fn command_returns_events_states_and_reply() {
     let mut kit = kit();
     let ran = kit.run(Deposit { cents: 500 });
     assert_eq!(ran.events(), [Moved::Deposited { cents: 500 }]);
@@ -256,7 +256,7 @@ fn a_command_gives_events_states_and_a_reply() {
 }
 
 #[test]
-fn the_state_outlives_restarts_and_crashes() {
+fn state_survives_restarts_and_crashes() {
     let mut kit = kit();
     kit.run(Deposit { cents: 500 });
     let restarted = kit.restart();
@@ -268,7 +268,7 @@ fn the_state_outlives_restarts_and_crashes() {
 }
 
 #[test]
-fn a_test_can_begin_with_events() {
+fn starts_from_given_events() {
     let given = [Moved::Deposited { cents: 1_000 }, Moved::LimitSet { cents: 300 }];
     let mut kit = EntityTestKit::builder(Account::default()).given_events(given).start();
     let ran = kit.run(Withdraw { cents: 301 });
@@ -278,7 +278,7 @@ fn a_test_can_begin_with_events() {
 }
 
 #[test]
-fn a_test_can_begin_with_a_snapshot_whose_events_are_deleted() {
+fn starts_from_snapshot_with_deleted_events() {
     let state = Balance { cents: 7, limit: None };
     let mut kit = EntityTestKit::builder(Account::default())
         .given_snapshot(5_000, &state)
@@ -291,7 +291,7 @@ fn a_test_can_begin_with_a_snapshot_whose_events_are_deleted() {
 }
 
 #[test]
-fn a_test_can_begin_with_what_an_older_release_stored() {
+fn starts_from_data_of_older_release() {
     let mut kit = EntityTestKit::builder(Account::default())
         .given_stored("Deposited", 1, vec![3])
         // The same state: 300 cents, no limit.
@@ -302,7 +302,7 @@ fn a_test_can_begin_with_what_an_older_release_stored() {
 }
 
 #[test]
-fn stored_events_keep_their_bytes() {
+fn event_encoding_is_stable() {
     golden(&[
         (&[Moved::Deposited { cents: 300 }], "Deposited", 2, "ac02"),
         (&[Moved::Deposited { cents: 300 }], "Deposited", 1, "03"),
@@ -312,7 +312,7 @@ fn stored_events_keep_their_bytes() {
 }
 
 #[test]
-fn a_repeat_of_a_request_takes_effect_once() {
+fn repeated_request_takes_effect_once() {
     let mut kit = kit();
     for crash in [false, true, false] {
         if crash {
@@ -326,7 +326,7 @@ fn a_repeat_of_a_request_takes_effect_once() {
 }
 
 #[test]
-fn an_expected_revision_is_checked() {
+fn expected_revision_is_checked() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     let ran = kit.run_with(Deposit { cents: 5 }, |ask| ask.expected_revision(Seq(3)));
@@ -340,11 +340,11 @@ fn an_expected_revision_is_checked() {
 }
 
 #[test]
-fn a_stashed_command_is_answered_by_a_later_step() {
+fn stashed_command_replies_in_later_step() {
     let mut kit = kit();
     let waiting = kit.run(WhenFunded);
     assert!(waiting.is_waiting());
-    assert!(kit.run(Get).answer().is_some(), "others are not held up");
+    assert!(kit.run(Get).answer().is_some(), "other commands are not blocked");
     assert!(waiting.is_waiting());
     kit.run(Deposit { cents: 3 });
     assert_eq!(waiting.reply(), &3);
@@ -354,7 +354,7 @@ fn a_stashed_command_is_answered_by_a_later_step() {
 }
 
 #[test]
-fn a_restart_refuses_what_is_stashed() {
+fn restart_rejects_stashed_commands() {
     let mut kit = kit();
     let waiting = kit.run(WhenFunded);
     kit.restart();
@@ -362,7 +362,7 @@ fn a_restart_refuses_what_is_stashed() {
 }
 
 #[test]
-fn time_passes_only_as_told() {
+fn time_advances_only_on_request() {
     let mut kit = kit();
     let begun = kit.now();
     kit.run(DepositLater { cents: 5, after_s: 3_600 });
@@ -378,21 +378,21 @@ fn time_passes_only_as_told() {
 }
 
 #[test]
-fn an_idle_entity_leaves_memory() {
+fn idle_entity_is_passivated() {
     let mut kit = kit_with(EntitySettings::default().idle_timeout(Duration::from_secs(60)));
     kit.run(Deposit { cents: 5 });
     assert!(kit.advance(Duration::from_secs(55)).is_active());
     let passed = kit.advance(Duration::from_secs(10));
     assert!(!passed.is_active());
-    assert_eq!(passed.state().cents, 5, "its next recovery gives this");
-    assert!(!kit.is_active(), "looking does not start it");
+    assert_eq!(passed.state().cents, 5, "the next recovery produces this state");
+    assert!(!kit.is_active(), "inspection does not start the entity");
     assert!(kit.run(Get).is_active());
     let left = kit.run(Leave);
     assert_eq!((left.reply(), left.is_active()), (&(), false));
 }
 
 #[test]
-fn refused_events_did_not_happen() {
+fn rejected_events_have_no_effect() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     kit.fail_next(1, Fail::Refused);
@@ -413,22 +413,26 @@ fn refused_events_did_not_happen() {
 }
 
 #[test]
-fn a_lost_write_leaves_the_caller_in_doubt() {
+fn lost_write_has_unknown_outcome() {
     for (fail, cents) in [(Fail::Lost, 0), (Fail::LostAck, 7)] {
         let mut kit = kit();
         kit.fail_next(1, fail);
         let retry = |ask: duractor::Ask<Account, Deposit>| ask.request_id(request("a"));
         let ran = kit.run_with(Deposit { cents: 7 }, retry);
         assert_eq!(ran.error().effect(), TookEffect::Unknown);
-        assert_eq!(ran.state().cents, cents, "what the next recovery gives");
+        assert_eq!(ran.state().cents, cents, "the next recovery produces this state");
         assert!(matches!(kit.run(Get).error(), AskError::NodeFailed { .. }));
         kit.restart();
-        assert_eq!(kit.run_with(Deposit { cents: 7 }, retry).reply(), &7, "once, in any case");
+        assert_eq!(
+            kit.run_with(Deposit { cents: 7 }, retry).reply(),
+            &7,
+            "it takes effect once in both cases"
+        );
     }
 }
 
 #[test]
-fn failing_reads_are_tried_again() {
+fn failed_reads_are_retried() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     kit.crash();
@@ -443,7 +447,7 @@ fn failing_reads_are_tried_again() {
 }
 
 #[test]
-fn damage_quarantines_the_entity() {
+fn corruption_quarantines_entity() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     kit.crash();
@@ -460,7 +464,7 @@ fn damage_quarantines_the_entity() {
 }
 
 #[test]
-fn snapshots_that_fail_cost_nothing_but_time() {
+fn snapshot_failures_lose_no_data() {
     let mut kit = kit_with(EntitySettings::default().snapshot_every(2).delete_events(true));
     kit.fail_next(1, Fail::SnapshotSave);
     for _ in 0..2 {
@@ -470,7 +474,11 @@ fn snapshots_that_fail_cost_nothing_but_time() {
     kit.crash();
     assert_eq!(kit.run(Get).reply(), &2, "no snapshot was saved, no event deleted");
     for n in 3..=6 {
-        assert_eq!(kit.run(Deposit { cents: 1 }).events().len(), 1, "shown, if deleted or not");
+        assert_eq!(
+            kit.run(Deposit { cents: 1 }).events().len(),
+            1,
+            "events are reported even if deleted"
+        );
         assert_eq!(kit.state().cents, n);
     }
     kit.crash();
@@ -479,7 +487,7 @@ fn snapshots_that_fail_cost_nothing_but_time() {
 }
 
 #[test]
-fn a_panic_is_a_typed_error_and_the_entity_goes_on() {
+fn panic_returns_error_and_entity_recovers() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     let ran = kit.run(Panic);
@@ -489,7 +497,7 @@ fn a_panic_is_a_typed_error_and_the_entity_goes_on() {
 }
 
 #[test]
-fn messages_to_other_entities_arrive_after_the_commit() {
+fn messages_to_other_entities_arrive_after_commit() {
     let mut kit = kit();
     kit.run(Deposit { cents: 5 });
     kit.run(Transfer { to: "savings".into(), cents: 2 }).reply().as_ref().expect("enough");
@@ -498,7 +506,11 @@ fn messages_to_other_entities_arrive_after_the_commit() {
 
     let back = Transfer { to: "test".into(), cents: 1 };
     let ran = kit.run_on::<Account, _>("savings", back);
-    assert_eq!(ran.events(), [Moved::Deposited { cents: 1 }], "what happened to the tested one");
+    assert_eq!(
+        ran.events(),
+        [Moved::Deposited { cents: 1 }],
+        "these are the events of the entity under test"
+    );
     assert_eq!(ran.state().cents, 4);
 
     kit.fail_next(1, Fail::Refused);
@@ -507,7 +519,7 @@ fn messages_to_other_entities_arrive_after_the_commit() {
 }
 
 #[test]
-fn handlers_can_be_tested_on_recovered_states_only() {
+fn recover_each_time_runs_handlers_on_recovered_state() {
     let mut kit = EntityTestKit::builder(Account::default())
         .recover_each_time()
         .compare_states()
@@ -519,7 +531,7 @@ fn handlers_can_be_tested_on_recovered_states_only() {
     }
 }
 
-/// Calls another system a second after its answer.
+/// Calls an external system one second after replying.
 struct Caller {
     calls: Arc<AtomicU64>,
 }
@@ -546,21 +558,24 @@ impl Handle<Leave> for Caller {
     }
 }
 
-/// The other system refuses.
+/// The external system rejects the call.
 impl Handle<Panic> for Caller {
     fn handle(&self, _: &u64, _: Panic, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().then(async move |_: SideContext| Err("as told".into())).no_reply()
+        Effect::nothing()
+            .then(async move |_: SideContext| Err("deliberate failure".into()))
+            .no_reply()
     }
 }
 
-/// Cause: what was logged named the entity at most. Consequence: nobody could follow one request through the
-/// log. Fix: what is logged while a command is handled names it and its request, also by its side effects.
+/// Cause: log lines named at most the entity. Consequence: a request could not be traced through
+/// the log. Fix: lines logged while a command is handled, including by its side effects, name the
+/// command and its request.
 #[test]
-fn what_is_logged_of_a_command_names_its_request() {
+fn command_logs_include_request_id() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let file = Mutex::new(log.reopen().unwrap());
-    // Two, as with one alone the first thread that comes to a line decides for all whether it is wanted, and
-    // other tests have no subscriber.
+    // Install two subscribers. With only one, the first thread to reach a callsite decides for all
+    // threads whether it is enabled, and other tests have no subscriber.
     let none = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish();
     let _none = none.set_default();
     let all = tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG).with_ansi(false);
@@ -575,10 +590,10 @@ fn what_is_logged_of_a_command_names_its_request() {
     }
 }
 
-/// Cause: a crash ended the entities alone. Consequence: their side effects went on, and a test never saw one
-/// that is lost. Fix: they end as well; a shutdown waits for them.
+/// Cause: a crash stopped only the entities. Consequence: their side effects kept running, so a
+/// test never saw one being lost. Fix: a crash stops them too, while a shutdown waits for them.
 #[test]
-fn side_effects_end_with_a_crash() {
+fn crash_cancels_side_effects() {
     let calls = Arc::new(AtomicU64::new(0));
     let mut kit = EntityTestKit::new(Caller { calls: calls.clone() });
     kit.run(Leave);
@@ -616,7 +631,7 @@ impl Handle<Rename> for Profile {
 }
 
 #[test]
-fn entities_with_durable_state_are_tested_alike() {
+fn durable_state_entities_are_supported() {
     let mut kit = EntityTestKit::builder(Profile).given_snapshot(7, &"seventh".to_owned()).start();
     assert_eq!(kit.run(Rename { to: "8".into() }).reply(), &7);
     for n in 9..=20 {
@@ -631,7 +646,7 @@ fn entities_with_durable_state_are_tested_alike() {
 }
 
 #[test]
-fn async_code_runs_on_the_kits_runtime() {
+fn async_code_runs_on_kit_runtime() {
     let mut kit = kit();
     let account = kit.node().entity::<Account>("test").expect("registered");
     let sum = kit.block_on(async {
@@ -642,7 +657,7 @@ fn async_code_runs_on_the_kits_runtime() {
     assert_eq!(kit.advance(Duration::ZERO).events().len(), 2);
 }
 
-/// The account of an older release: deposits in whole euros, and no limits yet.
+/// The account of an older release, with deposits in whole euros and no limits.
 mod older {
     use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Persist};
 
@@ -688,7 +703,8 @@ mod older {
     }
 }
 
-/// What a node of the older release has on disk, as text: alice with 7 euros, and bob with 3, who is closed.
+/// Returns recordings from a node of the older release: alice with 7 euros, and bob with 3 euros
+/// and a closed account.
 #[tokio::main(flavor = "current_thread")]
 async fn recorded_by_the_older_release() -> (String, String) {
     let dir = tempfile::tempdir().unwrap();
@@ -706,14 +722,14 @@ async fn recorded_by_the_older_release() -> (String, String) {
 }
 
 #[test]
-fn a_recorded_journal_of_an_older_release_is_replayed() {
+fn recording_of_older_release_is_replayed() {
     let (alice, bob) = recorded_by_the_older_release();
     assert_eq!(alice.lines().count(), 2, "{alice}");
     let first = r#"{"kind":"account","key":"alice","seq":1,"event":"Deposited","version":1,"payload":"03"}"#;
     assert_eq!(
         alice.lines().next(),
         Some(first),
-        "golden: texts of this form are in users' repositories"
+        "golden value: users keep recordings in this format in their repositories"
     );
 
     let states = replay::<Account>(&alice);

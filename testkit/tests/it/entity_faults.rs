@@ -1,4 +1,4 @@
-//! Entities with a deliberate fault each, which the entity test kit must find and name.
+//! Entities with one deliberate bug each, which the entity test kit must detect and describe.
 
 use std::{
     cell::Cell,
@@ -14,13 +14,15 @@ use duractor::{
 use duractor_testkit::entity::{Check, EntityTestKit};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What a test says that fails; nothing where it passes.
+/// Returns a test's panic message, or an empty string if it passes.
 fn failure(test: impl FnOnce()) -> String {
     match catch_unwind(AssertUnwindSafe(test)) {
         Ok(()) => String::new(),
         Err(panic) => match panic.downcast::<String>() {
             Ok(text) => *text,
-            Err(panic) => panic.downcast_ref::<&str>().expect("a text").to_string(),
+            Err(panic) => {
+                panic.downcast_ref::<&str>().expect("the panic payload is a string").to_string()
+            }
         },
     }
 }
@@ -38,7 +40,7 @@ struct Add {
     by: u64,
 }
 
-/// An entity that takes `Add` alone and persists one event for it.
+/// Defines an entity that handles only `Add` and persists one event for it.
 macro_rules! entity {
     ($name:ident, $state:ty, $event:ty, $apply:expr, |$add:ident| $persist:expr) => {
         #[derive(Default)]
@@ -89,7 +91,7 @@ entity!(
     Speculative,
     Total,
     Added,
-    // What the handler left, and only the first time.
+    // Reads a value left by the handler, which is only there the first time.
     |state, event| state.total += event.by + HANDED_OVER.take(),
     |add| {
         HANDED_OVER.set(1);
@@ -98,15 +100,11 @@ entity!(
 );
 
 #[test]
-fn apply_must_not_read_what_a_handler_left() {
+fn apply_must_not_read_handler_side_channel() {
     let said = failure(|| drop(EntityTestKit::new(Speculative::default()).run(Add { by: 2 })));
     assert_says(
         &said,
-        &[
-            "do not give the state that is in memory",
-            "`.total`: in memory 3, replayed 2",
-            "`apply`",
-        ],
+        &["does not reproduce the in-memory state", "`.total`: in memory 3, replayed 2", "`apply`"],
     );
     let mut kit = EntityTestKit::builder(Speculative::default()).without(Check::Replay).start();
     assert_eq!(kit.run(Add { by: 2 }).state().total, 3);
@@ -121,9 +119,9 @@ entity!(
 );
 
 #[test]
-fn apply_must_give_the_same_each_time() {
+fn apply_must_be_deterministic() {
     let said = failure(|| drop(EntityTestKit::new(Unsteady::default()).run(Add { by: 2 })));
-    assert_says(&said, &["`.total`: in memory 0, replayed 1", "no statics"]);
+    assert_says(&said, &["`.total`: in memory 0, replayed 1", "statics"]);
 }
 
 /// An amount whose encoding drops the cents.
@@ -159,12 +157,12 @@ entity!(
 );
 
 #[test]
-fn an_event_must_not_lose_a_field() {
+fn event_must_not_lose_a_field() {
     let said = failure(|| drop(EntityTestKit::new(Lossy::default()).run(Add { by: 2 })));
     assert_says(&said, &["`.total`: in memory 102, replayed 100", "the encoding drops"]);
 }
 
-/// An event by hand, whose decoding forgets what the encoding wrote.
+/// A hand-written event whose decoder ignores the encoded value.
 struct Forgetful {
     by: u64,
 }
@@ -197,7 +195,7 @@ impl Event for Forgetful {
 entity!(HandMade, Total, Forgetful, |_, _| {}, |add| Forgetful { by: add.by });
 
 #[test]
-fn an_event_must_decode_to_itself() {
+fn event_must_decode_to_itself() {
     let mut kit = EntityTestKit::new(HandMade::default());
     kit.run(Add { by: 1 });
     let said = failure(|| drop(kit.run(Add { by: 2 })));
@@ -207,7 +205,7 @@ fn an_event_must_decode_to_itself() {
     );
     let said = failure(|| drop(EntityTestKit::new(HandMade::default()).run(Add { by: 9 })));
     assert_says(&said, &["decodes to 0 event(s)", "The newest version must decode to itself"]);
-    // One that does not decode at all is not written.
+    // An event that cannot be decoded at all is not written.
     let mut kit = EntityTestKit::new(HandMade::default());
     let refused = kit.run(Add { by: 8 }).error().to_string();
     assert!(refused.contains("would not decode again"), "{refused}");
@@ -232,7 +230,7 @@ entity!(
 );
 
 #[test]
-fn a_state_must_not_lose_a_field() {
+fn state_must_not_lose_a_field() {
     let mut kit = EntityTestKit::builder(Skips::default()).compare_states().start();
     let said = failure(|| drop(kit.run(Add { by: 2 })));
     assert_says(&said, &["the state at revision 1 does not survive", "`==`", "serde(skip)"]);
@@ -265,12 +263,12 @@ entity!(
 );
 
 #[test]
-fn a_state_must_decode() {
+fn state_must_decode() {
     let said = failure(|| drop(EntityTestKit::new(Unreadable::default())));
     assert_says(&said, &["the state at revision 0 does not survive", "`untagged`"]);
 }
 
-/// In snapshots, one more than was added.
+/// A state whose encoded total is one too high.
 #[derive(Default, Serialize, Deserialize)]
 struct Shifting {
     #[serde(serialize_with = "one_more")]
@@ -286,13 +284,13 @@ entity!(Shifts, Shifting, Added, |state, event| state.total += event.by, |add| A
 });
 
 #[test]
-fn a_state_must_decode_to_itself() {
+fn state_must_decode_to_itself() {
     let said = failure(|| drop(EntityTestKit::new(Shifts::default())));
     assert_says(&said, &["`.total`: before 1, after 2"]);
 }
 
 #[test]
-fn a_snapshot_must_agree_with_the_events() {
+fn snapshot_must_agree_with_events() {
     let settings = EntitySettings::default().snapshot_every(2);
     let builder =
         || EntityTestKit::builder(Shifts { settings: settings.clone() }).without(Check::Snapshot);
@@ -305,7 +303,7 @@ fn a_snapshot_must_agree_with_the_events() {
     );
 }
 
-/// Once in euros; the upcast forgot that.
+/// Version 1 stored euros, but the upcast does not convert them.
 #[derive(Event)]
 #[event(version = 2, upcast(1 = ChargedV1))]
 struct Charged {
@@ -329,8 +327,8 @@ entity!(Misread, Total, Charged, |state, event| state.total += event.cents, |add
 });
 
 #[test]
-fn an_upcast_must_keep_the_meaning() {
-    // By the golden bytes of the older version.
+fn upcast_must_preserve_meaning() {
+    // Detected by the older version's golden bytes.
     let said = failure(|| {
         golden(&[
             (&[Charged { cents: 300 }], "Charged", 2, "ac02"),
@@ -338,13 +336,13 @@ fn an_upcast_must_keep_the_meaning() {
         ]);
     });
     assert_says(&said, &["Correct the upcast"]);
-    // By a snapshot that the older release took.
+    // Detected by a snapshot from the older release.
     let builder = EntityTestKit::builder(Misread::default());
     let given =
         builder.given_stored("Charged", 1, vec![3]).given_snapshot(1, &Total { total: 300 });
     let said = failure(|| drop(given.start()));
     assert_says(&said, &["`.total`: from all events 3, from the snapshot 300", "`Upcast`"]);
-    // By what a test expects.
+    // Visible to a test's own assertion.
     let builder = EntityTestKit::builder(Misread::default());
     let mut kit = builder.given_stored("Charged", 1, vec![3]).start();
     assert_eq!(kit.state().total, 3);
@@ -362,7 +360,7 @@ struct Ask {
     by: Half,
 }
 
-/// Written as twice as much, and never halved.
+/// A value that is doubled when encoded, but not halved when decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 struct Half(u64);
 
@@ -386,7 +384,7 @@ impl EventSourced for Wire {
 impl Handle<Price> for Wire {
     fn handle(&self, _: &Self::State, price: Price, _: &Context) -> Effect<Self, Amount> {
         let Amount { euros, cents } = price.amount;
-        assert_eq!(cents, 0, "it came as from another node");
+        assert_eq!(cents, 0, "the command was decoded as if from another node");
         Effect::reply(Amount { euros, cents: 7 })
     }
 }
@@ -398,19 +396,19 @@ impl Handle<Ask> for Wire {
 }
 
 #[test]
-fn commands_and_replies_come_as_from_another_node() {
+fn commands_and_replies_are_round_tripped() {
     let ran = EntityTestKit::new(Wire).run(Price { amount: Amount { euros: 3, cents: 5 } });
     assert_eq!(ran.reply(), &Amount { euros: 3, cents: 0 });
 }
 
 #[test]
-fn a_command_must_survive_its_encoding() {
+fn command_must_survive_encoding() {
     let said = failure(|| drop(EntityTestKit::new(Wire).run(Ask { by: Half(1) })));
     assert_says(&said, &["the command \"Ask\" version 1 does not survive", "\"02\"", "\"04\""]);
 }
 
 #[test]
-fn a_reply_must_survive_its_encoding() {
+fn reply_must_survive_encoding() {
     let mut kit = EntityTestKit::builder(Wire).without(Check::Commands).start();
     let said = failure(|| drop(kit.run(Ask { by: Half(1) })));
     assert_says(
@@ -434,26 +432,26 @@ entity!(Sets, HashSet<u64>, Added, |state, event| state.extend(0..event.by), |ad
 });
 
 #[test]
-fn maps_may_have_any_order_and_sets_are_named() {
+fn map_order_is_ignored_and_set_order_is_reported() {
     let mut kit = EntityTestKit::new(Mapped::default());
     for by in 0..10 {
         kit.run(Add { by });
     }
     let said = failure(|| drop(EntityTestKit::new(Sets::default()).run(Add { by: 50 })));
-    assert_says(&said, &["in another order", "`BTreeSet`"]);
+    assert_says(&said, &["in a different order", "`BTreeSet`"]);
 }
 
 #[test]
-fn misuse_is_told() {
+fn misuse_is_reported() {
     let mut kit = EntityTestKit::new(Wire);
     let ran = kit.run(Price { amount: Amount::default() });
-    assert_says(&failure(|| drop(ran.error().clone())), &["has a reply and no error"]);
+    assert_says(&failure(|| drop(ran.error().clone())), &["returned a reply, not an error"]);
     let said = failure(|| drop(kit.run_on::<Lossy, _>("x", Add { by: 1 })));
     assert_says(&said, &["\"faulty\" is not registered"]);
     let builder = EntityTestKit::builder(Lossy::default())
         .given_events([Priced { amount: Amount::default() }])
         .given_snapshot(3, &Total::default());
-    assert_says(&failure(|| drop(builder.start())), &["Give all events up to the snapshot"]);
+    assert_says(&failure(|| drop(builder.start())), &["Give either all events up to the snapshot"]);
     let said = failure(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async { drop(EntityTestKit::new(Wire)) });

@@ -1,6 +1,7 @@
-//! Hand-overs between whole nodes with real journal groups: what the next owner does before, and who is none.
+//! Shard handoff between complete nodes with real journal groups: how the next owner prepares, and
+//! which nodes are ineligible.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::{cell::Cell, time::Duration};
 
@@ -12,7 +13,7 @@ use duractor::{
 use duractor_testkit::sim::{Sim, World};
 
 thread_local! {
-    /// How many events were applied, on all nodes: a run has one thread.
+    /// Number of events applied on all nodes. A run uses a single thread.
     static APPLIED: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -53,7 +54,7 @@ async fn count(world: &World, times: u64) {
     }
 }
 
-/// The counter's owner, its shard, and another node. From now on only the test moves leaderships.
+/// Pauses rebalancing, and returns the counter's owner, its shard and another node.
 async fn owner(world: &World) -> (Cluster, ShardId, NodeId) {
     world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
     world.advance(Duration::from_secs(1)).await;
@@ -65,20 +66,20 @@ async fn owner(world: &World) -> (Cluster, ShardId, NodeId) {
 }
 
 #[test]
-fn the_next_owner_recovers_what_is_used_before_it_is_asked() {
+fn next_owner_preloads_active_entities() {
     let outcome = sim().run(1, async |world: World| {
         count(&world, 20).await;
         let ((owner, shard, next), before) = (owner(&world).await, APPLIED.get());
         owner.hand_over(shard, next).await.unwrap();
-        assert_eq!(APPLIED.get() - before, 20, "it has read ahead");
+        assert_eq!(APPLIED.get() - before, 20, "the next owner preloaded the entity");
         count(&world, 1).await;
-        assert_eq!(APPLIED.get() - before, 21, "and does not replay again");
+        assert_eq!(APPLIED.get() - before, 21, "the next owner does not replay again");
     });
     outcome.passed();
 }
 
 #[test]
-fn a_replica_that_is_behind_gets_no_shard_until_it_has_caught_up() {
+fn lagging_replica_gets_no_shard_until_caught_up() {
     let outcome = sim().run(1, async |world: World| {
         count(&world, 1).await;
         let (owner, shard, next) = owner(&world).await;
@@ -90,7 +91,7 @@ fn a_replica_that_is_behind_gets_no_shard_until_it_has_caught_up() {
         assert!(lags, "{refused:?}");
         world.heal();
         let taken = async || owner.hand_over(shard, next).await.is_ok();
-        world.until("it takes the shard", Duration::from_secs(30), taken).await;
+        world.until("the replica takes the shard", Duration::from_secs(30), taken).await;
     });
     outcome.passed();
 }

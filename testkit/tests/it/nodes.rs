@@ -1,5 +1,5 @@
-//! A short run of clusters of whole simulated nodes, the same at every run; and planted bugs are found.
-//! The binary `sim` runs as many seeds as one likes.
+//! A short, deterministic simulation of clusters of complete nodes, and a check that planted bugs
+//! are detected. The `sim` binary runs any number of seeds.
 
 use duractor_testkit::{
     consistency::Report,
@@ -9,10 +9,11 @@ use duractor_testkit::{
 use crate::pages::patience;
 
 #[test]
-fn the_invariants_hold() {
+fn invariants_hold() {
     let mut sum = Report::default();
     for seed in 0..200 {
-        // A log only rots while all is whole, in one seed of twenty: that is waited for.
+        // A log is corrupted only while the cluster is fully replicated, in about one seed in
+        // twenty. Continue until that has happened.
         if seed >= 24 && sum.counts.contains_key("logs_rotted") {
             break;
         }
@@ -24,12 +25,12 @@ fn the_invariants_hold() {
     }
     println!("{sum:?}");
     let outside = sum.counts.get("asks_from_outside").copied().unwrap_or(0);
-    assert!(outside > 100, "a client from outside asks: {sum:?}");
+    assert!(outside > 100, "the external client sends commands: {sum:?}");
     assert!(sum.acked > 2_000 && sum.checked > 2_000, "{sum:?}");
     let usual = ["crash", "kill", "cut", "freeze", "transfer", "disk_replaced", "leave", "restart"];
     let hard = ["crash_at_ack", "crash_loop", "two_votes", "fail_sync", "disk_damaged"];
     for kind in usual.into_iter().chain(hard).chain(["frames_lost", "frames_doubled"]) {
-        assert!(sum.faults.contains_key(kind), "{kind} never struck: {sum:?}");
+        assert!(sum.faults.contains_key(kind), "{kind} was never injected: {sum:?}");
     }
     assert!(sum.counts.contains_key("logs_rotted"), "{sum:?}");
     assert!(
@@ -46,7 +47,7 @@ fn runs_of_a_seed_are_equal() {
     }
 }
 
-/// And about as soon as the catalogue says.
+/// Each bug must also be found about as quickly as the catalogue states.
 #[test]
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
@@ -63,68 +64,74 @@ fn every_planted_bug_is_found() {
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 
-/// Cause: a question to a lock waited in its queue for up to 60 s, and one that was sent while a link broke
-/// and came up again was lost without a word to its caller. Consequence: a session that waited for a lock
-/// waited on for a minute when it was free. Fix: it asks again every 5 s, which keeps its place.
+/// Cause: an acquire request waited in the lock's queue for up to 60 s, and one sent while a link
+/// reconnected was lost silently. Consequence: a session kept waiting for a minute although the
+/// lock was free. Fix: the session repeats the request every 5 s, keeping its place in the queue.
 #[test]
-fn a_lost_question_to_a_lock_is_asked_again() {
+fn lost_lock_request_is_retried() {
     let report = nodes::run(711_236, None, false);
     assert_eq!(report.violation, None);
 }
 
-/// Cause: the journal refused what a node's entities asked, as the shard's leadership was on its way to another
-/// node, and the node itself had not heard of that yet. An entity that was refused so started again at once.
-/// Consequence: it recovered and was refused again and again, as fast as it could; here, where no time passes
-/// meanwhile, for ever. Fix: the next incarnation waits until the node hears of it, or 50 ms.
+/// Cause: the journal rejected an entity's requests during a leadership transfer that the node had
+/// not learned of yet, and the entity restarted immediately. Consequence: it recovered and was
+/// rejected in a tight loop, which never ended in virtual time. Fix: the next incarnation waits for
+/// the ownership change, or for 50 ms.
 #[test]
-fn an_entity_that_the_journal_refuses_waits_for_news() {
+fn entity_rejected_by_journal_waits_for_ownership_change() {
     for seed in [12, 42, 53] {
-        // That something is found or not says nothing: it ends.
+        // Only termination matters, not whether a violation is found.
         let _ = nodes::run(seed, Some(Planted::HandOverUnstopped), false);
     }
 }
 
-/// Cause: a clock was 25 minutes ahead, and by it an occurrence was run that failed, and was given up as the next one was
-/// due; then the clock was set back. Consequence: the check waited for an end of the one or the next, which was 25 minutes
-/// away. Fix: where a clock was ahead, an occurrence that failed may be the last.
+/// Cause: a clock that was 25 minutes ahead ran an occurrence, which failed and was abandoned
+/// because the next one was due. The clock was then set back. Consequence: the check waited for
+/// that occurrence to finish, or for the next one 25 minutes later. Fix: if a clock was ahead, a
+/// failed occurrence may be the last.
 #[test]
-fn an_occurrence_that_failed_by_a_clock_ahead_is_given_up() {
+fn occurrence_abandoned_under_fast_clock_may_be_last() {
     assert_eq!(nodes::run(5_000_423, None, false).violation, None);
 }
 
-/// Cause: the check at the end had one party of a barrier give up, so that another hears of it. That party passed
-/// with two that had come before and had died. Consequence: nobody gave up, the other waited in vain, and no time was
-/// left to see all pass together; and those who came again just when one gave up passed with that one, and left another
-/// behind, each time. Fix: only where the party did not pass must the other hear, what follows has its own time, and
-/// a party is told that it gave up when the barrier has heard of it.
+/// Cause: the final check made one barrier party time out, so that another would be notified. That
+/// party instead passed with two earlier parties that had died.
+///
+/// Consequence: no party timed out, the other waited in vain, and no time was left to see all pass
+/// together. Parties that arrived again just as one timed out also passed with it, leaving another
+/// behind each time.
+///
+/// Fix: the other party must be notified only if the first did not pass, the next phase has its own
+/// time limit, and a party's timeout is reported only once the barrier has recorded it.
 #[test]
-fn who_is_to_give_up_at_a_barrier_may_pass() {
+fn barrier_party_meant_to_time_out_may_pass() {
     assert_eq!(nodes::run(2_000_158, None, false).violation, None);
 }
 
-/// Cause: a cluster whose links lose one message in thirteen took 14 s to come up, and its singletons, which fail at
-/// random until the load ends, waited for ever longer until they were started again. The check had one time for all of
-/// them, one after the other. Consequence: one that had run while another was waited for was called dead when its turn
-/// came. Fix: each has its own time.
+/// Cause: a cluster whose links lose one message in thirteen took 14 s to start. Its singletons,
+/// which fail at random until the load ends, had ever longer restart backoffs, but the check used
+/// one deadline for all of them in turn. Consequence: a singleton that ran while another was
+/// awaited was reported dead when its turn came. Fix: each has its own deadline.
 #[test]
-fn each_singleton_has_its_own_time_to_run_again() {
+fn each_singleton_has_its_own_restart_deadline() {
     assert_eq!(nodes::run(900_057, None, false).violation, None);
 }
 
-/// Cause: a leader of shard 0 was without a quorum for a while, with a node's draining in its log. When it had one again,
-/// operators were answered before that was committed, by the state as it was without. Consequence: a node was resumed,
-/// as the operator was told, and stayed drained. Fix: after an event whose outcome is not known, nothing is decided until
-/// it has one.
+/// Cause: the leader of shard 0 lost its quorum with an uncommitted drain in its log. After
+/// regaining it, the leader responded to operators from the state without that drain. Consequence:
+/// a node was reported as resumed but stayed drained. Fix: after an event with an unknown outcome,
+/// no decision is made until the outcome is known.
 #[test]
-fn a_node_that_was_resumed_is_not_drained_later() {
+fn resumed_node_is_not_drained_later() {
     assert_eq!(nodes::run(16_156, None, false).violation, None);
 }
 
-/// Cause: a lease was renewed, and its shard had another tenure, at one instant of virtual time. The lock said that it knows
-/// no lease; the session took the renewal for new enough, and asked again at once. Consequence: it did so for ever, as no time
-/// passed. Fix: where none has, it waits a moment, and then renews.
+/// Cause: a lease was renewed and its shard's ownership epoch changed at the same virtual instant.
+/// The lock reported an unknown lease, but the session considered its renewal recent enough and
+/// retried immediately. Consequence: it retried forever, because no time passed. Fix: if no time
+/// has passed, the session waits briefly and then renews.
 #[test]
-fn a_session_whose_new_lease_is_not_known_lets_time_pass() {
-    // That something is found or not says nothing: it ends.
+fn session_with_unknown_lease_waits_before_retrying() {
+    // Only termination matters, not whether a violation is found.
     let _ = nodes::run(29, Some(Planted::HostedEarly), false);
 }

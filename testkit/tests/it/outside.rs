@@ -1,4 +1,4 @@
-//! A system outside of the cluster that the application calls and the test looks at.
+//! Tests with an external system that the application calls and the test inspects.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,7 +10,7 @@ use duractor_testkit::{
 };
 use tokio::time::{Instant, timeout};
 
-/// How many orders are placed.
+/// Number of orders placed.
 const ORDERS: u64 = 30;
 
 #[derive(Event)]
@@ -25,7 +25,7 @@ struct Place {
     order: u64,
 }
 
-/// Asks for an order of which nobody knows that it was mailed.
+/// Returns the oldest order that is not recorded as mailed.
 #[derive(Command)]
 #[command(reply = Option<u64>)]
 struct Oldest;
@@ -70,7 +70,7 @@ impl Handle<Sent> for Shop {
     }
 }
 
-/// The one mailer of a run, for the application and the test.
+/// Returns the run's mailer, shared by the application and the test.
 fn mailer(world: &World) -> Endpoint<u64, ()> {
     let faults = Unreliable { refused: 0.2, lost: 0.2, ..Unreliable::default() };
     world.shared("mailer", || Endpoint::new(world, faults, |_| ()))
@@ -81,7 +81,7 @@ fn app(node: NodeBuilder, world: &World) -> NodeBuilder {
     node.register(Shop).singleton("mail", move |singleton| mail(singleton, mailer.clone()))
 }
 
-/// Mails what waits, and notes it after that.
+/// Mails each pending order and then records it as mailed.
 async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), SideError> {
     let shop = singleton.entity::<Shop>("shop")?;
     loop {
@@ -99,7 +99,7 @@ async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), Sid
 }
 
 #[sim_test(app, seeds = 10)]
-async fn each_order_is_mailed_though_nodes_crash(world: World) -> Result<(), AskError> {
+async fn each_order_is_mailed_despite_crashes(world: World) -> Result<(), AskError> {
     world.nemesis(Nemesis::of([Fault::Crash, Fault::Kill]));
     for order in 0..ORDERS {
         world.ask::<Shop, _>("shop", Place { order }).await?;
@@ -114,10 +114,10 @@ async fn each_order_is_mailed_though_nodes_crash(world: World) -> Result<(), Ask
     Ok(())
 }
 
-/// Cause: a call that was refused took no time. Consequence: an application that calls again at once kept
-/// virtual time from passing, and its test hung for ever. Fix: each call takes a millisecond at least.
+/// Cause: a rejected call took no time. Consequence: an application that retried immediately kept
+/// virtual time from advancing, and its test hung. Fix: each call takes at least 1 ms.
 #[sim_test(app, seeds = 1)]
-async fn time_passes_while_another_system_is_down(world: World) -> Result<(), AskError> {
+async fn time_advances_while_endpoint_is_down(world: World) -> Result<(), AskError> {
     let mailer = mailer(&world);
     mailer.set_down(true);
     world.ask::<Shop, _>("shop", Place { order: 1 }).await?;
@@ -129,9 +129,9 @@ async fn time_passes_while_another_system_is_down(world: World) -> Result<(), As
     Ok(())
 }
 
-/// Also where there is no simulated cluster. A caller who gives up has waited.
+/// An endpoint also works without a simulated cluster, and a timeout takes virtual time.
 #[test]
-fn another_system_needs_no_world() {
+fn endpoint_works_without_world() {
     run_sim(7, async |_| {
         let lost = Unreliable { lost: 1.0, ..Unreliable::default() };
         let mailer = Endpoint::seeded(7, lost, |order: &u64| *order);
@@ -142,7 +142,7 @@ fn another_system_needs_no_world() {
     });
 }
 
-/// A shop that mails beside its answer, and not by an outbox.
+/// A shop that sends mail from a side effect instead of an outbox.
 struct Hasty {
     mailer: Endpoint<u64, ()>,
 }
@@ -170,7 +170,7 @@ impl Handle<Place> for Hasty {
     }
 }
 
-/// One that loses nothing.
+/// Returns a mailer that never fails.
 fn good_mailer(world: &World) -> Endpoint<u64, ()> {
     world.shared("good mailer", || Endpoint::new(world, Unreliable::default(), |_| ()))
 }
@@ -179,10 +179,10 @@ fn hasty(node: NodeBuilder, world: &World) -> NodeBuilder {
     node.register(Hasty { mailer: good_mailer(world) })
 }
 
-/// Cause: a crash ended a node's entities alone. Consequence: their side effects went on, and no test found a
-/// mail that is lost so. Fix: they end as well.
+/// Cause: a crash stopped only a node's entities. Consequence: their side effects kept running, so
+/// no test detected a mail lost in a crash. Fix: a crash stops them too.
 #[sim_test(hasty, seeds = 3)]
-async fn side_effects_end_with_their_node(world: World) -> Result<(), AskError> {
+async fn node_crash_cancels_side_effects(world: World) -> Result<(), AskError> {
     world.ask::<Hasty, _>("shop", Place { order: 1 }).await?;
     (1..=3).for_each(|node| world.crash(node));
     world.advance(Duration::from_secs(3)).await;
@@ -190,13 +190,13 @@ async fn side_effects_end_with_their_node(world: World) -> Result<(), AskError> 
     Ok(())
 }
 
-/// A slow one, for what only one may do.
+/// Returns a slow endpoint that only one singleton instance may use.
 fn printer(world: &World) -> Endpoint<u64, ()> {
     let slow = Unreliable { slow: Duration::from_secs(5), ..Unreliable::default() };
     world.shared("printer", || Endpoint::new(world, slow, |_| ()))
 }
 
-/// Sends its token, gives up soon, and sends it again.
+/// Sends its fencing token repeatedly with a short timeout.
 async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), SideError> {
     loop {
         tokio::select! {
@@ -207,10 +207,10 @@ async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), S
     }
 }
 
-/// Cause: a call that was on its way ended with its caller. Consequence: no test found that a system outside
-/// does not look at tokens. Fix: what was sent arrives.
+/// Cause: an in-flight call was cancelled with its caller. Consequence: no test detected an
+/// external system that ignores fencing tokens. Fix: a request that was sent always arrives.
 #[test]
-fn a_call_may_arrive_after_those_of_the_next_owner() {
+fn call_may_arrive_after_those_of_next_owner() {
     let sim = Sim::new(|node, world: &World| {
         let printer = printer(world);
         node.singleton("print", move |singleton| print(singleton, printer.clone()))

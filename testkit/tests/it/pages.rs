@@ -1,7 +1,7 @@
-//! The pages say what is so: links lead somewhere, examples are compiled, and lists of what is in the code
-//! have all of it and nothing else.
+//! Checks that the documentation is accurate: links resolve, examples are compiled, and reference
+//! lists match the code exactly.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The cells of each row of the first table under a heading, without the row that names the columns.
+/// Returns the cells of each row of the first table under a heading, without the header row.
 fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     let page = read(page);
     let lines = page.lines().skip_while(|line| *line != heading);
@@ -32,12 +32,12 @@ fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     rows.map(cells).collect()
 }
 
-/// What stands in backticks.
+/// Returns the code spans in a cell.
 fn code(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
-/// Every page: those of the book, and those that are read beside it.
+/// Returns all pages: those of the book and the top-level documents.
 fn pages() -> Vec<PathBuf> {
     let root = root();
     let beside = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "examples/README.md"];
@@ -50,7 +50,7 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The pages that the book has.
+/// Returns the pages listed in the book's summary.
 fn chapters() -> BTreeSet<PathBuf> {
     let docs = root().join("docs");
     links(&read("docs/SUMMARY.md")).into_iter().map(|link| docs.join(link)).collect()
@@ -70,7 +70,7 @@ fn links(text: &str) -> Vec<String> {
     parse(text).filter_map(link).collect()
 }
 
-/// Where links into a page can lead: its headings, as mdBook and forges name them.
+/// Returns a page's heading anchors, as mdBook and code hosting sites generate them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut heading: Option<String> = None;
@@ -85,7 +85,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
                 let named = heading.to_lowercase().replace(' ', "-");
                 let kept = |c: &char| c.is_alphanumeric() || "-_".contains(*c);
                 let unique = anchors.insert(named.chars().filter(kept).collect());
-                assert!(unique, "two headings are {heading:?}");
+                assert!(unique, "duplicate heading {heading:?}");
             }
             _ => {}
         }
@@ -94,7 +94,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_link_resolves() {
     let (docs, chapters) = (root().join("docs"), chapters());
     let mut broken = String::new();
     for page in pages() {
@@ -106,7 +106,8 @@ fn every_link_leads_somewhere() {
                 path => page.parent().unwrap().join(path),
             };
             let is_page = target.extension().is_some_and(|it| it == "md");
-            // The book has `.html` for `.md` in every link, also where the page is none of its own.
+            // mdBook rewrites `.md` to `.html` in every link, even if the target is not in the
+            // book.
             let in_book = !is_page
                 || !page.starts_with(&docs)
                 || target.canonicalize().is_ok_and(|target| chapters.contains(&target));
@@ -120,7 +121,7 @@ fn every_link_leads_somewhere() {
             }
         }
     }
-    assert!(broken.is_empty(), "links that lead nowhere:\n{broken}");
+    assert!(broken.is_empty(), "broken links:\n{broken}");
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn every_example_is_compiled() {
 }
 
 #[test]
-fn examples_stand_on_what_the_page_shows() {
+fn pages_match_included_example_code() {
     let shown = [
         ("docs/entities.md", "docs/code/seat.rs"),
         ("docs/getting-started.md", "docs/code/article.rs"),
@@ -157,12 +158,15 @@ fn examples_stand_on_what_the_page_shows() {
         ("README.md", "docs/code/simulated.rs"),
     ];
     for (page, code) in shown {
-        assert!(read(page).contains(&read(code)), "{page} shows something else than {code}");
+        assert!(
+            read(page).contains(&read(code)),
+            "{page} does not contain the current text of {code}"
+        );
     }
 }
 
 #[test]
-fn all_settings_of_entities_are_listed() {
+fn all_entity_settings_are_listed() {
     let known = format!("{:#?}", EntitySettings::default());
     let known = known.lines().filter_map(|line| line.trim_end_matches(',').trim().split_once(": "));
     let rows = table("docs/entities.md", "## Settings");
@@ -171,7 +175,7 @@ fn all_settings_of_entities_are_listed() {
 }
 
 #[test]
-fn all_errors_of_commands_are_listed() {
+fn all_command_errors_are_listed() {
     let source = read("framework/src/entity/error.rs");
     let lines = source.lines().skip_while(|line| *line != "pub enum AskError {").skip(1);
     let lines = lines.take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
@@ -184,7 +188,7 @@ fn all_errors_of_commands_are_listed() {
 }
 
 #[test]
-fn all_keys_of_the_configuration_are_listed() {
+fn all_configuration_keys_are_listed() {
     let mut table = String::from("| key | default | may be | |\n|---|---|---|---|\n");
     for key in KEYS {
         let default = match key.default {
@@ -207,7 +211,7 @@ fn all_metrics_are_listed() {
     assert_eq!(known, listed, "docs/operations.md");
 }
 
-/// Every bug by its name and a scenario that finds it, as on the command line.
+/// Returns each pair of a bug and a scenario that detects it, by their command-line names.
 fn bugs() -> BTreeSet<(String, String)> {
     let mut bugs = BTreeSet::new();
     for bug in consistency::Planted::ALL {
@@ -224,8 +228,9 @@ fn catalogue() -> Vec<(String, String)> {
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
 }
 
-/// Within so many seeds a scenario must find a bug, or the catalogue's median is no longer true. It is wide, as the
-/// median of a few findings is rough: the first of `leftover-tail` takes 600 seeds, and its median is 52.
+/// Returns the number of seeds within which a scenario must detect a bug for the catalogue's median
+/// to be plausible. The margin is wide because the median of a few samples is imprecise:
+/// `leftover-tail` has a median of 52, but is first detected after 600 seeds.
 pub(crate) fn patience(bug: &str, scenario: &str) -> u64 {
     let rows = table("docs/how-tested.md", "## Planted bugs");
     let row = rows.iter().find(|row| code(&row[0]) == [bug]).expect(bug);
@@ -235,7 +240,7 @@ pub(crate) fn patience(bug: &str, scenario: &str) -> u64 {
 }
 
 #[test]
-fn the_catalogue_names_exactly_the_planted_bugs() {
+fn catalogue_lists_exactly_the_planted_bugs() {
     let mut listed: Vec<_> = catalogue().into_iter().map(|(name, _)| name).collect();
     listed.sort_unstable();
     let known: BTreeSet<_> = bugs().into_iter().map(|(name, _)| name).collect();
@@ -243,7 +248,7 @@ fn the_catalogue_names_exactly_the_planted_bugs() {
 }
 
 #[test]
-fn the_catalogue_names_the_scenarios_that_find_them() {
+fn catalogue_lists_detecting_scenarios() {
     let mut listed = BTreeSet::new();
     for (name, scenarios) in catalogue() {
         listed.extend(scenarios.split(", ").map(|scenario| (name.clone(), scenario.to_owned())));
@@ -251,9 +256,9 @@ fn the_catalogue_names_the_scenarios_that_find_them() {
     assert_eq!(listed, bugs(), "docs/how-tested.md");
 }
 
-/// A fault brings a bug out only where a scenario that finds the bug draws the fault.
+/// A fault can expose a bug only if a scenario that detects the bug injects that fault.
 #[test]
-fn the_faults_name_the_planted_bugs_that_they_bring_out() {
+fn fault_table_lists_exposed_bugs() {
     let (known, mut named) = (bugs(), BTreeSet::new());
     let scenarios = ["log", "snapshot", "flips", "journal", "cluster"];
     for row in table("docs/how-tested.md", "## Faults") {

@@ -1,6 +1,7 @@
-//! The test kit for projections passes what is right and finds mistakes; and projections in a simulated cluster.
+//! Tests that the projection test kit accepts correct projections and detects mistakes, and tests
+//! of projections in a simulated cluster.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::{
     collections::BTreeMap,
@@ -62,15 +63,15 @@ impl Handle<Balance> for Account {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
     None,
-    /// It counts, and leaves it to the cluster how far it is.
+    /// Counts events and relies on the cluster to record its position.
     CountsRepeats,
-    /// It stores how far it is a moment after what it made of the events.
+    /// Stores its position shortly after its results, not atomically with them.
     TwoTransactions,
-    /// It does not look whether a chunk follows what is stored.
+    /// Does not check that a chunk follows the stored position.
     ComparesNothing,
-    /// It keeps who was last, of all shards.
+    /// Stores the last event across all shards.
     OrdersShards,
-    /// It takes a chunk for one event.
+    /// Assumes that a chunk holds only one event.
     TakesTheFirst,
     Fails,
 }
@@ -102,13 +103,13 @@ impl Projection for Totals {
     type Entity = Account;
 
     async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
-        // The way to the database.
+        // Simulate database latency.
         sleep(Duration::from_millis(3)).await;
         let stored = self.tables().positions.get(&chunk.shard).copied().unwrap_or_default();
         match self.mistake {
             Mistake::Fails => return Err("no such table".into()),
             Mistake::CountsRepeats | Mistake::ComparesNothing => {}
-            _ if stored != chunk.after => return Err("another worker was here".into()),
+            _ if stored != chunk.after => return Err("another worker advanced the position".into()),
             Mistake::TakesTheFirst => chunk.events.truncate(1),
             _ => {}
         }
@@ -135,7 +136,7 @@ impl Projection for Totals {
 
 const KEYS: [&str; 4] = ["alice", "bob", "carol", "dave"];
 
-/// Each has deposited 1, 2 and 3 times as much as its number.
+/// Returns a kit in which each account has deposited 1, 2 and 3 times its own number.
 fn given<P: Projection<Entity = Account>>(make: impl Fn() -> P + 'static) -> ProjectionTestKit<P> {
     let keys = KEYS.into_iter().zip(1..);
     keys.fold(ProjectionTestKit::new(Account, make), |kit, (key, n)| {
@@ -148,40 +149,41 @@ fn totals(kit: ProjectionTestKit<Totals>) -> Vec<u64> {
 }
 
 fn told(kit: ProjectionTestKit<Totals>) -> String {
-    let failed = catch_unwind(AssertUnwindSafe(|| totals(kit))).expect_err("it is not found");
+    let failed =
+        catch_unwind(AssertUnwindSafe(|| totals(kit))).expect_err("the mistake was not detected");
     *failed.downcast::<String>().unwrap()
 }
 
 #[test]
-fn a_projection_that_is_right_passes() {
+fn correct_projection_passes() {
     let kit = given(|| Totals::new(Mistake::None)).given_stored("alice", "Deposited", 1, vec![100]);
     assert_eq!(totals(kit), [106, 12, 18, 24]);
 }
 
 #[test]
-fn mistakes_are_found() {
+fn mistakes_are_detected() {
     for (mistake, shown) in [
         (Mistake::CountsRepeats, "worker "),
-        (Mistake::ComparesNothing, "a deposed worker is still given"),
-        (Mistake::TwoTransactions, "the worker is dropped in the middle of it"),
+        (Mistake::ComparesNothing, "late delivery to a deposed worker"),
+        (Mistake::TwoTransactions, "the worker was dropped in the middle of the chunk"),
         (Mistake::OrdersShards, "given alice 1"),
         (Mistake::TakesTheFirst, "given alice 1"),
     ] {
         let text = told(given(move || Totals::new(mistake)));
-        assert!(text.contains("depends on how its events come"), "{mistake:?}: {text}");
+        assert!(text.contains("depends on how its events are delivered"), "{mistake:?}: {text}");
         assert!(text.contains(shown), "{mistake:?}: {text}");
     }
 }
 
 #[test]
-fn it_is_told_why_a_projection_does_not_get_through() {
+fn incomplete_projection_reports_cause() {
     let text = told(given(|| Totals::new(Mistake::Fails)));
-    assert!(text.contains("is not projected") && text.contains("no such table"), "{text}");
+    assert!(text.contains("did not complete") && text.contains("no such table"), "{text}");
     let text = told(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
     assert!(text.contains("a given event of account/bob"), "{text}");
 }
 
-/// A read model that is an entity: all deposits added up, and how far that is in each shard.
+/// A read model that is an entity: the sum of all deposits, and the position in each shard.
 struct Sum;
 type Sums = (u64, BTreeMap<ShardId, Position>);
 
@@ -192,7 +194,7 @@ struct Taken {
     cents: u64,
 }
 
-/// Answers how far the shard is then.
+/// Replies with the shard's resulting position.
 #[derive(Command)]
 #[command(reply = Position)]
 struct Take {
@@ -241,7 +243,7 @@ impl Projection for Summed {
         let Chunk { shard, after, through, events } = chunk;
         let cents = events.iter().map(|one| one.event.cents).sum();
         let at = worker.entity::<Sum>("all")?.ask(Take { shard, after, through, cents }).await?;
-        if at == through { Ok(()) } else { Err("another worker was here".into()) }
+        if at == through { Ok(()) } else { Err("another worker advanced the position".into()) }
     }
 
     async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
@@ -252,13 +254,13 @@ impl Projection for Summed {
 }
 
 #[test]
-fn a_read_model_may_be_an_entity() {
+fn read_model_may_be_an_entity() {
     let kit = given(|| Summed).with(Sum);
     let sum = kit.run(async |_, node| node.entity::<Sum>("all").unwrap().ask(Balance).await.ok());
     assert_eq!(sum, Some(60));
 }
 
-/// The database that all nodes reach.
+/// Returns the database shared by all nodes.
 fn database(world: &World) -> Totals {
     world.shared("totals", || Totals::new(Mistake::None))
 }
@@ -274,18 +276,22 @@ fn cluster() -> Sim {
             let cents = world.ask::<Account, _>(key, Balance).await.map_err(|e| e.to_string())?;
             let total = database(&world).tables().cents.get(key).copied().unwrap_or(0);
             if total != cents {
-                return Err(format!("{key} has {cents}, and its total is {total}"));
+                return Err(format!("{key} has {cents}, but its projected total is {total}"));
             }
             all += cents;
         }
         sometimes!(all > 0, "something was projected");
         let sum = world.ask::<Sum, _>("all", Balance).await.map_err(|e| e.to_string())?;
-        if sum == all { Ok(()) } else { Err(format!("all have {all}, and their sum is {sum}")) }
+        if sum == all {
+            Ok(())
+        } else {
+            Err(format!("the accounts have {all}, but the projected sum is {sum}"))
+        }
     })
 }
 
 #[sim_test(sim = cluster(), seeds = 20)]
-async fn projections_under_everything(world: World) {
+async fn projections_survive_all_faults(world: World) {
     world.clients(2, |world, _| async move {
         let (key, cents) = (KEYS[world.rng().index(KEYS.len())], world.rng().below(50) + 1);
         let _ = world.ask::<Account, _>(key, Deposit { cents }).await;

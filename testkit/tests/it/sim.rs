@@ -1,4 +1,4 @@
-//! Simulated tests of applications: what is right passes, and mistakes of an application are found.
+//! Tests of application simulation: correct applications pass, and mistakes are detected.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -32,7 +32,7 @@ struct Deposit {
     cents: u64,
 }
 
-/// Answers whether there was enough.
+/// Replies whether the balance was sufficient.
 #[derive(Command)]
 #[command(reply = bool)]
 struct Withdraw {
@@ -47,11 +47,11 @@ struct Balance;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
     None,
-    /// Answers reads from what this process remembers.
+    /// Replies to reads from a process-local cache.
     Remembers,
-    /// Answers writes from what this process remembers.
+    /// Replies to writes from a process-local cache.
     AnswersRemembered,
-    /// `apply` looks at something else than its arguments.
+    /// `apply` depends on more than its arguments.
     AppliesOtherwise,
 }
 
@@ -66,7 +66,7 @@ impl Account {
     }
 }
 
-/// Which run of `apply` this is, in this process.
+/// Number of `apply` calls in this process.
 static APPLIED: AtomicU64 = AtomicU64::new(0);
 
 impl EventSourced for Account {
@@ -77,7 +77,7 @@ impl EventSourced for Account {
 
     fn apply((cents, otherwise): &mut (u64, bool), event: &Moved) {
         match event {
-            // So large deposits are made where the mistake is planted only.
+            // Deposits this large are made only if the mistake is enabled.
             Moved::Deposited { cents: 1_000_001.. } => *otherwise = true,
             Moved::Deposited { cents: more } => *cents += more,
             Moved::Withdrawn { cents: less } => *cents -= less,
@@ -108,7 +108,7 @@ impl Handle<Withdraw> for Account {
         withdraw: Withdraw,
         _: &Context,
     ) -> Effect<Self, bool> {
-        sometimes!(*cents < withdraw.cents, "there was not enough");
+        sometimes!(*cents < withdraw.cents, "the balance was insufficient");
         if *cents < withdraw.cents {
             return Effect::reply(false);
         }
@@ -129,11 +129,11 @@ fn app(node: NodeBuilder, _: &World) -> NodeBuilder {
     node.register(Account::new(Mistake::None))
 }
 
-/// Three clients that put money into accounts, take some out, and look.
+/// Spawns three clients that deposit, withdraw and read balances.
 fn load(world: &World) {
     world.clients(3, |world, client| async move {
         let account = world.entity::<Account>(if client == 0 { "alice" } else { "bob" });
-        // What came of each is checked in the end.
+        // The final checks verify each outcome.
         match world.rng().below(3) {
             0 => drop(account.ask(Deposit { cents: 1 + world.rng().below(100) }).await),
             1 => drop(account.ask(Withdraw { cents: 1 + world.rng().below(50) }).await),
@@ -150,7 +150,7 @@ async fn accounts_under_everything(world: World) {
 }
 
 #[sim_test(app, seeds = 5, shards = 1)]
-async fn a_script(world: World) -> Result<(), String> {
+async fn scripted_faults(world: World) -> Result<(), String> {
     load(&world);
     let account = world.entity::<Account>("carol");
     account.ask(Deposit { cents: 5 }).await.map_err(|error| error.to_string())?;
@@ -159,7 +159,7 @@ async fn a_script(world: World) -> Result<(), String> {
     world.slow_link(2, 3, Duration::from_millis(20));
     let alone = account.clone().at(1).patience(Duration::from_millis(100));
     if let Ok(balance) = alone.ask(Deposit { cents: 3 }).await {
-        return Err(format!("a node alone acknowledged a deposit: {balance}"));
+        return Err(format!("an isolated node acknowledged a deposit: {balance}"));
     }
     world.freeze(3, Duration::from_millis(300));
     world.stall_disk(2, Duration::from_millis(300));
@@ -177,11 +177,15 @@ async fn a_script(world: World) -> Result<(), String> {
     world.replace_disk(3);
     world.advance(Duration::from_secs(2)).await;
     let balance = account.ask(Balance).await.map_err(|error| error.to_string())?;
-    if balance == 5 || balance == 8 { Ok(()) } else { Err(format!("there are {balance} cents")) }
+    if balance == 5 || balance == 8 {
+        Ok(())
+    } else {
+        Err(format!("the balance is {balance} cents"))
+    }
 }
 
 #[sim_test(app, seeds = 5)]
-async fn a_full_disk_loses_nothing(world: World) {
+async fn full_disk_loses_nothing(world: World) {
     load(&world);
     world.advance(Duration::from_millis(300)).await;
     world.fill_disk(2);
@@ -191,10 +195,10 @@ async fn a_full_disk_loses_nothing(world: World) {
     world.restart(2);
 }
 
-/// Cause: healing ended all that is wrong with a disk but that it stands still. Consequence: a test that goes on after
-/// `heal` met a cluster that did not. Fix: that ends as well.
+/// Cause: healing cleared all disk faults except stalls. Consequence: the cluster stayed stalled
+/// for a test that continued after `heal`. Fix: healing also ends stalls.
 #[sim_test(app, seeds = 3)]
-async fn disks_that_stand_still_are_healed(world: World) {
+async fn heal_ends_disk_stalls(world: World) {
     (1..=3).for_each(|node| world.stall_disk(node, Duration::from_secs(600)));
     world.advance(Duration::from_secs(1)).await;
     world.heal();
@@ -203,9 +207,9 @@ async fn disks_that_stand_still_are_healed(world: World) {
     assert!(given.is_ok(), "{given:?}");
 }
 
-/// The end of a run heals what the script left broken.
+/// The end of a run heals any faults that the script left.
 #[sim_test(app, seeds = 3)]
-async fn a_disk_that_is_left_full_has_room_in_the_end(world: World) {
+async fn full_disk_is_healed_at_end_of_run(world: World) {
     load(&world);
     world.fill_disk(1);
     world.fill_disk(2);
@@ -250,12 +254,12 @@ fn diaries(node: NodeBuilder, _: &World) -> NodeBuilder {
     node.register(Diary(EntitySettings::default()))
 }
 
-/// Cause: a node whose disk was full kept what it led. Consequence: those shards took no writes until there
-/// was room. Fix: others lead them after some seconds.
+/// Cause: a node with a full disk kept its leaderships. Consequence: those shards accepted no
+/// writes until space was freed. Fix: other nodes take them over after a few seconds.
 #[sim_test(diaries, seeds = 3)]
-async fn a_full_disk_holds_no_shard_up_for_long(world: World) {
+async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
-    // More than all that the log had made room for.
+    // Write more than the log has preallocated.
     for page in 0..40 {
         let diary = world.entity::<Diary>(page.to_string()).patience(Duration::from_secs(3));
         let written = async || diary.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
@@ -263,10 +267,9 @@ async fn a_full_disk_holds_no_shard_up_for_long(world: World) {
     }
 }
 
-/// What a cluster is to survive: each of these faults strikes in some seed, and nothing that was acknowledged
-/// is gone.
+/// Each of these faults is injected in some seed, and the cluster loses no acknowledged data.
 #[test]
-fn disks_that_fail_lose_nothing() {
+fn disk_failures_lose_nothing() {
     let kinds = [
         (vec![Fault::FailedSync, Fault::LostDisk], vec!["sync_failed", "disk_replaced"]),
         (vec![Fault::FullDisk], vec!["disk_full"]),
@@ -286,9 +289,9 @@ fn disks_that_fail_lose_nothing() {
     }
 }
 
-/// A node whose log fails is one that is down: others own its shards, and it counts for no quorum.
+/// A node whose log fails counts as down: others own its shards, and it is part of no quorum.
 #[sim_test(app, seeds = 10)]
-async fn a_node_whose_disk_fails_has_no_part(world: World) {
+async fn node_with_failed_disk_counts_as_down(world: World) {
     load(&world);
     world.advance(Duration::from_millis(300)).await;
     world.disk(2).inject(Rule::on(Op::Sync, DiskFault::DropPages));
@@ -299,46 +302,48 @@ async fn a_node_whose_disk_fails_has_no_part(world: World) {
             others == 2 && status.groups.iter().all(|group| group.leader.as_deref() != Some("2.1"))
         })
     };
-    world.until("the others go on without it", Duration::from_secs(10), is_out).await;
+    world.until("the other nodes continue without it", Duration::from_secs(10), is_out).await;
     let status = world.cluster(2).map(|cluster| cluster.status());
-    assert!(status.is_some_and(|status| !status.ready), "it says so itself");
+    assert!(status.is_some_and(|status| !status.ready), "the node reports that it is not ready");
     world.disk(2).heal();
     world.kill(2);
     world.restart(2);
 }
 
-/// Cause: the nemesis mended the lines that it had cut, and started the nodes that it had stopped, also those that the
-/// test had cut and stopped since. Consequence: a partition ended before its time, in some seeds.
+/// Cause: the nemesis restored the links that it had cut and restarted the nodes that it had
+/// stopped, even if the test had since cut or stopped them too. Consequence: in some seeds, a
+/// partition ended early.
 #[sim_test(app, seeds = 40, without = Check::Linearizable)]
-async fn what_the_test_breaks_stays_broken(world: World) {
+async fn nemesis_does_not_heal_scripted_faults(world: World) {
     world.nemesis(Nemesis::default().every(Duration::from_millis(50)));
     world.advance(Duration::from_millis(500)).await;
     world.partition(&[1], &[2, 3]);
     world.crash(3);
     for _ in 0..40 {
         world.advance(Duration::from_millis(50)).await;
-        assert!(!world.is_up(3), "node 3 is started");
+        assert!(!world.is_up(3), "node 3 was restarted");
     }
     let alone = world.entity::<Account>("carol").at(1).patience(Duration::from_millis(100));
-    assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not alone");
+    assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not isolated");
 }
 
-/// Cause: a node that stood still was not told to for longer. Consequence: a test that was to see a long
-/// pause saw a short one. Fix: the later end counts.
+/// Cause: freezing a frozen node did not extend the freeze. Consequence: a test that needed a long
+/// pause got a short one. Fix: the later deadline applies.
 #[sim_test(app, seeds = 3)]
-async fn a_node_stands_still_until_the_later_end(world: World) {
+async fn freeze_lasts_until_later_deadline(world: World) {
     let (began, pause) = (world.elapsed(), Duration::from_secs(2));
     world.freeze(1, Duration::from_millis(100));
     world.freeze(1, pause);
-    // What came of it is checked in the end.
+    // The final checks verify the outcome.
     let _ = world.entity::<Account>("carol").at(1).ask(Balance).await;
     assert!(world.elapsed() - began >= pause);
 }
 
-/// Cause: the nemesis looked whether the run ends after its pause alone. Consequence: where that was a minute on average,
-/// some seeds failed, as something never ended. Fix: the end of the run ends the pause.
+/// Cause: the nemesis checked for the end of the run only after its pause. Consequence: with pauses
+/// averaging a minute, some seeds failed because a task never finished. Fix: the end of the run
+/// interrupts the pause.
 #[test]
-fn a_nemesis_with_long_pauses_ends_with_the_run() {
+fn nemesis_with_long_pauses_ends_with_run() {
     for seed in 0..3 {
         let outcome = with(Mistake::None).run(seed, async |world: World| {
             world.nemesis(Nemesis::of([Fault::Crash]).every(Duration::from_secs(600)));
@@ -348,10 +353,11 @@ fn a_nemesis_with_long_pauses_ends_with_the_run() {
     }
 }
 
-/// Cause: less than half of one node is none. Consequence: the nemesis never took the only node down, and counted
-/// partitions that cut nothing. Fix: it may be down, and comes back.
+/// Cause: fewer than half of one node is zero nodes. Consequence: the nemesis never stopped the
+/// only node, and counted partitions that cut nothing. Fix: the only node may be stopped, and
+/// restarts.
 #[test]
-fn the_only_node_goes_down_too() {
+fn nemesis_crashes_single_node() {
     let faults = |fault: Fault| {
         let outcome = with(Mistake::None).nodes(1).run(1, async |world: World| {
             load(&world);
@@ -365,28 +371,29 @@ fn the_only_node_goes_down_too() {
     assert!(faults(Fault::Partition).is_empty());
 }
 
-/// Cause: a panic beside the test was noted, and forgotten for what the test itself said later.
+/// Cause: a panic in a spawned task was recorded, but then replaced by the test's own later
+/// failure.
 #[test]
-fn a_panic_beside_the_test_is_told() {
+fn panic_in_spawned_task_is_reported() {
     let outcome = with(Mistake::None).run(3, async |world: World| {
-        world.spawn(async { panic!("as it was asked to") });
+        world.spawn(async { panic!("deliberate panic") });
         world.until("it is over", Duration::from_secs(1), async || false).await;
     });
     let what = outcome.violation.unwrap_or_default();
-    assert!(what.starts_with("panic") && what.contains("as it was asked to"), "{what}");
+    assert!(what.starts_with("panic") && what.contains("deliberate panic"), "{what}");
 }
 
 fn with(mistake: Mistake) -> Sim {
     Sim::new(move |node, _| node.register(Account::new(mistake)))
 }
 
-/// What a test says that fails.
+/// Returns the panic message of a test that must fail.
 fn told(test: impl FnOnce()) -> String {
-    let failed = catch_unwind(AssertUnwindSafe(test)).expect_err("it passes");
-    failed.downcast_ref::<String>().expect("a text").clone()
+    let failed = catch_unwind(AssertUnwindSafe(test)).expect_err("the test passed");
+    failed.downcast_ref::<String>().expect("the panic payload is a string").clone()
 }
 
-/// What a test of an application with this mistake says.
+/// Returns the failure message for an application with this mistake.
 fn found(mistake: Mistake) -> String {
     told(|| {
         with(mistake).seeds(100).test("the_test", async |world: World| {
@@ -398,10 +405,10 @@ fn found(mistake: Mistake) -> String {
 }
 
 #[test]
-fn mistakes_of_an_application_are_found() {
+fn application_mistakes_are_detected() {
     for (mistake, sign) in [
         (Mistake::Remembers, "violation: A/L: "),
-        (Mistake::AnswersRemembered, "was answered as its handler does not decide"),
+        (Mistake::AnswersRemembered, "got a reply that differs from its handler's decision"),
         (Mistake::AppliesOtherwise, "violation: "),
     ] {
         let text = found(mistake);
@@ -411,15 +418,16 @@ fn mistakes_of_an_application_are_found() {
     }
 }
 
-/// Cause: what cannot be asked, as of a key that cannot be, was an error that tests drop, and nobody counted
-/// whether anything was checked. Consequence: a test that checked nothing passed. Fix: both fail.
+/// Cause: an invalid command, such as one with an invalid key, only returned an error that tests
+/// ignore, and checked commands were not counted. Consequence: a test that checked nothing passed.
+/// Fix: both cases fail the test.
 #[test]
-fn a_test_that_checks_nothing_fails() {
+fn test_that_checks_nothing_fails() {
     let outcome = with(Mistake::None).run(1, async |world: World| {
         let _ = world.ask::<Account, _>("", Balance).await;
     });
     let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("account/ cannot be asked Balance"), "{what}");
+    assert!(what.contains("account/ cannot execute Balance"), "{what}");
     let text = told(|| {
         with(Mistake::None).seeds(2).test("the_test", async |world: World| {
             world.partition(&[1], &[2, 3]);
@@ -427,23 +435,24 @@ fn a_test_that_checks_nothing_fails() {
             let _ = alone.ask(Deposit { cents: 1 }).await;
         });
     });
-    assert!(text.contains("none was answered and checked"), "{text}");
+    assert!(text.contains("no reply was received and checked"), "{text}");
 }
 
-/// Cause: clients only begin when the script waits for something. Consequence: a test that forgot to let time
-/// pass did nothing, and passed.
+/// Cause: clients start only once the script waits for something. Consequence: a test that forgot
+/// to advance time did nothing and passed.
 #[test]
-fn a_test_in_which_no_time_passes_fails() {
+fn test_in_which_no_time_passes_fails() {
     let text = told(|| {
         with(Mistake::None).seeds(2).test("the_test", async |world: World| load(&world));
     });
-    assert!(text.contains("clients did nothing, as no time passed"), "{text}");
+    assert!(text.contains("clients did nothing because no time passed"), "{text}");
 }
 
-/// Cause: what became of transactions was not counted, and an effect that cannot be in one was an error that
-/// tests drop. Consequence: a test of which no transaction was ever carried out passed.
+/// Cause: transaction outcomes were not counted, and an effect that is not allowed in a transaction
+/// only returned an error that tests ignore. Consequence: a test passed although none of its
+/// transactions ever committed.
 #[test]
-fn a_test_whose_transactions_come_to_nothing_fails() {
+fn test_whose_transactions_never_commit_fails() {
     let outcome = pockets().nodes(1).run(1, async |world: World| {
         let forwarded = world.transaction(|one| {
             one.ask::<Pocket, _>("left", Forward { to: "right".into(), cents: 5 });
@@ -461,10 +470,10 @@ fn a_test_whose_transactions_come_to_nothing_fails() {
             let _ = moved.await;
         });
     });
-    assert!(text.contains("transactions were asked, and none was carried out"), "{text}");
+    assert!(text.contains("transactions were started, but none was committed"), "{text}");
 }
 
-/// Answers what was there before.
+/// Replies with the previous value.
 #[derive(Command)]
 #[command(reply = u64)]
 struct Write {
@@ -489,18 +498,18 @@ impl Handle<Write> for Board {
     }
 }
 
-/// Cause: what handlers saw was known from an entity's first event on alone. Consequence: one that keeps its
-/// newest state was not checked any more after 100 changes or so. Fix: the first event that is left is a
-/// whole state.
+/// Cause: handler states could be reconstructed only from an entity's first event. Consequence: an
+/// entity that keeps only its newest state was no longer checked after about 100 changes. Fix: the
+/// oldest retained event is a complete state.
 #[test]
-fn states_are_checked_from_the_first_that_is_left() {
+fn durable_state_is_checked_from_oldest_retained_state() {
     let sim = Sim::new(|node, _: &World| node.register(Board));
     let some_are_checked = |seed| {
         let outcome = sim.run(seed, async |world: World| {
             for number in 1..=25 {
                 world.ask::<Board, _>("one", Write { number }).await?;
             }
-            // Until what is superseded is deleted.
+            // Wait until superseded states are deleted.
             world.advance(Duration::from_secs(1)).await;
             Ok::<(), AskError>(())
         });
@@ -538,10 +547,10 @@ impl Handle<Fill> for Basket {
     }
 }
 
-/// Cause: events are compared by their bytes, and those of a `HashMap` have another order each time. Consequence: an
-/// application that does what it should was said to do something else. Fix: the text says what to do.
+/// Cause: events are compared by their bytes, whose order varies for a `HashMap`. Consequence: a
+/// correct application was reported as wrong. Fix: the message gives the remedy.
 #[test]
-fn a_hash_map_in_an_event_is_told() {
+fn hash_map_in_event_is_explained() {
     let sim = Sim::new(|node, _: &World| node.register(Basket));
     let outcome = sim.run(1, async |world: World| {
         world.ask::<Basket, _>("red", Fill).await.map_err(|error| error.to_string())
@@ -559,7 +568,7 @@ struct Numbered {
 #[command(reply = ())]
 struct Number;
 
-/// Answers what cannot be stored.
+/// Has a reply that cannot be encoded.
 #[derive(Command)]
 #[command(reply = Receipt)]
 struct Buy;
@@ -571,10 +580,10 @@ struct Receipt {
     more: BTreeMap<String, u64>,
 }
 
-/// The next number of any counter.
+/// The next number, shared by all counters.
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
-/// Looks at something else than its state.
+/// An entity whose handler depends on more than its state.
 struct Counter;
 
 impl EventSourced for Counter {
@@ -605,26 +614,27 @@ fn counters() -> Sim {
     Sim::new(|node, _: &World| node.register(Counter))
 }
 
-/// Cause: the text knew of the order of a `HashMap` alone. Consequence: who makes ids or reads a clock in a handler was
-/// told to use a `BTreeMap`. Fix: it names these first.
+/// Cause: the message mentioned only `HashMap` order. Consequence: a handler that generates ids or
+/// reads a clock got the advice to use a `BTreeMap`. Fix: the message names those causes first.
 #[test]
-fn an_id_that_a_handler_makes_is_told() {
+fn id_generated_in_handler_is_explained() {
     let outcome = counters().run(1, async |world: World| {
         world.ask::<Counter, _>("red", Number).await.map_err(|error| error.to_string())
     });
-    let what = outcome.violation.expect("it decides otherwise when it is asked again");
+    let what = outcome.violation.expect("the handler decides differently when it is re-run");
     assert!(what.contains("random numbers or ids"), "{what}");
 }
 
-/// Cause: a command that failed each time counted as one that did nothing. Consequence: a test passed of an application
-/// in which it can never be carried out. Fix: no fault makes a handler fail, so it is a violation.
+/// Cause: a command that always failed counted as one without effect. Consequence: a test passed
+/// although the application could never execute the command. Fix: no fault makes a handler fail, so
+/// this is a violation.
 #[test]
-fn a_command_that_fails_each_time_is_told() {
+fn always_failing_command_is_reported() {
     let outcome = counters().run(1, async |world: World| {
         let _ = world.ask::<Counter, _>("red", Buy).await;
     });
     let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("cannot be asked Buy"), "{what}");
+    assert!(what.contains("cannot execute Buy"), "{what}");
 }
 
 #[derive(Event)]
@@ -633,12 +643,12 @@ enum Turned {
     Closed,
 }
 
-/// Opens the gate and closes it.
+/// Opens and closes the gate.
 #[derive(Command)]
 #[command(reply = ())]
 struct Turn;
 
-/// Answers the time.
+/// Replies with the time.
 #[derive(Command)]
 #[command(reply = u64)]
 struct Knock;
@@ -665,17 +675,17 @@ impl Handle<Turn> for Gate {
 impl Handle<Knock> for Gate {
     fn handle(&self, open: &bool, _: Knock, context: &Context) -> Effect<Self, u64> {
         sometimes!(*open, "the gate was open");
-        assert!(!*open, "nobody ever sees it open");
+        assert!(!*open, "handlers never see the gate open");
         Effect::reply(context.now().0)
     }
 }
 
-/// Cause: where a command was handled was not known, so the check had its handler decide after each event,
-/// also within a batch, and at the time of the event before. Consequence: a handler was blamed for states
-/// that never were, marks counted there, and answers that depend on the time fitted nothing. Fix: it decides
-/// once more where it did.
+/// Cause: the revision at which a command was handled was unknown, so the check re-ran its handler
+/// after every event, even within a batch, using the previous event's time. Consequence: handlers
+/// were blamed for states that never existed, marks were counted for those states, and
+/// time-dependent replies matched nothing. Fix: the handler is re-run only where it originally ran.
 #[test]
-fn handlers_are_judged_by_what_they_saw() {
+fn handlers_are_checked_on_states_they_saw() {
     let sim = Sim::new(|node, _: &World| node.register(Gate));
     for seed in 0..3 {
         let outcome = sim.run(seed, async |world: World| {
@@ -694,9 +704,9 @@ fn handlers_are_judged_by_what_they_saw() {
     }
 }
 
-/// A test that fails where a node is cut off, whatever else goes wrong.
+/// Uses a test that fails whenever a node is partitioned, regardless of other faults.
 #[test]
-fn the_fewest_faults_are_told() {
+fn failing_faults_are_minimized() {
     let test = async |world: World| {
         world.nemesis(Nemesis::default().every(Duration::from_millis(100)));
         for _ in 0..100 {
@@ -711,42 +721,44 @@ fn the_fewest_faults_are_told() {
     assert!(text.contains("\n1 of the "), "one fault is enough: {text}");
 }
 
-/// Cause: all panics counted as one failure. Consequence: with fewer faults another assertion failed, and that
-/// one alone was told. Fix: the place of a panic belongs to it.
+/// Cause: all panics counted as the same failure. Consequence: with fewer faults a different
+/// assertion failed, and only that one was reported. Fix: a panic's location is part of its
+/// identity.
 #[test]
-fn fewer_faults_show_the_same_failure() {
+fn minimization_preserves_the_failure() {
     let test = async |world: World| {
         let kinds = [Fault::Crash, Fault::Partition];
         world.nemesis(Nemesis::of(kinds).every(Duration::from_millis(100)));
         world.advance(Duration::from_secs(2)).await;
         let struck = world.faults();
         let was_cut = struck.contains_key("partition");
-        assert!(!(was_cut && struck.contains_key("crash")), "both struck");
-        assert!(!was_cut, "one struck");
+        assert!(!(was_cut && struck.contains_key("crash")), "both were injected");
+        assert!(!was_cut, "one was injected");
     };
     let sim = with(Mistake::None);
     let both = |seed: &u64| {
         let violation = sim.run(*seed, test).violation;
-        violation.is_some_and(|what| what.contains("both struck"))
+        violation.is_some_and(|what| what.contains("both were injected"))
     };
     let seed = (0..50).find(both).expect("a seed with both");
     let text = told(|| sim.clone().seed_range(seed..seed + 1).test("the_test", test));
-    assert!(text.contains("both struck"), "{text}");
+    assert!(text.contains("both were injected"), "{text}");
 }
 
 #[test]
-fn a_test_without_seeds_fails() {
+fn test_without_seeds_fails() {
     let text = told(|| with(Mistake::None).seeds(0).test("the_test", async |_: World| ()));
-    assert!(text.contains("there is no seed"), "{text}");
+    assert!(text.contains("is empty, so nothing would be tested"), "{text}");
 }
 
-/// Cause: what must always hold was looked at every 100 ms, and not when the test had ended. Consequence: one that
-/// broke it with its last step was green. Fix: there is one more look.
+/// Cause: `always` invariants were checked every 100 ms, but not after the script ended.
+/// Consequence: a test that broke one in its last step passed. Fix: they are checked once more at
+/// the end.
 #[test]
-fn what_must_always_hold_is_looked_at_when_the_test_has_ended() {
+fn always_invariant_is_checked_after_script() {
     let broken = Arc::new(AtomicBool::new(false));
     let looked_at = broken.clone();
-    let sim = with(Mistake::None).always("it is whole", move |_| {
+    let sim = with(Mistake::None).always("it is intact", move |_| {
         let broken = looked_at.load(Ordering::Relaxed);
         std::future::ready(if broken { Err("it is broken".to_owned()) } else { Ok(()) })
     });
@@ -754,45 +766,48 @@ fn what_must_always_hold_is_looked_at_when_the_test_has_ended() {
         world.advance(Duration::from_millis(10)).await;
         broken.store(true, Ordering::Relaxed);
     });
-    let violation = outcome.violation.expect("it is seen");
+    let violation = outcome.violation.expect("the violation is detected");
     assert!(violation.contains("it is broken"), "{violation}");
 }
 
-/// What a test of this program says where the environment has these variables.
+/// Runs a test of this binary with these environment variables and returns its output.
 fn said_with<const N: usize>(test: &str, variables: [(&str, &str); N]) -> String {
-    let program = std::env::current_exe().expect("the program of this test");
+    let program = std::env::current_exe().expect("the path of the test binary is known");
     let mut again = std::process::Command::new(program);
     again.args(["--exact", test, "--nocapture", "--include-ignored"]).envs(variables);
-    let output = again.output().expect("it is started");
+    let output = again.output().expect("the test binary starts");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     text(&output.stdout) + &text(&output.stderr)
 }
 
-/// How often the next test was run in this process, which no seed covers.
+/// Number of runs of the next test in this process. It is not derived from the seed.
 static RUNS: AtomicU64 = AtomicU64::new(0);
 
 #[sim_test(app, seeds = 1)]
-#[ignore = "fails where runs are compared, as the next test has them"]
+#[ignore = "fails when its runs are compared; run by the next test"]
 async fn what_is_said_is_another_each_time(world: World) {
     world.say(format!("this is run {}", RUNS.fetch_add(1, Ordering::Relaxed)));
 }
 
 #[test]
-fn two_runs_of_a_seed_are_compared_where_that_is_wanted() {
+fn sim_twice_compares_two_runs() {
     let said = said_with("sim::what_is_said_is_another_each_time", [("SIM_TWICE", "1")]);
     for part in ["two runs of the seed differ, first in\n", "this is run 0\n", "this is run 1\n"] {
         assert!(said.contains(part), "{said}");
     }
 }
 
-/// How the order of a map is said, before the keys.
+/// Prefix of the line that prints a map's key order.
 const ORDER: &str = "the order is";
 
-/// Says in which order a map has its keys, when a command was handled and a node has recovered.
+/// Prints a map's key order after a command was handled and a node has recovered.
 #[sim_test(app, seeds = 3)]
-#[ignore = "run by the next test, in processes of its own"]
+#[ignore = "run by the next test, in separate processes"]
 async fn orders_are_said(world: World) {
-    world.ask::<Account, _>("red", Deposit { cents: 1 }).await.expect("nothing is wrong yet");
+    world
+        .ask::<Account, _>("red", Deposit { cents: 1 })
+        .await
+        .expect("no fault has been injected yet");
     world.crash(1);
     world.restart(1);
     world.advance(Duration::from_secs(1)).await;
@@ -800,25 +815,30 @@ async fn orders_are_said(world: World) {
     println!("{ORDER} {:?}", map.keys());
 }
 
-/// A seed that failed as the third of a process is replayed as the first of another one, which logs.
+/// A seed that failed as the third run of one process must replay as the first run of another, with
+/// logging enabled.
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn the_order_of_a_hash_map_follows_from_the_seed() {
+fn hash_map_order_is_derived_from_seed() {
     let orders = |said: String| -> Vec<String> {
         said.lines().filter_map(|line| Some(line.split_once(ORDER)?.1.to_owned())).collect()
     };
     let test = "sim::orders_are_said";
     let all = orders(said_with(test, [("SIM_THREADS", "1")]));
-    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 3, "each seed has its own: {all:?}");
+    assert_eq!(
+        all.iter().collect::<BTreeSet<_>>().len(),
+        3,
+        "each seed has its own order: {all:?}"
+    );
     let replayed = orders(said_with(test, [("SIM_SEED", "2"), ("RUST_LOG", "duractor=debug")]));
     assert_eq!(replayed.first(), Some(&all[2]));
 }
 
-/// Cause: `SIM_SEED` brought all faults back, and `RUST_LOG` did nothing. Consequence: the fewest faults that
-/// show a violation could be read, and not seen at work. Fix: `SIM_FAULTS` names those that strike, and nodes
+/// Cause: `SIM_SEED` injected all faults again, and `RUST_LOG` had no effect. Consequence: the
+/// minimized faults could be read but not replayed. Fix: `SIM_FAULTS` selects the faults, and nodes
 /// log.
 #[test]
-fn a_seed_runs_again_with_the_faults_that_are_named() {
+fn seed_replays_with_selected_faults() {
     let test = "sim::accounts_under_everything";
     let variables = [("SIM_SEED", "3"), ("SIM_FAULTS", "none"), ("RUST_LOG", "duractor=info")];
     let said = said_with(test, variables);
@@ -829,9 +849,9 @@ fn a_seed_runs_again_with_the_faults_that_are_named() {
     assert!(said.contains("INFO"), "{said}");
 }
 
-/// What `sim --scenario app` runs.
+/// Runs the same test as `sim --scenario app`.
 #[test]
-fn the_scenario_app_passes() {
+fn app_scenario_passes() {
     let mut refused = 0;
     for seed in 0..10 {
         let report = purses::run(seed, false);
@@ -839,16 +859,16 @@ fn the_scenario_app_passes() {
         assert!(report.checked > 50, "seed {seed}: {report:?}");
         refused += report.counts["a purse had not enough"];
     }
-    assert!(refused > 0, "it reports the marks of its test");
+    assert!(refused > 0, "the report includes the test's marks");
 }
 
-/// A cluster that cannot form is told as any other violation.
+/// A cluster that cannot form is reported like any other violation.
 #[test]
-fn a_cluster_that_does_not_form_is_told() {
+fn cluster_that_cannot_form_is_reported() {
     let sim = with(Mistake::None).config("timing.heartbeat_ms", 0);
     let outcome = sim.run(1, async |_| ());
     let what = outcome.violation.expect("a violation");
-    assert!(what.contains("never whole"), "{what}");
+    assert!(what.contains("never became fully replicated"), "{what}");
     assert!(outcome.trace.iter().any(|line| line.contains("heartbeat_ms")), "{:?}", outcome.trace);
 }
 
@@ -871,7 +891,7 @@ fn runs_of_a_seed_are_equal() {
 }
 
 #[test]
-fn a_test_that_does_not_follow_from_its_seed_is_told_why() {
+fn nondeterministic_test_is_explained() {
     let runs = AtomicU64::new(0);
     let text = told(|| {
         with(Mistake::None).seeds(1).test("the_test", async |_: World| {
@@ -883,8 +903,8 @@ fn a_test_that_does_not_follow_from_its_seed_is_told_why() {
 }
 
 #[test]
-fn invariants_of_the_application_are_looked_at() {
-    let sim = with(Mistake::None).invariant("nobody is rich", |world: World| async move {
+fn application_invariants_are_checked() {
+    let sim = with(Mistake::None).invariant("no account is rich", |world: World| async move {
         let balance = world.ask::<Account, _>("alice", Balance).await;
         match balance.map_err(|error| error.to_string())? {
             0..100 => Ok(()),
@@ -898,12 +918,12 @@ fn invariants_of_the_application_are_looked_at() {
         })
     };
     give(99).passed();
-    assert_eq!(give(100).violation.as_deref(), Some("nobody is rich: alice has 100"));
+    assert_eq!(give(100).violation.as_deref(), Some("no account is rich: alice has 100"));
 }
 
 #[test]
-fn what_must_always_hold_is_looked_at_meanwhile() {
-    let sim = with(Mistake::None).always("nobody is rich", |world: World| async move {
+fn always_invariant_is_checked_during_script() {
+    let sim = with(Mistake::None).always("no account is rich", |world: World| async move {
         match world.ask::<Account, _>("alice", Balance).await {
             Ok(100..) => Err("alice is".to_owned()),
             _ => Ok(()),
@@ -915,7 +935,7 @@ fn what_must_always_hold_is_looked_at_meanwhile() {
         world.advance(Duration::from_secs(1)).await;
         alice.ask(Withdraw { cents: 100 }).await.map(drop)
     });
-    assert_eq!(outcome.violation.as_deref(), Some("nobody is rich: alice is"));
+    assert_eq!(outcome.violation.as_deref(), Some("no account is rich: alice is"));
 }
 
 #[derive(Event)]
@@ -931,14 +951,14 @@ struct Wind;
 #[command(reply = ())]
 struct Ring;
 
-/// Answers when it rang last; 0 where it never did.
+/// Replies with the time at which it last rang, or 0 if it never has.
 #[derive(Command)]
 #[command(reply = u64)]
 struct RangAt;
 
 struct Alarm;
 
-/// From when it is wound until it rings.
+/// Delay between winding the alarm and its ringing.
 const NIGHT: Duration = Duration::from_secs(8 * 3_600);
 
 impl EventSourced for Alarm {
@@ -970,9 +990,9 @@ impl Handle<RangAt> for Alarm {
     }
 }
 
-/// Hours pass by the clocks, and the cluster does not have to be simulated for so long.
+/// The wall clocks skip hours without the cluster being simulated for that long.
 #[sim_test(|node: NodeBuilder, _: &World| node.register(Alarm), seeds = 3)]
-async fn a_reminder_comes_when_its_time_has_passed(world: World) -> Result<(), AskError> {
+async fn reminder_fires_after_wall_clock_advances(world: World) -> Result<(), AskError> {
     let (alarm, set) = (world.entity::<Alarm>("bedroom"), world.now());
     alarm.ask(Wind).await?;
     world.pass(NIGHT);
@@ -988,7 +1008,7 @@ struct Shifted {
     by: i64,
 }
 
-/// Takes money out, and sends it ten seconds later.
+/// Withdraws money and sends it ten seconds later.
 #[derive(Command)]
 #[command(reply = ())]
 struct Pay {
@@ -1060,26 +1080,26 @@ fn pockets() -> Sim {
             let cents = world.ask::<Pocket, _>(pocket, Count).await;
             sum += cents.map_err(|error| error.to_string())?;
         }
-        if sum == 0 { Ok(()) } else { Err(format!("{sum} cents are too many")) }
+        if sum == 0 { Ok(()) } else { Err(format!("the total is off by {sum} cents")) }
     })
 }
 
 #[sim_test(sim = pockets(), seeds = 30)]
-async fn transactions_under_everything(world: World) {
+async fn transactions_survive_all_faults(world: World) {
     world.clients(3, |world, _| async move {
         let cents = world.rng().below(50) as i64;
         let moved = world.transaction(|both| {
             both.ask::<Pocket, _>("left", Receive { cents: -cents });
             both.ask::<Pocket, _>("right", Receive { cents });
         });
-        // The invariant holds whatever comes of it.
+        // The invariant must hold whatever the outcome.
         sometimes!(moved.await.is_ok(), "money was moved");
     });
     world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
     world.advance(Duration::from_secs(3)).await;
 }
 
-/// Its state is what no journal makes: how often anything was applied in this process.
+/// An entity whose state no journal can reproduce: the number of `apply` calls in this process.
 struct Odd;
 
 impl EventSourced for Odd {
@@ -1099,16 +1119,16 @@ impl Handle<Receive> for Odd {
     }
 }
 
-/// Cause: only entities that the test asked were checked. Consequence: nothing was found of one that gets
-/// deliveries alone. Fix: it can be watched.
+/// Cause: only entities that received commands from the test were checked. Consequence: bugs in an
+/// entity that only receives deliveries went undetected. Fix: an entity can be watched.
 #[test]
-fn an_entity_that_the_test_does_not_ask_is_watched() {
+fn watched_entity_is_checked() {
     let run = |watch| {
         let sim = Sim::new(|node, _: &World| node.register(Odd));
         sim.run(1, async move |world: World| {
             let node = world.node(1).expect("it is up");
             let odd = node.entity::<Odd>("one").expect("it is registered");
-            odd.ask(Receive { cents: 1 }).await.expect("it is taken");
+            odd.ask(Receive { cents: 1 }).await.expect("the command succeeds");
             if watch {
                 world.entity::<Odd>("one").watch();
             }
@@ -1116,13 +1136,17 @@ fn an_entity_that_the_test_does_not_ask_is_watched() {
     };
     run(false).passed();
     let what = run(true).violation.unwrap_or_default();
-    assert!(what.contains("the state in memory is not what the journal makes"), "{what}");
+    assert!(
+        what.contains("the in-memory state differs from the state replayed from the journal"),
+        "{what}"
+    );
 }
 
-/// Cause: invariants were looked at once, also while something was on its way. Consequence: money that went
-/// from one entity to another was missed. Fix: they are looked at until they hold, for a while.
+/// Cause: invariants were checked once, even while deliveries were in flight. Consequence: money in
+/// transit between entities was reported missing. Fix: invariants are retried for a while until
+/// they hold.
 #[test]
-fn invariants_hold_once_everything_is_delivered() {
+fn invariants_wait_for_deliveries() {
     let outcome = pockets().run(1, async |world: World| {
         let paid = world.ask::<Pocket, _>("left", Pay { to: "right".into(), cents: 5 }).await;
         paid.map_err(|error| error.to_string())
@@ -1130,10 +1154,10 @@ fn invariants_hold_once_everything_is_delivered() {
     outcome.passed();
 }
 
-/// Cause: nothing bounded how long a test and its invariants are waited for. Consequence: one that waits for what
-/// never comes, as a lock that it holds itself, hung, and nobody learned with which seed. Fix: both have a limit.
+/// Cause: a test and its invariants had no time limit. Consequence: a test that waited forever, for
+/// example on a lock that it held itself, hung without reporting its seed. Fix: both have a limit.
 #[test]
-fn a_test_that_never_ends_is_told() {
+fn test_that_never_ends_is_reported() {
     let sim = with(Mistake::None).ends_within(Duration::from_secs(3));
     let text = told(|| {
         sim.clone().seeds(1).test("the_test", async |_: World| {
@@ -1142,15 +1166,18 @@ fn a_test_that_never_ends_is_told() {
             drop(lock.lock().await);
         });
     });
-    assert!(text.contains("violation: V: the script does not end within 3s"), "{text}");
+    assert!(text.contains("violation: V: the script did not finish within 3s"), "{text}");
     assert!(text.contains("replay: SIM_SEED=0 cargo test the_test"), "{text}");
-    let sim = sim.invariant("nobody is rich", |_| std::future::pending());
+    let sim = sim.invariant("no account is rich", |_| std::future::pending());
     let what = sim.run(1, async |_| ()).violation;
-    assert_eq!(what.as_deref(), Some("V: nobody is rich: no answer within 3s"));
+    assert_eq!(
+        what.as_deref(),
+        Some("V: no account is rich: the invariant did not return within 3s")
+    );
 }
 
 #[test]
-fn a_mark_that_was_never_so_fails_the_test() {
+fn mark_that_is_never_true_fails_test() {
     let seeds = |most| {
         with(Mistake::None).seeds(50).test("the_test", async move |world: World| {
             let drawn = world.rng().below(most);
@@ -1159,11 +1186,11 @@ fn a_mark_that_was_never_so_fails_the_test() {
     };
     seeds(2);
     let text = told(|| seeds(u64::MAX));
-    assert!(text.contains(r#"it was never so: ["a zero was drawn"]"#), "{text}");
+    assert!(text.contains(r#"never true in 50 seeds: ["a zero was drawn"]"#), "{text}");
 }
 
 #[test]
-fn checks_can_be_left_out() {
+fn checks_can_be_disabled() {
     let run = |sim: Sim| {
         sim.run(3, async |world: World| {
             load(&world);
@@ -1174,9 +1201,10 @@ fn checks_can_be_left_out() {
     run(with(Mistake::Remembers).without(Check::Linearizable)).passed();
 }
 
-/// A mailer that an entity calls: each mail arrives once or more often, whatever fails.
+/// An unreliable endpoint rejects, loses and duplicates calls, and records each one that it
+/// handles.
 #[test]
-fn another_system_that_fails() {
+fn unreliable_endpoint_injects_faults() {
     let sim = with(Mistake::None);
     let outcome = sim.run(5, async |world: World| {
         let faults = Unreliable { refused: 0.2, lost: 0.2, doubled: 0.2, ..Unreliable::default() };
@@ -1203,7 +1231,7 @@ fn another_system_that_fails() {
     outcome.passed();
 }
 
-/// A command of unknown outcome is in the journal or not, and both are right.
+/// A command with an unknown outcome may or may not be in the journal; both are valid.
 #[test]
 fn unknown_outcomes_are_checked_too() {
     let mut unknown = 0;
@@ -1217,26 +1245,27 @@ fn unknown_outcomes_are_checked_too() {
                     later.crash(1);
                 });
                 if let Err(error) = account.ask(Deposit { cents: 1 }).await {
-                    sometimes!(error.effect() == TookEffect::Unknown, "nobody knows");
+                    sometimes!(error.effect() == TookEffect::Unknown, "the outcome was unknown");
                 }
                 world.restart(1);
                 world.advance(Duration::from_millis(400)).await;
             }
         });
-        unknown += outcome.marks.get("nobody knows").copied().unwrap_or(0);
+        unknown += outcome.marks.get("the outcome was unknown").copied().unwrap_or(0);
         outcome.passed();
     }
     assert!(unknown > 0);
 }
 
-/// Cause: what may have been carried out was sent again, also to entities that remember no requests.
-/// Consequence: the application was said to carry out commands twice. Fix: it is left at that.
+/// Cause: a command that may have taken effect was resent even to entities without deduplication.
+/// Consequence: the application was reported as executing commands twice. Fix: such a command is
+/// not resent.
 #[test]
-fn what_nobody_remembers_is_not_sent_again() {
+fn command_is_not_resent_without_deduplication() {
     let settings = EntitySettings::default().dedup_count(0);
     let sim = Sim::new(move |node, _: &World| node.register(Diary(settings.clone())));
     let outcome = sim.nodes(1).run(1, async |world: World| {
-        // As soon as the script waits for an answer.
+        // Crashes the node as soon as the script waits for a reply.
         let crash = || {
             let later = world.clone();
             world.spawn(async move { later.crash(1) });

@@ -1,4 +1,4 @@
-//! One script on simulated nodes and on real processes.
+//! Tests that run one script on both simulated nodes and real processes.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ struct Deposit {
     cents: u64,
 }
 
-/// Ends the process that handles it, as a stack that overflows does.
+/// Aborts the process that handles it, like a stack overflow.
 #[derive(Command)]
 #[command(reply = u64)]
 struct Abort;
@@ -38,7 +38,7 @@ impl EventSourced for Account {
     }
 
     fn settings(&self) -> EntitySettings {
-        // Processes that share a busy machine take their time.
+        // Processes can be slow on a busy machine.
         EntitySettings::default().ask_timeout(Duration::from_secs(20))
     }
 }
@@ -59,7 +59,7 @@ fn app(node: NodeBuilder) -> NodeBuilder {
     node.register(Account)
 }
 
-/// Deposits from several clients are all there, each once, whatever happens to the nodes meanwhile.
+/// Deposits from several clients each take effect exactly once, whatever happens to the nodes.
 async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
     for client in 0..3 {
         let depositing = stage.clone();
@@ -86,7 +86,7 @@ async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
     stage.shut_down(3).await;
     assert_eq!(stage.ask::<Account, _>("one", Deposit { cents: 1 }).await?, 6);
     stage.clients(2, |stage, client| async move {
-        // It is asked again, whatever comes of this.
+        // The client repeats this whatever the outcome.
         let _ = stage.ask::<Account, _>(&format!("busy {client}"), Deposit { cents: 1 }).await;
     });
     let grows = async || {
@@ -107,15 +107,16 @@ async fn on_processes(processes: Processes) -> Result<(), AskError> {
     nothing_is_lost(processes).await
 }
 
-/// A script on processes can fail: a node that is cut off from all others takes no writes.
+/// A script on processes can fail: fully partitioned nodes accept no writes.
 #[test]
-#[should_panic(expected = "nobody takes it")]
+#[should_panic(expected = "no node accepts the write")]
 fn a_script_on_processes_fails() {
     OnProcesses::new(app).shards(1).test("stage::a_script_on_processes_fails", cut_off);
 }
 
-/// Cause: only processes that ran at the end of the test were looked at. Consequence: a node that had died by
-/// itself was killed and started again by the script, and the test was green. Fix: who is killed must run.
+/// Cause: only processes still running at the end of the test were checked. Consequence: a node
+/// that had died by itself was killed and restarted by the script, and the test passed. Fix:
+/// killing a node that has already exited fails the test.
 #[test]
 #[should_panic(expected = "ended: signal")]
 fn a_node_that_died_by_itself_does_not_pass_for_killed() {
@@ -123,7 +124,7 @@ fn a_node_that_died_by_itself_does_not_pass_for_killed() {
     OnProcesses::new(app).shards(1).test(name, async |processes: Processes| {
         let account = processes.client().entity::<Account>("one").expect("it is registered");
         account.ask(Deposit { cents: 1 }).timeout(Duration::from_secs(60)).await.expect("taken");
-        // Nobody is left to answer.
+        // No node survives to reply.
         let _ = account.ask(Abort).timeout(Duration::from_secs(3)).await;
         for node in 1..=3 {
             processes.kill(node).await;
@@ -132,11 +133,11 @@ fn a_node_that_died_by_itself_does_not_pass_for_killed() {
     });
 }
 
-/// Cause: each node's process set up logging, also where the test had done so. Consequence: no node started.
-/// Fix: what is there goes on.
+/// Cause: each node process set up logging even if the test had already done so. Consequence: no
+/// node started. Fix: an existing subscriber is kept.
 #[test]
 fn a_test_on_processes_may_set_up_logging() {
-    // In the nodes alone: other tests run beside this one.
+    // Only in the node processes, because other tests share this one.
     if std::env::var_os(NODE_OF_A_TEST).is_some() {
         tracing_subscriber::fmt::init();
     }
@@ -148,10 +149,10 @@ async fn cut_off(processes: Processes) -> Result<(), String> {
     processes.partition(&[1], &[2, 3]);
     processes.partition(&[2], &[3]);
     let asked = processes.client().entity::<Account>("one").map_err(|error| error.to_string())?;
-    // The leases of before are over by then.
+    // Wait for the earlier leases to expire.
     processes.advance(Duration::from_secs(1)).await;
     match asked.ask(Deposit { cents: 1 }).timeout(Duration::from_secs(1)).await {
         Ok(_) => Ok(()),
-        Err(_) => Err("nobody takes it".into()),
+        Err(_) => Err("no node accepts the write".into()),
     }
 }

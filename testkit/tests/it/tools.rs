@@ -1,4 +1,4 @@
-//! The tools run, and say what they promise. How fast anything is is not tested here.
+//! Smoke tests: the tools run and print what they document. Performance is not tested here.
 
 use std::{
     path::Path,
@@ -15,13 +15,13 @@ fn run(program: &str, dir: &Path, line: &str) -> Output {
     Command::new(program).args(line.split(' ')).arg("--dir").arg(dir).output().expect("started")
 }
 
-/// What a program that must not fail printed, as JSON lines.
+/// Runs a program that must succeed and parses its output as JSON lines.
 fn results(program: &str, line: &str) -> Vec<Value> {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let output = run(program, dir.path(), line);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{line}: {} {errors}", output.status);
-    let left: Vec<_> = std::fs::read_dir(dir.path()).expect("a folder").collect();
+    let left: Vec<_> = std::fs::read_dir(dir.path()).expect("the directory is readable").collect();
     assert!(left.is_empty(), "{line} left {left:?}");
     let text = String::from_utf8(output.stdout).expect("UTF-8");
     text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
@@ -40,7 +40,7 @@ fn bench(line: &str, rows: usize, fields: &str) -> Vec<Value> {
 }
 
 #[test]
-fn append_to_the_journal() {
+fn append_to_journal() {
     let results = bench(
         "append --nodes 1 --writers 1,4 --event-bytes 100 --seconds 0.1 --target journal",
         2,
@@ -51,7 +51,7 @@ fn append_to_the_journal() {
 }
 
 #[test]
-fn append_in_batches_to_entities_that_writers_share() {
+fn append_in_batches_to_shared_entities() {
     let line = "append --writers 2 --entities 5 --batch 3 --event-bytes 0 --seconds 0.1";
     let results = bench(line, 1, "events_per_s batch entities");
     assert!(results[0]["events_per_s"].as_f64() > Some(0.0));
@@ -73,7 +73,7 @@ fn ask() {
 }
 
 #[test]
-fn ask_at_the_owner_and_at_another_node() {
+fn ask_at_owner_and_remote_node() {
     let line = "ask --nodes 3 --writers 4 --entities 5 --shards 3 --seconds 0.2";
     let results = bench(line, 4, "callers asks_per_s p50_us p99_us");
     let rows = results.iter().map(|row| format!("{} {}", row["what"], row["at"]).replace('"', ""));
@@ -113,8 +113,8 @@ fn soak() {
 }
 
 #[test]
-fn a_table_without_json() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn prints_table_without_json() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let line = "append --writers 1,2 --seconds 0.05 --probe-seconds 0.02";
     let output = run(BENCH, dir.path(), line);
     let text = String::from_utf8(output.stdout).expect("UTF-8");
@@ -124,9 +124,9 @@ fn a_table_without_json() {
 }
 
 #[test]
-fn a_cluster_has_one_or_at_least_three_nodes() {
+fn cluster_size_must_be_one_or_at_least_three() {
     for (program, line) in [(BENCH, "append --nodes 2"), (CRASH, "--nodes 2 --trials 1")] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let output = run(program, dir.path(), line);
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && errors.contains("1, or 3 to 7"), "{errors}");
@@ -143,7 +143,7 @@ fn append_to_three_nodes() {
 }
 
 #[test]
-fn replay_on_a_follower() {
+fn replay_on_follower() {
     let line = "replay --nodes 3 --events 1000 --streams many --stream-events 50 --shards 3";
     for result in bench(line, 2, "events_per_s events_read") {
         assert_eq!(result["events_read"], 1000, "{result}");
@@ -189,7 +189,7 @@ fn idle() {
 }
 
 #[test]
-fn crash_finds_nothing_to_complain_about_in_three_nodes() {
+fn crash_passes_on_three_nodes() {
     let results = results(CRASH, "--nodes 3 --trials 3 --json");
     assert_eq!((&results[0]["trials"], &results[0]["nodes"]), (&3.into(), &3.into()));
     assert!(results[0]["acked"].as_u64() > Some(0), "{results:?}");
@@ -200,9 +200,9 @@ fn crash_finds_nothing_to_complain_about_in_three_nodes() {
 }
 
 #[test]
-fn crash_sees_what_is_planted_in_three_nodes() {
+fn crash_detects_planted_bugs_on_three_nodes() {
     for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated"), ("differ", "other")] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let line = format!("--nodes 3 --trials 2 --plant {plant} --json");
         let output = run(CRASH, dir.path(), &line);
         assert_eq!(output.status.code(), Some(1), "{line}");
@@ -213,7 +213,7 @@ fn crash_sees_what_is_planted_in_three_nodes() {
 }
 
 #[test]
-fn crash_loses_and_makes_no_money() {
+fn crash_transfers_conserve_money() {
     let results = results(CRASH, "--nodes 3 --scenario transfer --trials 3 --json");
     assert_eq!((&results[0]["trials"], &results[0]["nodes"]), (&3.into(), &3.into()));
     assert!(results[0]["acked"].as_u64() > Some(0), "{results:?}");
@@ -223,9 +223,9 @@ fn crash_loses_and_makes_no_money() {
 }
 
 #[test]
-fn crash_sees_planted_transfers() {
+fn crash_detects_planted_transfer_bugs() {
     for (plant, says) in [("lose", "is lost"), ("duplicate", "transfer")] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let line = format!("--nodes 3 --scenario transfer --trials 4 --plant {plant} --json");
         let output = run(CRASH, dir.path(), &line);
         assert_eq!(output.status.code(), Some(1), "{line}");
@@ -237,7 +237,7 @@ fn crash_sees_planted_transfers() {
 }
 
 #[test]
-fn crash_finds_nothing_to_complain_about() {
+fn crash_passes_on_one_node() {
     for target in ["journal", "entity"] {
         let line = format!("--trials 3 --rounds 2 --target {target} --json");
         let results = results(CRASH, &line);
@@ -250,11 +250,11 @@ fn crash_finds_nothing_to_complain_about() {
 }
 
 #[test]
-fn crash_sees_planted_losses_and_duplicates() {
+fn crash_detects_planted_losses_and_duplicates() {
     for target in ["journal", "entity"] {
         for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated")] {
-            let dir = tempfile::tempdir().expect("a folder");
-            // It ends with the first that shows it.
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            // The tool stops at the first trial that shows the bug.
             let line = format!("--trials 100 --target {target} --plant {plant} --json");
             let output = run(CRASH, dir.path(), &line);
             assert_eq!(output.status.code(), Some(1), "{line}");
@@ -266,7 +266,7 @@ fn crash_sees_planted_losses_and_duplicates() {
     }
 }
 
-/// What `sim` printed, as JSON lines, and whether it ended well.
+/// Runs `sim` and returns its output as JSON lines, and whether it succeeded.
 fn sim(line: &str) -> (Vec<Value>, bool) {
     let output = Command::new(SIM).args(line.split(' ')).output().expect("started");
     let text = String::from_utf8(output.stdout).expect("UTF-8");
@@ -275,8 +275,8 @@ fn sim(line: &str) -> (Vec<Value>, bool) {
 }
 
 #[test]
-fn sim_runs_for_hours() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn sim_runs_for_given_duration() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (report, failures) = (dir.path().join("report.md"), dir.path().join("failures.txt"));
     let line = format!(
         "--scenario snapshot --hours 0.0003 --threads 2 --json --report {} --failures {}",
@@ -285,21 +285,22 @@ fn sim_runs_for_hours() {
     );
     let (rows, good) = sim(&line);
     assert!(good && rows.len() == 1, "{rows:?}");
-    assert!(rows[0]["seeds"].as_u64() >= Some(100), "each process has its first seeds: {rows:?}");
+    assert!(rows[0]["seeds"].as_u64() >= Some(100), "each process runs its first seeds: {rows:?}");
     assert!(rows[0]["acked"].as_u64() > Some(0), "{rows:?}");
     let all = "(all seeds)";
     assert_eq!(
         rows[0]["marks"][all][all], rows[0]["seeds"],
-        "processes tell their marks: {rows:?}"
+        "worker processes report their marks: {rows:?}"
     );
     let page = std::fs::read_to_string(report).expect("a report");
     assert!(page.contains("**0 violations**") && page.contains("\n| snapshot | "), "{page}");
     assert!(!failures.exists(), "nothing failed");
 }
 
-/// A seed is the same run in any process, and twice in one; and several processes together say what one would.
+/// A seed produces the same run in any process and when run twice, and several processes together
+/// report the same as one.
 #[test]
-fn sim_says_the_same_of_seeds_in_several_processes() {
+fn sim_results_are_independent_of_process_count() {
     let [one, several] = ["--twice", "--per-process 2"].map(|how| {
         let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
         assert!(good && rows.len() == 6, "{rows:?}");
@@ -321,10 +322,10 @@ fn sim_says_which_planted_bugs_it_found() {
     assert!(all["median_seeds"]["log/ack-before-fsync"].as_u64() <= Some(10), "{all}");
 }
 
-/// Cause: a process told its first ten violations alone. Consequence: a night's report and `failures.txt`
-/// lacked the others. Fix: it tells all of them.
+/// Cause: a worker process reported only its first ten violations. Consequence: the nightly report
+/// and `failures.txt` lacked the rest. Fix: it reports all of them.
 #[test]
-fn sim_names_every_seed_that_failed() {
+fn sim_lists_every_failed_seed() {
     let line = "--scenario log --planted ack-before-fsync --finds 12 --seeds 2000 --json";
     let file = tempfile::NamedTempFile::new().expect("a file");
     let (rows, _) = sim(&format!("{line} --failures {}", file.path().display()));
@@ -342,24 +343,24 @@ fn sim_replays_a_seed() {
     assert!(!output.stderr.is_empty(), "every step is printed");
 }
 
-/// What `bench` prints when it is asked for help.
+/// Returns the `--help` output of `bench`.
 fn help(of: &[&str]) -> String {
     let output = Command::new(BENCH).args(of).arg("--help").output().expect("started");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 #[test]
-fn the_page_has_all_benchmarks_and_their_flags() {
+fn performance_page_lists_all_benchmarks_and_flags() {
     let page = include_str!("../../../docs/performance.md");
     let help_of_all = help(&[]);
     let commands = help_of_all.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = commands.take_while(|line| !line.is_empty()).filter_map(|line| {
-        // Text that goes on from the line before is further to the right.
+        // Continuation lines are indented further.
         line.strip_prefix("  ")?.split(' ').next().filter(|name| !["", "help"].contains(name))
     });
     let mut missing = Vec::new();
     for name in names {
-        // A benchmark's rows: its own, and those after it whose first cell is empty.
+        // A benchmark's rows are its own row and the following ones with an empty first cell.
         let rows = page.lines().skip_while(|line| !line.starts_with(&format!("| `{name}` | ")));
         let more = rows.clone().skip(1).take_while(|line| line.starts_with("| | "));
         let rows: String = rows.take(1).chain(more).collect();
@@ -377,17 +378,18 @@ fn the_page_has_all_benchmarks_and_their_flags() {
 }
 
 #[test]
-fn pictures_are_of_the_results_beside_them() {
+fn charts_match_recorded_results() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/performance");
     let files = |folder: &Path, ending: &str| {
-        let files =
-            std::fs::read_dir(folder).expect("a folder").map(|file| file.expect("a file").path());
+        let files = std::fs::read_dir(folder)
+            .expect("the directory is readable")
+            .map(|file| file.expect("a file").path());
         let mut files: Vec<_> =
             files.filter(|file| file.extension().is_some_and(|it| it == ending)).collect();
         files.sort();
         files
     };
-    let drawn = tempfile::tempdir().expect("a folder");
+    let drawn = tempfile::tempdir().expect("a temporary directory");
     let mut chart = Command::new(BENCH);
     chart.arg("chart").args(files(&folder, "jsonl")).arg("--out").arg(drawn.path());
     let output = chart.output().expect("started");
@@ -402,6 +404,7 @@ fn pictures_are_of_the_results_beside_them() {
     assert!(!now.is_empty());
     assert!(
         there == now,
-        "draw them again: `bench chart docs/performance/*.jsonl --out docs/performance`"
+        "the charts are out of date; run `bench chart docs/performance/*.jsonl --out \
+         docs/performance`"
     );
 }

@@ -1,59 +1,59 @@
-//! Whether what was bought adds up: money, pieces, notices and invoices against each other.
+//! Audit of the checkouts, which cross-checks money, stock, notices and invoices.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{account::Account, depot::Depot, invoices::Invoice};
 
-/// An order that somebody bought, or tried to.
+/// An order whose checkout was attempted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purchase {
-    /// Its id.
+    /// The order's ID.
     pub order: String,
-    /// Whose account it was bought on.
+    /// The account that was charged.
     pub buyer: String,
-    /// What it costs.
+    /// The total price.
     pub cents: u64,
-    /// How many pieces of the one article.
+    /// The quantity of the order's only article.
     pub pieces: u64,
-    /// Whether it must be shipped; otherwise it must be refused.
+    /// Whether the checkout must end in shipping rather than rejection.
     pub ships: bool,
-    /// How its checkout ended: `"shipped"`, `"refused"`, or something else where it did not.
+    /// The checkout's final stage: `"shipped"`, `"refused"`, or another value if it did not finish.
     pub stage: String,
-    /// What the order says of itself.
+    /// The order's actual status.
     pub status: String,
-    /// What the order must say.
+    /// The order's expected status.
     pub must_be: &'static str,
 }
 
-/// A notice, as the receiver took it: repeats and stale ones are left out.
+/// A notice that the receiver accepted. Duplicates and stale notices are excluded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Taken {
-    /// Its number.
+    /// The notice's number.
     pub number: u64,
-    /// Under which token.
+    /// The mailer's fencing token.
     pub token: u64,
-    /// The order.
+    /// The order's ID.
     pub order: String,
-    /// What it says.
+    /// The notice's text.
     pub text: String,
 }
 
-/// What is there at the end.
+/// The final state to audit.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Everything that was bought.
+    /// All attempted purchases.
     pub purchases: Vec<Purchase>,
-    /// What was paid in, and what is there.
+    /// The amount deposited and the final account, by buyer.
     pub accounts: BTreeMap<String, (u64, Account)>,
-    /// Pieces that came, of the one article.
+    /// Quantity of the only article that was stocked.
     pub stocked: u64,
-    /// Pieces of it that are left.
+    /// Quantity that remains.
     pub left: u64,
     /// The depot.
     pub depot: Depot,
-    /// What the receiver has, in the order in which it took them.
+    /// The receiver's notices, in the order in which it accepted them.
     pub notices: Vec<Taken>,
-    /// The book of invoices.
+    /// The invoice book.
     pub book: Vec<Invoice>,
 }
 
@@ -62,7 +62,7 @@ impl Facts {
         self.purchases.iter().filter(|purchase| purchase.ships)
     }
 
-    /// What is wrong, in words.
+    /// Returns a description of each inconsistency.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
@@ -74,19 +74,20 @@ impl Facts {
         faults
     }
 
-    /// Every checkout is at its end, and its order is as it must be then.
+    /// Checks that every checkout has finished and that its order has the expected status.
     fn orders(&self, faults: &mut Vec<String>) {
         for Purchase { order, ships, stage, status, must_be, .. } in &self.purchases {
             let end = if *ships { "shipped" } else { "refused" };
             if stage != end || status != must_be {
                 faults.push(format!(
-                    "order {order} is {status}, its checkout {stage}: not {must_be} and {end}"
+                    "order {order} is {status} and its checkout is {stage}; expected {must_be} \
+                     and {end}"
                 ));
             }
         }
     }
 
-    /// Each shipped order was paid, once, and no other one.
+    /// Checks that each shipped order, and no other, was paid exactly once.
     fn money(&self, faults: &mut Vec<String>) {
         for (buyer, (deposited, account)) in &self.accounts {
             let bought = || self.shipped().filter(|purchase| purchase.buyer == *buyer);
@@ -95,23 +96,27 @@ impl Facts {
             let is = (*free_cents + *spent_cents, *spent_cents, *orders_paid, reserved.len());
             if is != (*deposited, cents, count, 0) {
                 faults.push(format!(
-                    "{buyer} paid in {deposited} and bought {count} orders for {cents}: {account:?}"
+                    "{buyer} deposited {deposited} and bought {count} orders for {cents}, but \
+                     the account is {account:?}"
                 ));
             }
         }
     }
 
-    /// Each was sent, once.
+    /// Checks that each shipped order was dispatched exactly once.
     fn pieces(&self, faults: &mut Vec<String>) {
         let sent: u64 = self.shipped().map(|purchase| purchase.pieces).sum();
         let parcels = self.depot.parcels - self.depot.taken_back;
         if self.left + sent != self.stocked || parcels != self.shipped().count() as u64 {
             let Facts { stocked, left, .. } = self;
-            faults.push(format!("of {stocked} pieces {left} are left, and {parcels} parcels left"));
+            faults.push(format!(
+                "stock mismatch: {left} of {stocked} pieces remain, and {parcels} parcels were \
+                 dispatched"
+            ));
         }
     }
 
-    /// The receiver was told of each, once, and never by a mailer that another had followed.
+    /// Checks that the receiver got one notice per order, and none from a superseded mailer.
     fn told(&self, faults: &mut Vec<String>) {
         let mut told: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for notice in &self.notices {
@@ -121,16 +126,19 @@ impl Facts {
             let texts = told.remove(order.as_str()).unwrap_or_default();
             let right = |text: &&str| (*text == "shipped") == *ships;
             if texts.len() != 1 || !texts.iter().all(right) {
-                faults.push(format!("of order {order} the receiver was told {texts:?}"));
+                faults.push(format!("for order {order} the receiver got {texts:?}"));
             }
         }
-        faults.extend(told.keys().map(|order| format!("order {order} is the receiver's alone")));
+        faults.extend(
+            told.keys().map(|order| format!("the receiver got a notice for unknown order {order}")),
+        );
         if !self.notices.iter().map(|notice| (notice.number, notice.token)).is_sorted() {
-            faults.push("the receiver has a notice after a later one".to_owned());
+            faults.push("the receiver got notices out of order".to_owned());
         }
     }
 
-    /// Numbers are 1, 2, 3 and so on; tokens rise; each shipped order has one.
+    /// Checks that invoice numbers are consecutive from 1, that tokens increase, and that each
+    /// shipped order has one invoice.
     fn invoices(&self, faults: &mut Vec<String>) {
         let book = &self.book;
         let counted = book.iter().zip(1..).all(|(invoice, number)| invoice.number == number);
@@ -139,8 +147,8 @@ impl Facts {
         let must: BTreeSet<_> = self.shipped().map(|purchase| &purchase.order).collect();
         if !counted || !risen || has != must || has.len() != book.len() {
             faults.push(format!(
-                "the book has {} invoices of {} orders, {} were shipped; counted: {counted}, \
-                 tokens rise: {risen}",
+                "the book has {} invoices for {} orders, and {} orders were shipped; consecutive \
+                 numbers: {counted}, increasing tokens: {risen}",
                 book.len(),
                 has.len(),
                 must.len()

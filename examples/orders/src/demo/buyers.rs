@@ -1,5 +1,7 @@
-//! Those who buy orders meanwhile: some have no money, some want what is not there, some err in the
-//! price. Their checkouts are let run through whatever is killed, and looked at in the end.
+//! The checkout workload.
+//!
+//! Some buyers have no money, some order an article that is out of stock, and some offer the wrong
+//! price. Their checkouts run while nodes are killed, and are audited at the end.
 
 use std::{
     path::Path,
@@ -26,20 +28,20 @@ use super::{
 };
 use crate::invoices::Book;
 
-/// So many buy at once.
+/// Number of concurrent checkouts.
 const AT_ONCE: u32 = 8;
-/// One order is bought for so many that are placed by others.
+/// One checkout runs for every this many orders that the other clients place.
 const ONE_IN: u32 = 8;
 const BUYERS: u32 = 10;
-/// What each of them pays in, but the last, who pays nothing.
+/// Amount that each buyer deposits, except the last, who deposits nothing.
 const DEPOSIT: u64 = 1_000_000_000;
-/// Pieces in stock, of the article that there is.
+/// Initial stock of the only available article.
 const STOCKED: u64 = 1_000_000_000;
-/// How long a checkout may take, with all its nodes' deaths.
+/// Timeout of a checkout, allowing for node failures.
 const CHECKOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Opens accounts, fills the depot, and buys. Returns what was bought.
+/// Opens the accounts, stocks the depot, and runs the checkouts. Returns the purchases.
 pub(super) async fn buy_all(options: &Options, client: &Client) -> Result<Vec<Purchase>, String> {
     let stock = json!({ "sku": "tea", "pieces": STOCKED });
     send(client, "/depot/stock", Some("stock"), &stock).await?;
@@ -73,7 +75,7 @@ fn name(buyer: u32) -> String {
     format!("buyer-{buyer}")
 }
 
-/// One purchase, from its order to its invoice.
+/// Runs one purchase, from placing the order to its invoice.
 async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     let (buyer, pieces) = (number % BUYERS, number % 3 + 1);
     let cents = u64::from(pieces) * 500;
@@ -104,7 +106,7 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
         send(client, &format!("/orders/{order}/invoice"), None, &json!({})).await?;
     }
     let ships = !poor && !rare && !dear;
-    // An order whose money was not there, or not enough, was never paid: it can be bought again.
+    // An order with insufficient funds or the wrong amount was never paid, so it stays open.
     let cancelled = rare && !poor && !dear;
     let must_be = if ships {
         "shipped"
@@ -117,7 +119,7 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     Ok(Purchase { order, buyer, cents, pieces, ships, stage, status, must_be })
 }
 
-/// Waits until everybody was told, and collects what there is.
+/// Waits until all notices are sent, then collects the final state.
 pub(super) async fn look(
     client: &Client,
     mut purchases: Vec<Purchase>,
@@ -136,7 +138,7 @@ pub(super) async fn look(
     for buyer in 0..BUYERS {
         let deposited = if buyer == BUYERS - 1 { 0 } else { DEPOSIT };
         let path = format!("/accounts/{}", name(buyer));
-        // The capture of the last order is on its way when the order is shipped.
+        // The last order's capture may still be in flight when the order is shipped.
         let account = loop {
             let account: crate::account::Account = get(client, &path).await?;
             if account.reserved.is_empty() || Instant::now() > give_up {

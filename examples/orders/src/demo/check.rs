@@ -1,62 +1,61 @@
-//! Compares what was acknowledged with what is there: what is missing is lost, what is there more
-//! often than it was asked for is doubled.
+//! Comparison of acknowledged writes with the stored data. Missing events count as lost, and extra
+//! ones as duplicated.
 
 use serde_json::Value;
 
-/// Most examples of faults that are kept to be shown.
+/// Maximum number of example faults kept for the report.
 const EXAMPLES: usize = 5;
 
-/// What was acknowledged of one order.
+/// The acknowledged state of one order.
 #[derive(Debug, Clone, Default)]
 pub struct Expected {
-    /// The order's id, as placing it answered.
+    /// The order's ID, from the response to placing it.
     pub id: String,
-    /// The answer to placing it.
+    /// The response to placing the order.
     pub placed: Value,
     /// The events of all acknowledged requests, in order.
     pub events: Vec<Value>,
-    /// The order, as the last acknowledged request answered.
+    /// The order, from the last acknowledged response.
     pub order: Value,
 }
 
-/// What is there of it.
+/// The stored state of one order.
 #[derive(Debug, Clone, Default)]
 pub struct Actual {
-    /// The order; `None` where there is no such order.
+    /// The order, or `None` if it does not exist.
     pub order: Option<Value>,
     /// Its history, with sequence numbers, times and keys.
     pub history: Vec<Value>,
-    /// The answer to placing it, repeated with the same key.
+    /// The response to placing the order again with the same key.
     pub placed_again: Option<Value>,
 }
 
-/// How the orders compare.
+/// Results of the comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Orders that were compared.
     pub orders: u64,
     /// Events that were found.
     pub events: u64,
-    /// Events that were acknowledged and are missing; an order that is missing counts with all its
-    /// events.
+    /// Acknowledged events that are missing. A missing order counts with all its events.
     pub lost: u64,
-    /// Events, or orders, that are there once too often.
+    /// Events or orders that are duplicated.
     pub doubled: u64,
-    /// Orders with the right events in another order or with another state, and requests that were
-    /// refused though what was acknowledged before allows them.
+    /// Orders that have the right events but in the wrong order or with the wrong state, and valid
+    /// requests that were rejected.
     pub different: u64,
-    /// Some faults, in words.
+    /// Descriptions of some of the faults.
     pub examples: Vec<String>,
 }
 
 impl Found {
-    /// Whether there is no fault.
+    /// Returns whether no fault was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.lost == 0 && self.doubled == 0 && self.different == 0
     }
 
-    /// Adds what was found elsewhere.
+    /// Merges the results of another comparison.
     pub(crate) fn add(&mut self, other: Found) {
         self.orders += other.orders;
         self.events += other.events;
@@ -66,7 +65,7 @@ impl Found {
         other.examples.into_iter().for_each(|example| self.example(example));
     }
 
-    /// Adds one order.
+    /// Compares one order and records the result.
     pub fn compare(&mut self, expected: &Expected, actual: &Actual) {
         self.orders += 1;
         self.events += actual.history.len() as u64;
@@ -80,7 +79,7 @@ impl Found {
             self.example(format!("order {id}: lost {event}"));
         }
         for event in &doubled {
-            self.example(format!("order {id}: once too often {event}"));
+            self.example(format!("order {id}: duplicated {event}"));
         }
         let again = actual.placed_again.as_ref();
         let other = again.and_then(|again| again["id"].as_str()).filter(|other| other != id);
@@ -97,13 +96,13 @@ impl Found {
         }
     }
 
-    /// Adds a request that should have been acknowledged and was refused.
+    /// Records a valid request that was rejected.
     pub fn refused(&mut self, refusal: &str) {
         self.different += 1;
-        self.example(format!("refused: {refusal}"));
+        self.example(format!("rejected: {refusal}"));
     }
 
-    /// Adds something else that is not as it must be.
+    /// Records any other fault.
     pub fn wrong(&mut self, what: String) {
         self.different += 1;
         self.example(what);
@@ -116,7 +115,7 @@ impl Found {
     }
 }
 
-/// What is wrong with an order that has the right events.
+/// Describes what is wrong, if anything, with an order that has the right events.
 fn difference(expected: &Expected, found: &[Value], actual: &Actual) -> Option<String> {
     let Expected { order: was, placed, events, .. } = expected;
     let is = actual.order.as_ref().unwrap_or(&Value::Null);
@@ -124,13 +123,13 @@ fn difference(expected: &Expected, found: &[Value], actual: &Actual) -> Option<S
         return Some(format!("acknowledged as {was}, found as {is}"));
     }
     if let Some(again) = actual.placed_again.as_ref().filter(|again| *again != placed) {
-        return Some(format!("placing it was answered with {placed}, and its repeat with {again}"));
+        return Some(format!("placing it returned {placed}, but the retry returned {again}"));
     }
     let in_place = actual.history.iter().zip(1u64..).all(|(event, seq)| event["seq"] == seq);
     (found != events || !in_place).then(|| "its events are not in the right order".to_owned())
 }
 
-/// An event without what differs from run to run.
+/// Returns the event without the fields that vary between runs.
 fn bare(event: &Value) -> Value {
     let mut event = event.clone();
     if let Some(fields) = event.as_object_mut() {
@@ -139,7 +138,7 @@ fn bare(event: &Value) -> Value {
     event
 }
 
-/// What is in `all` more often than in `there`.
+/// Returns the multiset difference: the values that occur more often in `all` than in `there`.
 fn missing(all: &[Value], there: &[Value]) -> Vec<Value> {
     let mut there: Vec<_> = there.iter().collect();
     let mut missing = Vec::new();

@@ -1,6 +1,8 @@
-//! HTTP with retries. A request that was cut off is sent again with the same idempotency key until
-//! it is answered: so it takes effect once, whether or not the first one did. A server that says
-//! `Retry-After` is left alone for so long.
+//! An HTTP client with retries.
+//!
+//! An interrupted request is resent with the same idempotency key until it gets a response, so it
+//! takes effect once whether or not the first attempt did. A server that sends `Retry-After` is
+//! avoided for that long.
 
 use std::{
     net::SocketAddr,
@@ -29,30 +31,31 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{http::SERVED_BY, web::IDLE};
 
-/// A request that takes longer has failed.
+/// A request that takes longer than this counts as failed.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long one attempt may take.
+/// Timeout of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// How long a request is tried again. Longer than what is late, so that it is known how it ends.
+/// How long a request is retried. This exceeds the deadline for late requests, so that their
+/// outcome is still known.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A server that does not listen is left alone for so long.
+/// How long a server that is not listening is avoided.
 const GONE: Duration = Duration::from_millis(250);
-/// The wait between attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// An answer: its status and its JSON.
+/// A response's status and JSON body.
 pub(crate) type Answer = (StatusCode, Value);
 
-/// An answer, and which node gave it.
+/// A response and the node that served it.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) body: Value,
     pub(crate) served_by: Option<u16>,
 }
 
-/// A client of the servers, wherever they are at the moment: attempts go to one after the other.
-/// Clones share connections and counters.
+/// A client that sends attempts to the current servers in round-robin order. Clones share
+/// connections and counters.
 #[derive(Clone)]
 pub(crate) struct Client {
     pool: Pool<HttpConnector, Body>,
@@ -67,7 +70,7 @@ struct Shared {
     endured: Mutex<Endured>,
 }
 
-/// Where a server listens, and until when it is left alone.
+/// A server's address, and the time until which it is avoided.
 #[derive(Clone, Copy)]
 struct Server {
     address: SocketAddr,
@@ -80,38 +83,38 @@ impl Server {
     }
 }
 
-/// What did not go well at once.
+/// Statistics on failed attempts and slow requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Endured {
-    /// Attempts where nobody listened.
+    /// Attempts whose connection failed.
     pub(crate) refused: u64,
-    /// Attempts that were answered with 503.
+    /// Attempts that got a 503 response.
     pub(crate) busy: u64,
-    /// Attempts that were sent and not answered.
+    /// Attempts that were sent but got no response.
     pub(crate) cut: u64,
-    /// The first of those, in words.
+    /// Description of the first such attempt.
     pub(crate) example: Option<String>,
-    /// Requests that took longer than a deadline, with all their attempts.
+    /// Requests that exceeded the deadline, counting all their attempts.
     pub(crate) late: u64,
-    /// The slowest request.
+    /// Duration of the slowest request.
     pub(crate) worst_ms: u64,
 }
 
-/// Why an attempt has no answer.
+/// Reason why an attempt got no response.
 enum Failed {
-    /// It was not sent: nobody listens.
+    /// The request was not sent, because no server is listening.
     Refused(String),
     Cut(String),
 }
 
 impl Client {
     pub(crate) fn new(addresses: Vec<SocketAddr>) -> Self {
-        // Retries are counted, so they are made here alone.
+        // Disable the HTTP library's own retries, because retries are counted here.
         Self::build(addresses, false)
     }
 
-    /// One that sends a request again by itself where the server had closed the connection before it was
-    /// sent, as clients do that keep connections.
+    /// Creates a client that transparently resends a request if the server had closed the
+    /// connection before it was sent, as keep-alive clients do.
     pub(crate) fn keeping(addresses: Vec<SocketAddr>) -> Self {
         Self::build(addresses, true)
     }
@@ -131,23 +134,23 @@ impl Client {
         Self { pool, shared: Arc::new(shared) }
     }
 
-    /// The server is somewhere else now.
+    /// Replaces the server addresses with `address`.
     pub(crate) fn set_address(&self, address: SocketAddr) {
         *self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
             vec![Server::new(address)];
     }
 
-    /// How many requests were sent, each attempt counted that had a server to go to.
+    /// Returns the number of requests sent, counting every attempt that reached a server.
     pub(crate) fn sent(&self) -> u64 {
         self.shared.sent.load(Relaxed)
     }
 
-    /// What did not go well so far.
+    /// Returns the statistics so far.
     pub(crate) fn endured(&self) -> Endured {
         self.shared.endured().clone()
     }
 
-    /// Sends a request until it has an answer that is not 503.
+    /// Sends a request until it gets a response other than 503.
     pub(crate) async fn request(
         &self,
         method: &Method,
@@ -159,7 +162,7 @@ impl Client {
         Ok((status, body))
     }
 
-    /// As [`request`](Self::request); also says who answered.
+    /// Like [`request`](Self::request), but also reports which node served the request.
     pub(crate) async fn ask(
         &self,
         method: &Method,
@@ -190,7 +193,7 @@ impl Client {
                 }
             };
             if begun.elapsed() > PATIENCE {
-                return Err(format!("{method} {path}: no answer within {PATIENCE:?}: {cause}"));
+                return Err(format!("{method} {path}: no response within {PATIENCE:?}: {cause}"));
             }
             sleep(PAUSE).await;
         }
@@ -220,7 +223,7 @@ impl Client {
             let response = self.pool.request(request).await;
             if response.as_ref().is_err_and(|error| error.is_connect()) {
                 self.shared.leave_alone(address, GONE);
-                return Err(Failed::Refused(format!("{address} does not listen")));
+                return Err(Failed::Refused(format!("{address} is not listening")));
             }
             self.shared.sent.fetch_add(1, Relaxed);
             let response = response.map_err(cut)?;
@@ -237,12 +240,12 @@ impl Client {
     }
 }
 
-/// A header that is a number.
+/// Parses a numeric header.
 fn number<T: FromStr, B>(response: &Response<B>, name: HeaderName) -> Option<T> {
     response.headers().get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// The request was sent, and there is no answer that makes sense.
+/// Returns the failure for a request that was sent but got no valid response.
 fn cut(error: impl std::error::Error) -> Failed {
     let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
     Failed::Cut(format!("{error}{cause}"))
@@ -264,7 +267,7 @@ impl Shared {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next one that is not left alone; or just the next one, where all are.
+    /// Returns the next server that is not being avoided, or simply the next one if all are.
     fn next_address(&self) -> Option<SocketAddr> {
         let (servers, now) = (self.servers(), Instant::now());
         let count = self.attempts.fetch_add(1, Relaxed);
@@ -274,7 +277,7 @@ impl Shared {
         Some(ready.unwrap_or(&servers[first]).address)
     }
 
-    /// As a server said by `Retry-After`, or by not being there.
+    /// Avoids a server for `time`, because it sent `Retry-After` or was not listening.
     fn leave_alone(&self, address: SocketAddr, time: Duration) {
         let until = Some(Instant::now() + time);
         let mut servers = self.servers();

@@ -1,7 +1,8 @@
-//! The demo with several nodes: each a process with its own folder, certificates and HTTP address.
-//! Clients send their requests to all of them in turn. The one that leads is killed, the others go
-//! on, it comes back and catches up. At the end every node is asked for every order, out of its own
-//! log.
+//! The demo with several nodes, each a process with its own directory, certificates and HTTP
+//! address.
+//!
+//! Clients send requests to all nodes in turn. A leader is killed, the others continue, and it
+//! restarts and catches up. At the end, every order is read from every node's own log.
 
 use super::{
     Options, Plant,
@@ -32,14 +33,14 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
-    let folder = folder.map_err(|error| format!("no temporary folder: {error}"))?;
+    let folder = folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let (receiver, book) = (Receiver::start().await?, folder.path().join("invoices.txt"));
     let outside = [
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
     ];
     let mut nodes = Nodes::start(folder.path(), options, &outside).await?;
-    println!("  {} servers up, their data in {}", options.nodes, folder.path().display());
+    println!("  {} servers started, data in {}", options.nodes, folder.path().display());
 
     let client = match options.rolling {
         true => Client::keeping(nodes.addresses.clone()),
@@ -81,25 +82,25 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     Ok(Outcome { sent, acknowledged, took, back, found })
 }
 
-/// What came of what was bought.
+/// Prints a summary of the checkouts.
 fn tell(facts: &Facts, receiver: &Receiver) {
     let shipped = facts.purchases.iter().filter(|purchase| purchase.stage == "shipped").count();
     println!(
-        "  {} were bought: {shipped} shipped and paid, {} refused and undone",
+        "  {} checkouts: {shipped} shipped and paid, {} rejected and compensated",
         facts.purchases.len(),
         facts.purchases.len() - shipped
     );
     let inbox = receiver.inbox();
     println!(
-        "  the receiver was told of each once; {} came again, {} were stale; {} invoices",
+        "  the receiver got each notice once; {} duplicates, {} stale; {} invoices",
         inbox.repeats,
         inbox.stale,
         facts.book.len()
     );
 }
 
-/// Kills the leader at even distances, counted in acknowledged requests, and starts it again halfway
-/// to the next kill.
+/// Kills a leader at even intervals, measured in acknowledged requests, and restarts it halfway to
+/// the next kill.
 async fn kill_meanwhile(
     options: &Options,
     work: &Work,

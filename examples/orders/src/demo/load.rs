@@ -1,4 +1,4 @@
-//! The clients, the kills among them, and the check at the end.
+//! The load generator, the kills during the load, and the final check.
 
 use std::{
     path::Path,
@@ -25,37 +25,37 @@ use super::{
     server::Server,
 };
 
-/// Each client rests so long after an order: they have to last until the nodes are through.
+/// Each client's pause after an order, so that the load lasts until all nodes are restarted.
 pub(super) const REST: Duration = Duration::from_millis(50);
 
-/// How the demo went.
+/// Results of the demo.
 pub(crate) struct Outcome {
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
-    /// From the first request to the last answer.
+    /// Time from the first request to the last response.
     pub(crate) took: Duration,
-    /// From each kill to the first answer after it.
+    /// Time from each kill to the first response after it.
     pub(crate) back: Vec<Duration>,
     pub(crate) found: Found,
 }
 
-/// An order whose requests are all answered.
+/// An order whose requests have all completed.
 pub(crate) struct Done {
-    /// Which one; `None` for one that was never placed.
+    /// The order's number, or `None` if it was never placed.
     number: Option<u32>,
     expected: Expected,
     /// How many of its requests were acknowledged.
     pub(crate) steps: u64,
-    /// A request that should have been acknowledged and was refused; none follow it.
+    /// A valid request that was rejected. No further requests were sent.
     refusal: Option<String>,
 }
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
-    let folder = folder.map_err(|error| format!("no temporary folder: {error}"))?;
+    let folder = folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let server = Server::start_alone(folder.path()).await?;
     let client = Client::new(vec![server.address]);
-    println!("  server up, its data in {}", folder.path().display());
+    println!("  server started, data in {}", folder.path().display());
 
     let start = Instant::now();
     let work = Arc::new(Work::new(options, client.clone()));
@@ -66,53 +66,53 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let sent = client.sent();
     let acknowledged = orders.iter().map(|done| done.steps).sum();
 
-    // Once more at the end: then nothing that is checked can come from the server's memory.
-    let last = "the last one, so that the check reads from disk";
+    // Kill the server once more, so that nothing that is checked can come from its memory.
+    let last = "the last request, so that the check reads from disk";
     let server = kill(server, folder.path(), &client, last, &mut back).await?;
     if options.plant == Some(Plant::Lost) {
         orders.push(never_placed(options.orders));
     }
     let found = check_all(options, &client, &Arc::new(orders), false).await?;
     let gone = server.kill().await;
-    gone.map_err(|error| format!("the server cannot be killed: {error}"))?;
+    gone.map_err(|error| format!("cannot kill the server: {error}"))?;
     Ok(Outcome { sent, acknowledged, took, back, found })
 }
 
-/// What the clients share.
+/// State shared by the clients.
 pub(crate) struct Work {
     client: Client,
-    /// How many orders there are to be.
+    /// Total number of orders to place.
     orders: AtomicU32,
-    /// The rest after each order.
+    /// Pause after each order.
     rest: Duration,
     plant: Option<Plant>,
     next: AtomicU32,
-    /// Has a permit for each request that was answered.
+    /// Gains one permit per completed request.
     answered: Semaphore,
 }
 
 impl Work {
     pub(crate) fn new(options: &Options, client: Client) -> Self {
         let &Options { orders, plant, rolling, .. } = options;
-        // They go on until all nodes are through.
+        // In a rolling restart, the clients continue until all nodes are restarted.
         let (orders, rest) = if rolling { (u32::MAX, REST) } else { (orders, Duration::ZERO) };
         let (orders, next) = (AtomicU32::new(orders), AtomicU32::new(0));
         Self { client, orders, rest, plant, next, answered: Semaphore::new(0) }
     }
 
-    /// No order is begun any more.
+    /// Stops the clients from starting new orders.
     pub(crate) fn stop(&self) {
         self.orders.store(0, Relaxed);
     }
 
-    /// Waits until so many more requests are answered.
+    /// Waits until `requests` more requests have completed.
     pub(crate) async fn wait_answered(&self, requests: u32) -> Result<(), String> {
         let permits = self.answered.acquire_many(requests).await;
         permits.map_err(|error| error.to_string())?.forget();
         Ok(())
     }
 
-    /// One client: orders, one after the other, until there are no more.
+    /// Runs one client, which places orders in sequence until none are left.
     async fn place_orders(self: Arc<Self>) -> Result<Vec<Done>, String> {
         let mut done = Vec::new();
         loop {
@@ -142,7 +142,8 @@ impl Work {
             let answer = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
             let (StatusCode::OK | StatusCode::CREATED, order) = answer else {
                 done.refusal = Some(format!("{} {path}: {}: {}", step.method, answer.0, answer.1));
-                // The kills wait for each request: these will not come.
+                // The kills are timed by request count, so count the requests that will not be
+                // sent.
                 self.answered.add_permits(left - count as usize);
                 return Ok(done);
             };
@@ -166,12 +167,12 @@ impl Done {
     }
 }
 
-/// The path of a step; the first one has no id yet.
+/// Returns the path of a step. The first step has no order ID yet.
 fn path(id: &str, rest: &str) -> String {
     if id.is_empty() { format!("/orders{rest}") } else { format!("/orders/{id}{rest}") }
 }
 
-/// One key for each request of the demo: its repeats have the same one.
+/// Returns a request's idempotency key, which its retries share.
 fn key(number: u32, step: u32) -> String {
     format!("order-{number}-step-{step}")
 }
@@ -196,8 +197,8 @@ async fn all<T: 'static>(mut tasks: JoinSet<Result<Vec<T>, String>>) -> Result<V
     Ok(results)
 }
 
-/// Kills the server at even distances, counted in acknowledged requests: the last kill too comes
-/// while the clients are at work.
+/// Kills the server at even intervals, measured in acknowledged requests, so that even the last
+/// kill happens under load.
 async fn kill_meanwhile(
     options: &Options,
     work: &Work,
@@ -214,7 +215,7 @@ async fn kill_meanwhile(
     Ok(server)
 }
 
-/// Kills the server, starts another on the same folder, and waits for its first answer.
+/// Kills the server, starts a new one in the same directory, and waits for its first response.
 async fn kill(
     server: Server,
     folder: &Path,
@@ -223,18 +224,18 @@ async fn kill(
     back: &mut Vec<Duration>,
 ) -> Result<Server, String> {
     let start = Instant::now();
-    server.kill().await.map_err(|error| format!("the server cannot be killed: {error}"))?;
+    server.kill().await.map_err(|error| format!("cannot kill the server: {error}"))?;
     let server = Server::start_alone(folder).await?;
     client.set_address(server.address);
     client.request(&Method::GET, "/health", None, &Value::Null).await?;
     let took = start.elapsed();
-    println!("  SIGKILL after {when}: answers again after {} ms", took.as_millis());
+    println!("  SIGKILL after {when}: responding again after {} ms", took.as_millis());
     back.push(took);
     Ok(server)
 }
 
-/// Compares every order with what is there; with `local`, out of the log of the one node that the
-/// client talks to.
+/// Compares every order with the stored data. If `local` is true, reads the history from the log of
+/// the one node that the client uses.
 pub(crate) async fn check_all(
     options: &Options,
     client: &Client,
@@ -262,11 +263,11 @@ pub(crate) async fn check_all(
     Ok(found)
 }
 
-/// What is there of an order.
+/// Fetches the stored state of an order.
 async fn look(client: &Client, done: &Done, local: bool) -> Result<Actual, String> {
     let mut actual = Actual::default();
     if done.expected.id.is_empty() {
-        // Placing it was refused: there is nothing to look for.
+        // Placing the order was rejected, so there is nothing to fetch.
         return Ok(actual);
     }
     let order = format!("/orders/{}", done.expected.id);
@@ -277,7 +278,8 @@ async fn look(client: &Client, done: &Done, local: bool) -> Result<Actual, Strin
         let answer = client.request(method, "/orders", Some(&key(number, 0)), body).await?;
         actual.placed_again = Some(answer.1);
         if actual.order.is_some() {
-            // Placing it again must not show. (Where the order was lost, it makes a new one.)
+            // Placing the order again must not change its history. If the order was lost, this
+            // creates a new one.
             actual.history = history(client, &order, local).await?;
         }
     }
@@ -297,7 +299,7 @@ async fn get(client: &Client, path: &str) -> Result<Option<Value>, String> {
     }
 }
 
-/// For [`Plant::Lost`]: looks like an order whose placing was acknowledged.
+/// Returns a fake order that looks acknowledged, for [`Plant::Lost`].
 pub(crate) fn never_placed(number: u32) -> Done {
     let id = format!("{number:032x}");
     let events = steps(number)[0].events.clone();

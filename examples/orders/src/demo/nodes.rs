@@ -27,29 +27,29 @@ use crate::{
     operator::{Asked, Change},
 };
 
-/// What the nodes say they are before it, and after.
+/// The versions that the nodes report before and after the restart.
 pub(super) const OLD: &str = "1.0.0";
 pub(super) const NEW: &str = "2.0.0";
-/// How long the nodes may take to become equal.
+/// Timeout for the nodes to converge.
 const EQUAL: Duration = Duration::from_secs(120);
-/// The wait between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The processes.
+/// The server processes.
 pub(super) struct Nodes {
     configs: Vec<PathBuf>,
     pub(super) addresses: Vec<SocketAddr>,
-    /// `None` while one is killed.
+    /// `None` while a server is down.
     servers: Vec<Option<Server>>,
-    /// What each of them is told beside its configuration.
+    /// Additional command-line arguments for every server.
     outside: Vec<String>,
-    /// The program of the old version, where that is another one.
+    /// The old version's executable, if it is not this one.
     old: Option<PathBuf>,
 }
 
 impl Nodes {
-    /// Makes certificates and configurations, forms the cluster with the first node, and waits until
-    /// each node has everything.
+    /// Generates certificates and configurations, bootstraps the cluster on the first node, and
+    /// waits until every node replicates all shards.
     async fn start(folder: &Path, options: &Options, outside: &[String]) -> Result<Self, String> {
         let (count, old) = (options.nodes, options.from.clone());
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
@@ -84,31 +84,33 @@ impl Nodes {
         Server::start(program, &arguments, version).await
     }
 
-    /// Kills the node that leads a fresh order, and has the others change that order.
+    /// Kills the node that leads a new order, and updates that order through the other nodes.
     async fn kill_leader(&mut self, count: u32, back: &mut Vec<Duration>) -> Result<u16, String> {
         let client = Client::new(self.addresses.clone());
         let key = |step| format!("probe-{count}-{step}");
         let place = json!({ "customer": "probe" });
         let Reply { body, served_by, .. } =
             client.ask(&Method::POST, "/orders", Some(&key("place")), &place).await?;
-        let number = served_by.ok_or("nobody says which node answered")?;
+        let number = served_by.ok_or("the response does not name the serving node")?;
         let path = format!("/orders/{}/lines", body["id"].as_str().unwrap_or_default());
         let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 1 });
 
-        let server = self.servers[usize::from(number) - 1].take().ok_or("a dead node answered")?;
+        let server = self.servers[usize::from(number) - 1]
+            .take()
+            .ok_or("the response names a node that is down")?;
         let start = Instant::now();
-        server.kill().await.map_err(|error| format!("a server cannot be killed: {error}"))?;
+        server.kill().await.map_err(|error| format!("cannot kill a server: {error}"))?;
         let others = (1..).zip(&self.addresses).filter(|(other, _)| *other != number);
         let others = Client::new(others.map(|(_, address)| *address).collect());
         let reply = others.ask(&Method::POST, &path, Some(&key("change")), &line).await?;
         let took = start.elapsed();
         if reply.status != StatusCode::OK {
-            return Err(format!("the probe was refused: {}: {}", reply.status, reply.body));
+            return Err(format!("the probe was rejected: {}: {}", reply.status, reply.body));
         }
-        let next = reply.served_by.ok_or("nobody says which node answered")?;
+        let next = reply.served_by.ok_or("the response does not name the serving node")?;
         println!(
-            "  SIGKILL of node {number}, the leader of an order: node {next} leads it and has \
-             changed it after {} ms",
+            "  SIGKILL of node {number}, the leader of an order: node {next} took over and \
+             updated it after {} ms",
             took.as_millis()
         );
         back.push(took);
@@ -119,26 +121,26 @@ impl Nodes {
         self.configs.len() as u16
     }
 
-    /// What an operator asks the node itself for.
+    /// Returns the arguments of an operator command about a node, addressed to that node.
     pub(super) fn change(&self, number: u16) -> Change {
         let at = format!("http://{}", self.addresses[usize::from(number) - 1]);
         let asked = Asked { reason: "a new version".to_owned(), at };
         Change { node: number.into(), asked }
     }
 
-    /// Stops a node in good order.
+    /// Stops a node gracefully.
     pub(super) async fn terminate(&mut self, number: u16) -> Result<(), String> {
         let server = self.servers[usize::from(number) - 1].take().ok_or("the node is down")?;
         server.terminate().await
     }
 
-    /// Starts a node that is down, as this version.
+    /// Starts a node that is down, as `version`.
     pub(super) async fn restart(&mut self, number: u16, version: &str) -> Result<(), String> {
         self.servers[usize::from(number) - 1] = Some(self.spawn(number, version, false).await?);
         Ok(())
     }
 
-    /// Waits until the cluster knows each node by this version, in the order of their numbers.
+    /// Waits until the cluster reports these versions for its nodes, in node order.
     pub(super) async fn wait_versions(&self, expected: &[&str]) -> Result<(), String> {
         let (give_up, client) = (Instant::now() + EQUAL, Client::new(self.addresses.clone()));
         loop {
@@ -151,20 +153,22 @@ impl Nodes {
                 return Ok(());
             }
             if Instant::now() > give_up {
-                return Err(format!("the cluster knows versions {versions:?}, not {expected:?}"));
+                return Err(format!(
+                    "the cluster reports versions {versions:?}, expected {expected:?}"
+                ));
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Waits until all nodes vote in all groups and have applied the same entries. Nothing must be
-    /// written meanwhile.
+    /// Waits until all nodes vote in all groups and have applied the same entries. There must be no
+    /// concurrent writes.
     async fn wait_equal(&self) -> Result<(), String> {
         self.wait(|groups| groups.iter().all(|group| group == &groups[0])).await
     }
 
-    /// Waits until all nodes vote in all groups, and each has applied what was applied anywhere when
-    /// this was called.
+    /// Waits until all nodes vote in all groups and each has applied every entry that any node had
+    /// applied at the time of the call.
     pub(super) async fn wait_equal_so_far(&self) -> Result<(), String> {
         let mut least: Option<Vec<u64>> = None;
         self.wait(move |groups| {
@@ -190,13 +194,14 @@ impl Nodes {
                 return Ok(());
             }
             if Instant::now() > give_up {
-                return Err(format!("the nodes are not equal within {EQUAL:?}: {all:?}"));
+                return Err(format!("the nodes did not converge within {EQUAL:?}: {all:?}"));
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Asks each node who leads: the question goes to the leader over HTTP, so all say the same.
+    /// Checks that all nodes name the same leader. Each forwards the query to the leader over HTTP,
+    /// so they must agree.
     async fn one_leader(&self, found: &mut Found) -> Result<(), String> {
         let give_up = Instant::now() + EQUAL;
         loop {
@@ -211,7 +216,7 @@ impl Nodes {
             if first["token"].is_u64() && answers.iter().all(|leads| leads == first) {
                 return Ok(());
             }
-            // It may have moved between two answers.
+            // Leadership may have moved between two responses.
             if Instant::now() > give_up {
                 found.wrong(format!("nodes name different leaders: {answers:?}"));
                 return Ok(());
@@ -222,13 +227,13 @@ impl Nodes {
 
     async fn stop(self) -> Result<(), String> {
         for server in self.servers.into_iter().flatten() {
-            server.kill().await.map_err(|error| format!("a server cannot be killed: {error}"))?;
+            server.kill().await.map_err(|error| format!("cannot kill a server: {error}"))?;
         }
         Ok(())
     }
 }
 
-/// A journal group as a node sees it.
+/// A journal group as seen by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Group {
     leader: Option<u64>,
@@ -238,7 +243,7 @@ struct Group {
 
 async fn groups(client: &Client) -> Result<Vec<Group>, String> {
     let reply = client.ask(&Method::GET, "/cluster", None, &Value::Null).await?;
-    let groups = reply.body["groups"].as_array().ok_or("a node does not know its groups")?;
+    let groups = reply.body["groups"].as_array().ok_or("a node's status has no groups")?;
     let group = |group: &Value| Group {
         leader: group["leader"].as_u64(),
         voters: group["voters"].as_array().map_or(0, Vec::len),

@@ -1,22 +1,23 @@
-//! What happens to each order of the demo, and which events that must leave.
+//! The requests for each order of the demo, and the events that they must produce.
 
 use axum::http::Method;
 use serde_json::{Value, json};
 
-/// One request, and the events that it must leave in the order's history.
+/// One request, and the events that it must add to the order's history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
     /// The request's method.
     pub method: Method,
-    /// What comes after `/orders` (the first step) or `/orders/{id}` (the others).
+    /// The path after `/orders` for the first step, or after `/orders/{id}` for the others.
     pub path: String,
-    /// The JSON body; null for none.
+    /// The JSON body, or null if there is none.
     pub body: Value,
     /// The events, as the history shows them, without `seq`, `time_ms` and key.
     pub events: Vec<Value>,
 }
 
-/// The steps of order number `n`: the first one places it. Orders differ in what happens to them.
+/// Returns the steps of order number `n`. The first places the order, and the rest vary between
+/// orders.
 #[must_use]
 pub fn steps(n: u32) -> Vec<Step> {
     let cents = u64::from(n % 1000) + 1;
@@ -28,7 +29,7 @@ pub fn steps(n: u32) -> Vec<Step> {
         body: json!({ "customer": customer, "lines": [line("tea", 2, cents), line("cup", 1, 450)] }),
         events: vec![placed, added("tea", 2, cents), added("cup", 1, 450)],
     };
-    // Pieces of an article add up, so a request that took effect twice would show in the total.
+    // Quantities of an article add up, so a request that took effect twice would show in the total.
     let tea = add("tea", 1, cents);
     let pot = add("pot", 1, 1999);
     let no_pot = Step {
@@ -57,7 +58,7 @@ fn add(sku: &str, quantity: u32, unit_cents: u64) -> Step {
     }
 }
 
-/// A step whose event has the fields of its body.
+/// Returns a step whose event has the same fields as its body.
 fn post(verb: &str, body: Value, event: &str) -> Step {
     let mut left = body.clone();
     left["type"] = event.into();

@@ -1,4 +1,5 @@
-//! The outside world: takes notices, each once, and none of a mailer that another has followed.
+//! A mock external service that accepts each notice once and rejects notices from superseded
+//! mailers.
 
 use std::{
     net::SocketAddr,
@@ -16,27 +17,28 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use super::audit::Taken;
 use crate::outbox::{NUMBER, Notice, TOKEN};
 
-/// What it remembers. (One that must survive restarts keeps it on disk, in one step with what it does.)
+/// The receiver's state. A real receiver that must survive restarts would persist it atomically
+/// with its own work.
 #[derive(Default)]
 pub struct Inbox {
-    /// The notices, without repeats.
+    /// The accepted notices, without duplicates.
     pub taken: Vec<Taken>,
-    /// How many came again.
+    /// Number of duplicates.
     pub repeats: u64,
-    /// How many were refused.
+    /// Number of notices rejected for a stale token.
     pub stale: u64,
     highest: u64,
 }
 
 impl Inbox {
-    /// Takes a notice, unless it did before. False: its mailer was superseded.
+    /// Accepts a notice unless it is a duplicate. Returns `false` if its mailer was superseded.
     pub fn take(&mut self, notice: Taken) -> bool {
         if notice.token < self.highest {
             self.stale += 1;
             return false;
         }
         self.highest = notice.token;
-        // Notices come in the order of their numbers, so one that is not higher came before.
+        // Notices arrive in numerical order, so one whose number is not higher is a duplicate.
         match self.taken.last() {
             Some(last) if last.number >= notice.number => self.repeats += 1,
             _ => self.taken.push(notice),
@@ -45,19 +47,20 @@ impl Inbox {
     }
 }
 
-/// A server with an inbox. Ends when dropped.
+/// An HTTP server with an inbox. It stops when dropped.
 pub struct Receiver {
-    /// Where it listens.
+    /// The listening address.
     pub address: SocketAddr,
     inbox: Arc<Mutex<Inbox>>,
     server: JoinHandle<()>,
 }
 
 impl Receiver {
-    /// Starts it on a free port.
+    /// Starts the receiver on a free port.
     ///
     /// # Errors
-    /// There is no port.
+    ///
+    /// Returns an error if no port can be bound.
     pub async fn start() -> Result<Self, String> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(|e| e.to_string())?;
         let address = listener.local_addr().map_err(|error| error.to_string())?;
@@ -65,13 +68,13 @@ impl Receiver {
         let routes = Router::new().route("/notices", post(arrived)).with_state(inbox.clone());
         let server = tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, routes).await {
-                tracing::error!(%error, "the receiver stopped");
+                tracing::error!(%error, "the notice receiver stopped");
             }
         });
         Ok(Self { address, inbox, server })
     }
 
-    /// What it has.
+    /// Locks and returns the inbox.
     pub fn inbox(&self) -> MutexGuard<'_, Inbox> {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }

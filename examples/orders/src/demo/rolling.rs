@@ -1,10 +1,12 @@
-//! A rolling restart while clients send requests: each node in turn is told to stop (SIGTERM), hands over
-//! what it leads, ends, and is started again as the next version. Clients do what any client can: they send
-//! to any node, and to the next one where nobody listens or the answer is 503. No request may take
-//! longer than a deadline with all that, and none may be cut off. A node that stops before it has handed over
-//! everything fails the demo, too.
+//! A rolling restart under load.
 //!
-//! With `--drain` an operator has the node hand everything over before it is told to stop, and resumes it after.
+//! Each node in turn receives SIGTERM, hands off its shards, exits, and is restarted as the next
+//! version. Clients do only what any client can: they send to any node, and move on to the next if
+//! the connection fails or the response is 503. No request may exceed a deadline, including its
+//! retries, and none may be interrupted. The demo also fails if a node stops before it has handed
+//! off all its shards.
+//!
+//! With `--drain`, each node is drained before it receives SIGTERM, and resumed afterwards.
 
 use std::time::Duration;
 
@@ -18,9 +20,9 @@ use super::{
 };
 use crate::operator::{self, Change};
 
-/// Clients go on so long before the first restart, between two, and after the last.
+/// How long clients run before the first restart, between restarts, and after the last.
 const BETWEEN: Duration = Duration::from_millis(1000);
-/// Restarts each node, and then ends the work.
+/// Restarts each node, then stops the load.
 pub(super) async fn restart_all(
     work: &Work,
     nodes: &mut Nodes,
@@ -56,25 +58,27 @@ pub(super) async fn restart_all(
     Ok(())
 }
 
-/// Has a node hand over all that it leads while it runs on.
+/// Moves all leaderships off a node while it keeps running.
 async fn drain(change: &Change) -> Result<(), String> {
     let begun = Instant::now();
     operator::drain(change).await.map_err(|error| error.to_string())?;
     let took = begun.elapsed().as_millis();
-    println!("  node {} is drained after {took} ms: it leads nothing", change.node);
+    println!("  node {} is drained after {took} ms and leads no shards", change.node);
     Ok(())
 }
 
-/// Says what the clients endured, and what of it no client should have to.
+/// Prints the clients' retry statistics, and records interrupted or late requests as faults.
 pub(super) fn judge(client: &Client, found: &mut Found) {
     let Endured { refused, busy, cut, example, late, worst_ms } = client.endured();
     let failed = cut + late;
     println!(
-        "  {failed} requests failed; tried again: {refused} where nobody listened, {busy} answered with \
-         503; the slowest took {worst_ms} ms"
+        "  {failed} requests failed; retried: {refused} after a connection failure, {busy} after \
+         a 503; the slowest took {worst_ms} ms"
     );
     if failed > 0 {
-        found.wrong(format!("{cut} requests were cut off, {late} took longer than {DEADLINE:?}"));
+        found.wrong(format!(
+            "{cut} requests were interrupted, {late} took longer than {DEADLINE:?}"
+        ));
         example.into_iter().for_each(|example| found.wrong(example));
     }
 }

@@ -1,4 +1,4 @@
-//! The server as a child process: started, killed, started again on the same folder.
+//! The server as a child process, which is started, killed and restarted in the same directory.
 
 use std::{env, io, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 
@@ -9,30 +9,31 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a server may take to start.
+/// Timeout for a server to start.
 const START: Duration = Duration::from_secs(30);
-/// How long a server may take to stop: it finishes requests, and hands over what it leads.
+/// Timeout for a server to stop, which includes finishing requests and handing off its shards.
 const STOP: Duration = Duration::from_secs(60);
-/// What servers log unless `RUST_LOG` says otherwise: that a node is killed is no news here. That one stopped
-/// with [`LEFT`] is.
+/// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes,
+/// which are expected here, but keeps [`LEFT`].
 const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,openraft=off,\
                    ractor_cluster=off";
-/// What a node logs that stops and still leads something that others could have taken.
+/// The message that a node logs if it stops while still leading shards that other nodes could have
+/// taken.
 const LEFT: &str = "not everything could be handed over in time";
 
-/// A running server. Killed when dropped.
+/// A running server. It is killed when dropped.
 pub(crate) struct Server {
     child: Child,
-    /// Open as long as the server is, which may write to it.
+    /// Kept open while the server runs, because the server may write to it.
     _stdout: BufReader<ChildStdout>,
-    /// Ends with the server, and says whether it logged [`LEFT`].
+    /// Completes when the server exits, and returns whether it logged [`LEFT`].
     log: JoinHandle<bool>,
     pub(crate) address: SocketAddr,
 }
 
 impl Server {
-    /// Starts the `serve` of a program, this one or another release of it, with these arguments and as this
-    /// version of the application, and waits until it listens.
+    /// Runs `serve` of this executable or of `program`, with these arguments and this application
+    /// version, and waits until it listens.
     pub(crate) async fn start(
         program: Option<&Path>,
         arguments: &[String],
@@ -45,64 +46,65 @@ impl Server {
             .arg("serve")
             .args(arguments)
             .env("RUST_LOG", level)
-            // As any setting, `node.version` may also come from the environment.
+            // Like any setting, `node.version` can be set in the environment.
             .env("DURACTOR_NODE_VERSION", version)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| format!("the server does not start: {error}"))?;
-        let stdout = child.stdout.take().ok_or("the server has no output")?;
-        let log = tokio::spawn(pass_on(child.stderr.take().ok_or("the server has no log")?));
+            .map_err(|error| format!("cannot start the server: {error}"))?;
+        let stdout = child.stdout.take().ok_or("the server's stdout is not piped")?;
+        let log =
+            tokio::spawn(pass_on(child.stderr.take().ok_or("the server's stderr is not piped")?));
         let (mut stdout, mut line) = (BufReader::new(stdout), String::new());
         let read = timeout(START, stdout.read_line(&mut line)).await;
-        read.map_err(|_| format!("the server is not up within {START:?}"))?
+        read.map_err(|_| format!("the server did not start within {START:?}"))?
             .map_err(|error| error.to_string())?;
         let address = line.trim().strip_prefix("listening on http://");
         let address = address.and_then(|address| address.parse().ok());
         let Some(address) = address else {
-            // The end of its log says why.
+            // The end of its log gives the reason.
             drop(child);
             let _ = log.await;
-            return Err("the server ended before it listened".to_owned());
+            return Err("the server exited before it started listening".to_owned());
         };
         Ok(Self { child, _stdout: stdout, log, address })
     }
 
-    /// The service on a single node, on a free port.
+    /// Starts the service as a single node on a free port.
     pub(crate) async fn start_alone(data: &Path) -> Result<Self, String> {
         let data = data.display().to_string();
         let arguments = ["--listen", "127.0.0.1:0", "--data", &data].map(str::to_owned);
         Self::start(None, &arguments, "1.0.0").await
     }
 
-    /// Tells it to stop (SIGTERM), and waits until it has. It must have handed over what it led.
+    /// Sends SIGTERM and waits for the server to exit. Fails unless it handed off all its shards.
     pub(crate) async fn terminate(mut self) -> Result<(), String> {
-        let id = self.child.id().ok_or("the server is gone")?.to_string();
+        let id = self.child.id().ok_or("the server has already exited")?.to_string();
         let told = Command::new("kill").args(["-TERM", &id]).status().await;
-        if !told.map_err(|error| format!("no program `kill`: {error}"))?.success() {
-            return Err(format!("process {id} cannot be told to stop"));
+        if !told.map_err(|error| format!("cannot run `kill`: {error}"))?.success() {
+            return Err(format!("cannot send SIGTERM to process {id}"));
         }
         let ended = timeout(STOP, self.child.wait()).await;
-        let ended = ended.map_err(|_| format!("process {id} does not stop within {STOP:?}"))?;
+        let ended = ended.map_err(|_| format!("process {id} did not stop within {STOP:?}"))?;
         let status = ended.map_err(|error| error.to_string())?;
         if !status.success() {
             return Err(format!("process {id} stopped with {status}"));
         }
         match self.log.await.map_err(|error| error.to_string())? {
-            true => Err(format!("process {id} stopped and did not hand over everything")),
+            true => Err(format!("process {id} stopped without handing off all its shards")),
             false => Ok(()),
         }
     }
 
-    /// Kills it with SIGKILL, which no process can catch, and waits until it is gone.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(mut self) -> io::Result<()> {
         self.child.kill().await
     }
 }
 
-/// Passes on what a server logs, until it ends. Returns whether [`LEFT`] was there.
+/// Forwards a server's log until it exits. Returns whether the log contained [`LEFT`].
 async fn pass_on(log: ChildStderr) -> bool {
     let (mut lines, mut left) = (BufReader::new(log).lines(), false);
     while let Ok(Some(line)) = lines.next_line().await {

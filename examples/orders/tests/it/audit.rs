@@ -1,4 +1,4 @@
-//! The demo's audit finds each fault, and nothing where there is none; so does its receiver.
+//! Tests that the demo's audit and its receiver detect each fault, with no false positives.
 
 use orders::{
     account::Account,
@@ -28,7 +28,7 @@ fn notice(number: u64, token: u64, order: &str, text: &str) -> Taken {
     Taken { number, token, order: order.to_owned(), text: text.to_owned() }
 }
 
-/// Two orders that were shipped, and one that was not.
+/// Returns consistent facts with two shipped orders and one rejected order.
 fn facts() -> Facts {
     let account =
         Account { free_cents: 9000, spent_cents: 1000, orders_paid: 2, ..Account::default() };
@@ -49,11 +49,11 @@ fn facts() -> Facts {
 }
 
 #[test]
-fn no_fault_is_none() {
+fn consistent_facts_have_no_faults() {
     assert_eq!(facts().faults(), Vec::<String>::new());
 }
 
-/// Whether one fault is found after a change to what is there, and of what it speaks.
+/// Asserts that `change` causes exactly one fault, whose description contains `of`.
 fn finds(of: &str, change: impl FnOnce(&mut Facts)) {
     let mut facts = facts();
     change(&mut facts);
@@ -62,25 +62,25 @@ fn finds(of: &str, change: impl FnOnce(&mut Facts)) {
 }
 
 #[test]
-fn each_fault_is_found() {
+fn each_fault_is_detected() {
     finds("order b", |facts| facts.purchases[1].stage = "undoing".into());
     finds("order b", |facts| facts.purchases[1].status = "shipped".into());
     let account = |facts: &mut Facts, change: fn(&mut Account)| {
         facts.accounts.values_mut().for_each(|(_, account)| change(account));
     };
-    finds("ada paid in", |facts| account(facts, |account| account.spent_cents += 500));
-    finds("ada paid in", |facts| account(facts, |account| account.orders_paid = 3));
-    finds("ada paid in", |facts| account(facts, |account| account.free_cents -= 1));
-    finds("ada paid in", |facts| {
+    finds("ada deposited", |facts| account(facts, |account| account.spent_cents += 500));
+    finds("ada deposited", |facts| account(facts, |account| account.orders_paid = 3));
+    finds("ada deposited", |facts| account(facts, |account| account.free_cents -= 1));
+    finds("ada deposited", |facts| {
         account(facts, |account| account.reserved.extend([("b".to_owned(), 0)]));
     });
     finds("parcels", |facts| facts.depot.parcels = 3);
     finds("parcels", |facts| facts.left = 7);
-    finds("order c the receiver was told []", |facts| drop(facts.notices.pop()));
+    finds("order c the receiver got []", |facts| drop(facts.notices.pop()));
     finds("order c", |facts| facts.notices.push(notice(4, 2, "c", "shipped")));
     finds("order b", |facts| facts.notices[1].text = "shipped".into());
-    finds("the receiver's alone", |facts| facts.notices.push(notice(4, 2, "d", "shipped")));
-    finds("after a later one", |facts| facts.notices.swap(0, 2));
+    finds("unknown order d", |facts| facts.notices.push(notice(4, 2, "d", "shipped")));
+    finds("out of order", |facts| facts.notices.swap(0, 2));
     finds("the book", |facts| drop(facts.book.pop()));
     finds("the book", |facts| facts.book[1].number = 1);
     finds("the book", |facts| facts.book[1].token = 4);
@@ -88,10 +88,13 @@ fn each_fault_is_found() {
 }
 
 #[test]
-fn the_receiver_takes_each_once_and_none_of_a_stale_mailer() {
+fn receiver_deduplicates_and_rejects_stale_mailers() {
     let mut inbox = Inbox::default();
     assert!(inbox.take(notice(1, 3, "a", "shipped")));
-    assert!(inbox.take(notice(1, 3, "a", "shipped")), "a repeat is answered as the first");
+    assert!(
+        inbox.take(notice(1, 3, "a", "shipped")),
+        "a duplicate is acknowledged like the original"
+    );
     assert!(inbox.take(notice(2, 5, "b", "shipped")));
     assert!(!inbox.take(notice(3, 4, "c", "shipped")));
     assert!(inbox.take(notice(3, 5, "c", "shipped")));

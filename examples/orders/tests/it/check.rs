@@ -1,4 +1,4 @@
-//! The demo's own check finds each fault, and nothing where there is none.
+//! Tests that the demo's check detects each fault, with no false positives.
 
 use orders::demo::{
     check::{Actual, Expected, Found},
@@ -12,7 +12,7 @@ fn expected() -> Expected {
     Expected { id: "a".into(), events, order, placed: json!({ "id": "a", "status": "open" }) }
 }
 
-/// What a faultless server has.
+/// Returns the data of a correct server.
 fn actual() -> Actual {
     let Expected { events, order, placed, .. } = expected();
     let history = numbered(events);
@@ -29,7 +29,7 @@ fn numbered(events: Vec<Value>) -> Vec<Value> {
     events.into_iter().zip(1..).map(number).collect()
 }
 
-/// Lost, doubled and different, after a change to what is there.
+/// Returns the lost, duplicated and different counts after applying `change` to the stored data.
 fn faults(change: impl FnOnce(&mut Actual)) -> (u64, u64, u64) {
     let (mut actual, mut found) = (actual(), Found::default());
     change(&mut actual);
@@ -41,12 +41,12 @@ fn faults(change: impl FnOnce(&mut Actual)) -> (u64, u64, u64) {
 }
 
 #[test]
-fn no_fault_is_none() {
+fn correct_data_has_no_faults() {
     assert_eq!(faults(|_| {}), (0, 0, 0));
 }
 
 #[test]
-fn a_missing_order_is_lost_with_all_its_events() {
+fn missing_order_is_lost_with_all_its_events() {
     let none = |actual: &mut Actual| {
         (actual.order, actual.history) = (None, Vec::new());
     };
@@ -54,28 +54,28 @@ fn a_missing_order_is_lost_with_all_its_events() {
 }
 
 #[test]
-fn a_missing_event_is_lost() {
+fn missing_event_is_lost() {
     assert_eq!(faults(|actual| drop(actual.history.pop())), (1, 0, 0));
 }
 
 #[test]
-fn an_event_that_is_there_twice_is_doubled() {
+fn repeated_event_is_duplicated() {
     let twice = |actual: &mut Actual| actual.history.push(actual.history[3].clone());
     assert_eq!(faults(twice), (0, 1, 0));
 }
 
 #[test]
-fn an_event_that_nobody_asked_for_is_too_many_and_the_right_one_is_lost() {
+fn altered_event_counts_as_lost_and_duplicated() {
     assert_eq!(faults(|actual| actual.history[0]["customer"] = "eve".into()), (1, 1, 0));
 }
 
 #[test]
-fn an_order_that_was_placed_twice_is_doubled() {
+fn order_placed_twice_is_duplicated() {
     assert_eq!(faults(|actual| actual.placed_again = Some(json!({ "id": "b" }))), (0, 1, 0));
 }
 
 #[test]
-fn another_answer_state_or_sequence_is_different() {
+fn wrong_response_state_or_sequence_is_different() {
     let other = Some(json!({ "id": "a", "status": "paid" }));
     assert_eq!(faults(|actual| actual.placed_again = other.clone()), (0, 0, 1));
     assert_eq!(faults(|actual| actual.order = other.clone()), (0, 0, 1));

@@ -1,4 +1,4 @@
-//! Buying an order: what is done, and what is undone; and the mailer that tells of it.
+//! Tests of the checkout saga, its compensations, and the mailer that sends its notices.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -36,14 +36,14 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// How long anything may take.
+/// Timeout for every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn start(folder: &Path) -> Node {
     kinds(Node::builder(folder)).start().await.unwrap()
 }
 
-/// An order of `pieces` pieces of tea, at 500 each.
+/// Places an order for `pieces` pieces of tea at 500 cents each.
 async fn place(node: &Node, id: &str, pieces: u32) {
     let lines = vec![Line { sku: "tea".into(), quantity: pieces, unit_cents: 500 }];
     let placed = node.entity::<Orders>(id).unwrap().ask(Place { customer: "ada".into(), lines });
@@ -71,7 +71,7 @@ async fn status(node: &Node, id: &str) -> Status {
     node.entity::<Orders>(id).unwrap().ask(Read).await.unwrap().unwrap().status
 }
 
-/// The account once nothing is set aside.
+/// Returns the account once it has no reservations.
 async fn account(node: &Node) -> Account {
     let give_up = Instant::now() + PATIENCE;
     loop {
@@ -102,7 +102,7 @@ async fn notices(node: &Node) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn an_order_is_paid_and_shipped_or_all_is_undone() {
+async fn checkout_ships_or_is_fully_compensated() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     equip(&node, 3000, 3).await;
@@ -115,7 +115,7 @@ async fn an_order_is_paid_and_shipped_or_all_is_undone() {
     assert_eq!(status(&node, "good").await, Status::Shipped);
     assert_eq!(account(&node).await.spent_cents, 1000);
 
-    // More than is there: it was paid, and is cancelled.
+    // The order exceeds the stock, so it is paid and then cancelled.
     place(&node, "large", 2).await;
     buy(&node, "large", 1000).await.unwrap();
     let large = ended(&node, "large").await;
@@ -124,7 +124,7 @@ async fn an_order_is_paid_and_shipped_or_all_is_undone() {
         (Stage::Refused, Some("\"tea\" is out of stock"))
     );
     assert_eq!(status(&node, "large").await, Status::Cancelled);
-    // Too dear; another price than the order's; and no order at all.
+    // Insufficient funds, the wrong amount, and an order that does not exist.
     place(&node, "dear", 5).await;
     buy(&node, "dear", 2500).await.unwrap();
     place(&node, "other", 1).await;
@@ -141,7 +141,7 @@ async fn an_order_is_paid_and_shipped_or_all_is_undone() {
     let Depot { stock, parcels, taken_back } = depot(&node).await;
     assert_eq!((stock["tea"], parcels, taken_back), (1, 1, 0));
     node.shutdown().await;
-    // Nobody sent the notices yet: one for each.
+    // No mailer has run, so the outbox holds one notice per checkout.
     let node = start(folder.path()).await;
     let give_up = Instant::now() + PATIENCE;
     while notices(&node).await.len() < 5 && Instant::now() < give_up {
@@ -155,10 +155,11 @@ async fn an_order_is_paid_and_shipped_or_all_is_undone() {
     node.shutdown().await;
 }
 
-/// Cause: a checkout could only start where there was none before. Consequence: an order whose customer had too
-/// little money could never be bought, though it was still open. Fix: one that was refused may start again.
+/// Cause: a checkout could start only if there had been none before. Consequence: an order whose
+/// customer had insufficient funds could never be bought, although it was still open. Fix: a
+/// rejected checkout can be restarted.
 #[tokio::test]
-async fn an_order_that_was_refused_can_be_bought_later() {
+async fn rejected_checkout_can_be_retried() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     equip(&node, 500, 1).await;
@@ -172,7 +173,7 @@ async fn an_order_that_was_refused_can_be_bought_later() {
     let dear = ended(&node, "dear").await;
     assert_eq!((dear.stage, dear.why), (Stage::Shipped, None));
 
-    // Now there is the money, and the tea is gone. That cancels the order, which is final.
+    // The funds now suffice, but the tea is out of stock. That cancels the order, which is final.
     buy(&node, "large", 1000).await.unwrap();
     assert_eq!(ended(&node, "large").await.stage, Stage::Refused);
     equip(&node, 1000, 2).await;
@@ -184,10 +185,10 @@ async fn an_order_that_was_refused_can_be_bought_later() {
     node.shutdown().await;
 }
 
-/// Somebody cancels the order after it was paid and before it is shipped: whichever comes first wins, and
-/// money and pieces are where the order says.
+/// A cancellation races with the checkout. Whichever comes first wins, and the money and the stock
+/// must match the order's status.
 #[tokio::test]
-async fn an_order_that_is_cancelled_meanwhile_is_shipped_or_taken_back() {
+async fn concurrently_cancelled_order_is_shipped_or_taken_back() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     equip(&node, 100_000, 100).await;
@@ -212,7 +213,7 @@ async fn an_order_that_is_cancelled_meanwhile_is_shipped_or_taken_back() {
     node.shutdown().await;
 }
 
-/// What came of a step, as the framework brings it back.
+/// Builds a step's outcome, as the framework would deliver it.
 fn outcome<C: Command>(reply: &[u8]) -> Outcome<C> {
     let told = json!({ "by": ["any", "one"], "number": 1, "result": { "Ok": reply } });
     serde_json::from_value(told).unwrap()
@@ -222,12 +223,13 @@ fn answered<C: Command>(reply: C::Reply) -> Outcome<C> {
     outcome::<C>(&encode_reply::<C>(&reply).unwrap())
 }
 
-/// It was carried out, and answered in a version that this release does not know.
+/// Builds the outcome of a step that was executed, but whose reply has a version unknown to this
+/// release.
 fn unreadable<C: Command>() -> Outcome<C> {
     outcome::<C>(&[])
 }
 
-/// A checkout of which so many steps went well.
+/// Returns a checkout whose first `steps` steps have succeeded.
 async fn after(node: &Node, steps: usize) -> EntityRef<Checkouts> {
     let id = format!("after-{steps}");
     buy(node, &id, 1000).await.unwrap();
@@ -247,19 +249,19 @@ async fn after(node: &Node, steps: usize) -> EntityRef<Checkouts> {
     checkout
 }
 
-/// The commands that a checkout has sent and that are on their way, in their order.
+/// Returns the names of the checkout's pending deliveries, in order.
 async fn sent(checkout: &EntityRef<Checkouts>) -> Vec<String> {
     let deliveries = checkout.follow_ups().await.unwrap().deliveries;
     deliveries.into_iter().map(|delivery| delivery.command).collect()
 }
 
-/// Cause: a step that was carried out and answered in a version that this release does not know, as during an
-/// upgrade, was taken for a refusal. Consequence: money stayed reserved, or an order paid, for ever. Fix: such a
-/// step is undone, too.
+/// Cause: a step that was executed but replied in a version unknown to this release, as during an
+/// upgrade, was treated as rejected. Consequence: the money stayed reserved, or the order paid,
+/// forever. Fix: such a step is compensated too.
 #[tokio::test]
-async fn a_step_whose_answer_cannot_be_read_is_undone() {
+async fn step_with_undecodable_reply_is_compensated() {
     let folder = tempfile::tempdir().unwrap();
-    // Nobody else is there: all steps stay on their way, and the test says what came of them.
+    // No other kind is registered, so all steps stay pending and the test supplies their outcomes.
     let node = Node::builder(folder.path()).register(Checkouts).start().await.unwrap();
 
     let reserving = after(&node, 0).await;
@@ -275,16 +277,16 @@ async fn a_step_whose_answer_cannot_be_read_is_undone() {
     let all = ["reserve", "Pay", "dispatch", "Cancel", "take-back", "release"];
     assert_eq!(sent(&dispatching).await, all);
 
-    // Nothing is left to do after the last step but to take the money.
+    // After the last step, only the capture remains.
     let shipping = after(&node, 3).await;
     shipping.ask(AfterShip::from(unreadable::<Ship>())).await.unwrap();
     assert_eq!(sent(&shipping).await, ["reserve", "Pay", "dispatch", "Ship", "put", "capture"]);
     node.shutdown().await;
 }
 
-/// A node that is stopped between any two steps goes on with them. (The demo has kills.)
+/// A node that is stopped between any two steps resumes the checkout. The demo covers kills.
 #[tokio::test]
-async fn a_checkout_goes_on_after_restarts() {
+async fn checkout_resumes_after_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = start(folder.path()).await;
     equip(&node, 100_000, 100).await;
@@ -293,7 +295,7 @@ async fn a_checkout_goes_on_after_restarts() {
         place(&node, &id, 1).await;
         buy(&node, &id, 500).await.unwrap();
         sleep(Duration::from_millis(n)).await;
-        // What this leaves to the next one is what a crash leaves: steps that were decided.
+        // Like a crash, this leaves decided but unfinished steps to the next node.
         node.shutdown().await;
         node = start(folder.path()).await;
     }
@@ -306,7 +308,7 @@ async fn a_checkout_goes_on_after_restarts() {
     node.shutdown().await;
 }
 
-/// Waits until so many notices were put into the outbox, and none is left.
+/// Waits until `notices` notices have been added to the outbox and it is empty.
 async fn emptied(node: &Node, notices: u64) {
     let give_up = Instant::now() + PATIENCE;
     let outbox = node.entity::<Outbox>(OUTBOX).unwrap();
@@ -315,15 +317,15 @@ async fn emptied(node: &Node, notices: u64) {
         if counts == (notices, 0) {
             return;
         }
-        assert!(Instant::now() < give_up, "put in, and left: {counts:?}");
+        assert!(Instant::now() < give_up, "notices added and remaining: {counts:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Cause: the mailer ran only where there was a receiver. Consequence: without one, notices were collected for ever.
-/// Fix: it always runs.
+/// Cause: the mailer ran only if a receiver was configured. Consequence: without one, notices
+/// accumulated forever. Fix: it always runs.
 #[tokio::test]
-async fn notices_do_not_stay_where_nobody_is_told() {
+async fn outbox_is_emptied_without_a_receiver() {
     let folder = tempfile::tempdir().unwrap();
     let node = Outside::default().add(Node::builder(folder.path()), 1).start().await.unwrap();
     for id in ["a", "b"] {
@@ -333,9 +335,10 @@ async fn notices_do_not_stay_where_nobody_is_told() {
     node.shutdown().await;
 }
 
-/// A receiver that answers only each third request: the others it takes, and says nothing.
+/// The receiver acknowledges only every third request. It records the others too, but responds with
+/// an error.
 #[tokio::test]
-async fn the_mailer_sends_until_it_is_answered() {
+async fn mailer_retries_until_acknowledged() {
     let seen: Arc<Mutex<Vec<(u64, u64)>>> = Arc::default();
     let (taken, count) = (seen.clone(), Arc::new(AtomicU32::new(0)));
     let arrived = async move |headers: HeaderMap| {
@@ -364,14 +367,15 @@ async fn the_mailer_sends_until_it_is_answered() {
     node.shutdown().await;
     server.abort();
     let seen = seen.lock().unwrap();
-    assert!(seen.len() >= 9, "each was sent until it was answered: {seen:?}");
+    assert!(seen.len() >= 9, "each notice should be resent until acknowledged: {seen:?}");
     assert!([1, 2, 3].iter().all(|number| seen.iter().any(|(n, _)| n == number)), "{seen:?}");
     assert!(seen.iter().all(|(_, token)| *token > 0) && seen.iter().map(|(_, t)| t).is_sorted());
 }
 
-/// `apply` is run on whatever is stored: a panic in it would keep the depot shut for ever.
+/// `apply` runs on whatever is stored, so a panic in it would make the depot permanently
+/// unavailable.
 #[test]
-fn a_depot_that_is_full_takes_pieces_back() {
+fn take_back_does_not_overflow_full_depot() {
     let stock = [("tea".to_owned(), u64::MAX)].into();
     let mut depot = Depot { stock, ..Depot::default() };
     let (order, pieces) = ("o".to_owned(), vec![("tea".to_owned(), 1)]);
@@ -379,7 +383,7 @@ fn a_depot_that_is_full_takes_pieces_back() {
     assert_eq!((depot.stock["tea"], depot.taken_back), (u64::MAX, 1));
 }
 
-/// What is stored of every event: see `domain.rs` of these tests.
+/// Checks the stored bytes of every event. See `domain.rs` in these tests.
 #[test]
 fn stored_events_are_golden() {
     let (order, sku) = (|| "o".to_owned(), || vec![("tea".to_owned(), 2)]);

@@ -1,4 +1,4 @@
-//! The demo with small numbers: the real program, with its child processes and SIGKILL.
+//! Runs the demo at a small scale, with the real binary, child processes and SIGKILL.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -34,31 +34,35 @@ fn row<'a>(text: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
-fn nothing_is_lost_or_doubled_by_kills() {
+fn kills_lose_and_duplicate_nothing() {
     let (run, text) = demo(&["--kills", "2"]);
     assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
-    assert_eq!(text.matches("SIGKILL").count(), 3, "two, and one before the check: {text}");
+    assert_eq!(
+        text.matches("SIGKILL").count(),
+        3,
+        "expected two kills, plus one before the check: {text}"
+    );
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
     assert!(row(&text, "orders checked").starts_with("40, with 290 events"), "{text}");
     assert!(row(&text, "acknowledged").starts_with("210,"), "{text}");
 }
 
 #[test]
-fn the_check_finds_what_is_lost() {
+fn check_detects_lost_order() {
     let (run, text) = demo(&["--kills", "0", "--plant", "lost"]);
     assert_eq!(run.status.code(), Some(1), "{text}");
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("3", "0"), "{text}");
 }
 
 #[test]
-fn the_check_finds_what_is_doubled() {
+fn check_detects_duplicated_request() {
     let (run, text) = demo(&["--kills", "1", "--plant", "doubled"]);
     assert_eq!(run.status.code(), Some(1), "{text}");
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "1"), "{text}");
 }
 
 #[test]
-fn the_server_stops_on_sigterm_and_takes_its_port_and_folder_for_itself() {
+fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
     let folder = tempfile::tempdir().unwrap();
     let serve = |listen: &str, folder: &std::path::Path| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
@@ -87,10 +91,11 @@ fn the_server_stops_on_sigterm_and_takes_its_port_and_folder_for_itself() {
     assert!(first.wait().unwrap().success());
 }
 
-/// Cause: signals were heard only once the service listened. Consequence: one that was told to stop while it started
-/// was killed by that, with whatever it had begun. Fix: signals are heard before anything is started.
+/// Cause: signal handlers were installed only once the service was listening. Consequence: SIGTERM
+/// during startup killed the process in the middle of its work. Fix: the handlers are installed
+/// first.
 #[test]
-fn a_server_that_waits_for_its_cluster_stops_on_sigterm() {
+fn server_waiting_for_cluster_stops_on_sigterm() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_owned();
     let options = certs::Options { dir, cluster: "never".into(), nodes: 2, first_port: 0 };
@@ -102,7 +107,7 @@ fn a_server_that_waits_for_its_cluster_stops_on_sigterm() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // Whatever it says first, it hears signals by then. The other node never comes.
+    // By its first log line, the handlers are installed. The other node never starts.
     let mut log = BufReader::new(server.stderr.take().unwrap());
     log.read_line(&mut String::new()).unwrap();
     let id = server.id().to_string();
@@ -110,10 +115,11 @@ fn a_server_that_waits_for_its_cluster_stops_on_sigterm() {
     assert!(server.wait().unwrap().success());
 }
 
-/// Cause: an error of the listener ended the service at once. Consequence: the node was not shut down; in a cluster
-/// it handed nothing over, and the others had to miss it first. Fix: the error is returned after that.
+/// Cause: a listener error ended the service immediately. Consequence: the node was not shut down;
+/// in a cluster it handed off nothing, and the others had to detect its failure first. Fix: the
+/// error is returned after the shutdown.
 #[test]
-fn a_server_whose_port_is_taken_shuts_its_node_down() {
+fn server_shuts_node_down_if_port_is_taken() {
     let folder = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_orders"))
@@ -128,38 +134,42 @@ fn a_server_whose_port_is_taken_shuts_its_node_down() {
 }
 
 #[test]
-fn a_cluster_goes_on_without_its_leader_and_loses_nothing() {
+fn cluster_survives_leader_kill_without_loss() {
     let (run, text) = demo(&["--nodes", "3", "--kills", "1"]);
     assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
     assert_eq!(text.matches("SIGKILL").count(), 1, "{text}");
     assert!(text.contains("is back and has caught up"), "{text}");
-    assert!(text.contains("20 were bought: 13 shipped and paid, 7 refused and undone"), "{text}");
-    assert!(text.contains("the receiver was told of each once"), "{text}");
+    assert!(
+        text.contains("20 checkouts: 13 shipped and paid, 7 rejected and compensated"),
+        "{text}"
+    );
+    assert!(text.contains("the receiver got each notice once"), "{text}");
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
-    // Each of the nodes is asked for each of the orders.
+    // Every order is read from every node.
     assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
 }
 
-/// Cause: the servers' log left out the warning that a node could not hand over everything. Consequence: the demo
-/// passed without the hand-over that it is to show. Fix: the warning is logged, and fails the demo.
+/// Cause: the servers' log filter hid the warning that a node could not hand off all its shards.
+/// Consequence: the demo passed without the handoff that it is meant to show. Fix: the warning is
+/// logged and fails the demo.
 #[test]
-fn a_node_that_does_not_hand_over_everything_fails_the_demo() {
+fn incomplete_handoff_fails_the_demo() {
     let folder = tempfile::tempdir().unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_orders"))
         .args(["demo", "--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
-        // So short a time is never enough. The nodes get it from the demo.
+        // This timeout is always too short. The nodes inherit it from the demo.
         .env("DURACTOR_CLUSTER_HAND_OVER_MS", "1")
         .env("TMPDIR", folder.path())
         .output()
         .unwrap();
     let log = String::from_utf8(run.stderr).unwrap();
     assert_eq!(run.status.code(), Some(1), "{log}");
-    assert!(log.contains("did not hand over everything"), "{log}");
+    assert!(log.contains("without handing off all its shards"), "{log}");
 }
 
-/// Clients that try again on 503, and at another node where nobody listens, notice nothing.
+/// Clients that retry on 503, and try another node if a connection fails, see no failures.
 #[test]
-fn a_rolling_restart_fails_no_request() {
+fn rolling_restart_fails_no_request() {
     let (run, text) = run(&["--orders", "800", "--clients", "4", "--nodes", "3", "--rolling"]);
     assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
     assert_eq!(text.matches("stopped on SIGTERM").count(), 3, "{text}");
@@ -168,9 +178,9 @@ fn a_rolling_restart_fails_no_request() {
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
 }
 
-/// As an operator does it: a node hands everything over before it is told to stop.
+/// Follows the operator's procedure: each node is drained before it is stopped.
 #[test]
-fn nodes_that_are_drained_and_restarted_in_turn_fail_no_request() {
+fn rolling_restart_with_drain_fails_no_request() {
     let (run, text) =
         run(&["--orders", "160", "--clients", "4", "--nodes", "3", "--rolling", "--drain"]);
     assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));

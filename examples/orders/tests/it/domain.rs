@@ -1,4 +1,4 @@
-//! The order's rules, through the framework.
+//! Tests of the order's rules, run through the framework.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -55,7 +55,7 @@ fn field(result: Result<Order, Refused>) -> String {
 }
 
 #[tokio::test]
-async fn an_order_is_placed_filled_paid_and_shipped_and_is_there_after_a_restart() {
+async fn order_lifecycle_survives_restart() {
     let service = Service::start().await;
     let order = service.order();
     order.ask(place(vec![line("tea", 2, 500)])).await.unwrap().unwrap();
@@ -79,7 +79,7 @@ async fn an_order_is_placed_filled_paid_and_shipped_and_is_there_after_a_restart
 }
 
 #[tokio::test]
-async fn what_an_order_is_not_ready_for_is_refused() {
+async fn commands_invalid_for_order_state_are_rejected() {
     let service = Service::start().await;
     let order = service.order();
     assert_eq!(order.ask(Read).await.unwrap(), Err(Refused::NoSuchOrder));
@@ -102,13 +102,13 @@ async fn what_an_order_is_not_ready_for_is_refused() {
     order.ask(Cancel { reason: "no".into() }).await.unwrap().unwrap();
     let again = order.ask(Cancel { reason: "no".into() }).await.unwrap();
     assert_eq!(again, Err(Refused::WrongStatus(Status::Cancelled)));
-    // None of the refusals left an event.
+    // None of the rejected commands wrote an event.
     assert_eq!(order.history(duractor::Seq(1), 100).await.unwrap().len(), 4);
     service.node.shutdown().await;
 }
 
 #[tokio::test]
-async fn input_is_checked_and_an_order_with_a_bad_line_is_not_placed_at_all() {
+async fn input_is_validated_and_bad_line_rejects_whole_order() {
     let service = Service::start().await;
     let order = service.order();
     let customer = |customer: &str| Place { customer: customer.into(), lines: vec![] };
@@ -131,15 +131,15 @@ async fn input_is_checked_and_an_order_with_a_bad_line_is_not_placed_at_all() {
     service.node.shutdown().await;
 }
 
-/// Requests name these at random, if they like, and each that is named comes into memory.
+/// Requests can name arbitrary entities of these kinds, and each named entity is activated.
 #[test]
-fn what_requests_name_does_not_fill_the_memory() {
+fn client_addressable_entities_have_an_active_limit() {
     let all = [Orders.settings(), Accounts.settings(), Checkouts.settings()];
     assert_eq!(all.map(|settings| settings.active_limit), [IN_MEMORY; 3]);
 }
 
-/// What is stored of every event. A failure here means that stored orders cannot be read any more:
-/// give the event a new version and an upcaster instead of changing a line.
+/// Checks the stored bytes of every event. A failure means that stored orders can no longer be
+/// read: give the event a new version and an upcaster instead of changing a row.
 #[test]
 fn stored_events_are_golden() {
     let placed = OrderEvent::Placed { customer: "ada".into() };
@@ -158,9 +158,9 @@ fn stored_events_are_golden() {
     ]);
 }
 
-/// `apply` is run on whatever is stored: it must not panic, in whatever order.
+/// `apply` runs on whatever is stored, so it must not panic on any order of events.
 #[test]
-fn events_of_an_order_that_was_never_placed_change_nothing() {
+fn events_of_unplaced_order_change_nothing() {
     let mut state = None;
     Orders::apply(&mut state, &OrderEvent::Paid { amount_cents: 1 });
     assert_eq!(state, None);

@@ -1,4 +1,4 @@
-//! What the framework's errors are to a client.
+//! Tests of how framework errors map to HTTP responses.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use orders::error::ApiError;
 use serde_json::Value;
 
-/// Status, code, message, and after how long to try again.
+/// Returns the response's status, code, message and `Retry-After` value.
 async fn answer(error: impl Into<ApiError>) -> (u16, String, String, Option<String>) {
     let response = error.into().into_response();
     let retry = response.headers().get(RETRY_AFTER);
@@ -24,14 +24,14 @@ async fn answer(error: impl Into<ApiError>) -> (u16, String, String, Option<Stri
 }
 
 #[tokio::test]
-async fn who_can_try_again_is_told_when_and_how() {
+async fn retryable_errors_say_when_and_how_to_retry() {
     let entity = EntityId::new("order", "one").unwrap();
     let soon = Some("1".to_owned());
     let (status, code, message, retry) =
         answer(AskError::Busy { entity: entity.clone(), waiting: 9 }).await;
     assert_eq!((status, code.as_str(), retry), (503, "busy", soon.clone()));
-    assert!(!message.contains("Idempotency-Key"), "nothing has happened: {message}");
-    let full = AskError::Journal(JournalError::DiskFull { message: "no room".into() });
+    assert!(!message.contains("Idempotency-Key"), "the request had no effect: {message}");
+    let full = AskError::Journal(JournalError::DiskFull { message: "no space left".into() });
     for error in [AskError::ShuttingDown, full] {
         let (status, code, _, retry) = answer(error).await;
         assert_eq!((status, code.as_str(), retry), (503, "unavailable", soon.clone()));
@@ -47,19 +47,20 @@ async fn who_can_try_again_is_told_when_and_how() {
     assert_eq!((status, code.as_str(), retry), (500, "internal", None));
 }
 
-/// Cause: a request whose answer could not be read was to be repeated, as others whose outcome is not known.
-/// Consequence: when its key was forgotten, it was carried out a second time. Fix: it is not to be.
+/// Cause: the client was advised to retry a request whose reply could not be decoded, like any
+/// other with an unknown outcome. Consequence: once its key was forgotten, it was executed a second
+/// time. Fix: the client is advised not to retry.
 #[tokio::test]
-async fn an_answer_that_cannot_be_read_is_not_asked_for_again() {
+async fn undecodable_reply_is_not_retryable() {
     let (expected, found) = ("\"Pay\" version 2".to_owned(), "\"Pay\" version 1".to_owned());
     let reused = AskError::RequestIdReused(CodecError::OtherReply { expected, found });
     let (status, code, message, retry) = answer(reused).await;
     assert_eq!((status, code.as_str(), retry), (409, "answer-unreadable", None));
-    assert!(message.contains("do not repeat it"), "{message}");
+    assert!(message.contains("do not retry it"), "{message}");
 }
 
 #[tokio::test]
-async fn an_operator_is_told_whether_the_cluster_may_have_changed() {
+async fn cluster_errors_say_whether_the_cluster_may_have_changed() {
     let (node, shards) = (NodeId(2), vec![ShardId(0)]);
     let last = "it leads shard 3".to_owned();
     let late = ClusterError::TimedOut { what: "draining a node", after_ms: 60_000, last };

@@ -1,4 +1,4 @@
-//! The service over HTTP: a real server on a free port, and a client of raw bytes.
+//! Tests of the HTTP API, with a real server on a free port and a raw TCP client.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -24,7 +24,7 @@ fn tea(quantity: u32) -> Value {
 }
 
 #[tokio::test]
-async fn an_order_from_placing_to_its_history() {
+async fn order_lifecycle_and_history() {
     let service = Service::start().await;
     let body = json!({ "customer": "ada", "lines": [tea(2)] });
     let placed = service.post("/orders", Some("k1"), body).await;
@@ -64,7 +64,7 @@ async fn an_order_from_placing_to_its_history() {
 }
 
 #[tokio::test]
-async fn a_repeat_with_the_same_key_gets_the_same_answer_and_changes_nothing() {
+async fn retry_with_same_key_gets_same_response_and_changes_nothing() {
     let service = Service::start().await;
     let body = json!({ "customer": "ada", "lines": [] });
     let placed = service.post("/orders", Some("k1"), body.clone()).await;
@@ -78,7 +78,11 @@ async fn a_repeat_with_the_same_key_gets_the_same_answer_and_changes_nothing() {
     let added = service.post(&path, Some("add"), tea(1)).await;
     assert_eq!(service.post(&path, None, tea(1)).await.json["total_cents"], 1000);
     let service = service.restart().await;
-    assert_eq!(service.post(&path, Some("add"), tea(1)).await, added, "the first answer");
+    assert_eq!(
+        service.post(&path, Some("add"), tea(1)).await,
+        added,
+        "a duplicate gets the original response"
+    );
     assert_eq!(service.post(&path, None, tea(1)).await.json["total_cents"], 1500);
 
     let pay = path.replace("/lines", "/pay");
@@ -88,7 +92,7 @@ async fn a_repeat_with_the_same_key_gets_the_same_answer_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn refusals_have_their_status() {
+async fn rejections_have_specific_status_codes() {
     let service = Service::start().await;
     let place = json!({ "customer": "ada", "lines": [tea(1)] });
     let placed = service.post("/orders", None, place).await;
@@ -116,7 +120,7 @@ async fn refusals_have_their_status() {
 }
 
 #[tokio::test]
-async fn bad_input_has_its_status() {
+async fn bad_input_has_specific_status_codes() {
     let service = Service::start().await;
     let send = async |body: &str| service.send("POST", "/orders", None, body).await;
     assert_eq!(code(&send("{").await), (400, "bad-json"));
@@ -141,12 +145,13 @@ async fn bad_input_has_its_status() {
     service.stop().await;
 }
 
-/// Cause: the limit of a request's body held for the routes of orders alone, names of articles and accounts were
-/// not checked, and adding to the stock was answered with the whole depot. Consequence: one client could fill the
-/// only depot with megabytes, which were stored again with each answer and snapshot; an account that cannot be
-/// was an error of the service. Fix: the limit holds for all routes, names are checked, answers are short.
+/// Cause: the body size limit applied only to the order routes, article and account names were not
+/// validated, and adding stock replied with the whole depot. Consequence: one client could fill the
+/// only depot with megabytes, which were stored again with every reply and snapshot, and an invalid
+/// account name caused an internal error. Fix: the limit applies to all routes, names are
+/// validated, and replies are short.
 #[tokio::test]
-async fn the_shop_takes_no_endless_names() {
+async fn shop_rejects_oversized_and_invalid_names() {
     let service = Service::start().await;
     let stock = async |sku: &str| {
         service.post("/depot/stock", None, json!({ "sku": sku, "pieces": 1 })).await
@@ -161,10 +166,11 @@ async fn the_shop_takes_no_endless_names() {
     service.stop().await;
 }
 
-/// Cause: the route by which nodes bring calls to the leader was always there, on the port of all clients.
-/// Consequence: anybody could command the leader. Fix: it is there only where nodes are told to use it.
+/// Cause: the route on which nodes forward calls to the leader was always present on the client
+/// port. Consequence: any client could send commands to the leader. Fix: it exists only if nodes
+/// are configured to use it.
 #[tokio::test]
-async fn clients_do_not_command_the_leader() {
+async fn leader_route_is_absent_by_default() {
     let service = Service::start().await;
     let call = service.post("/leader/who-leads/1", None, Value::Null).await;
     assert_eq!(code(&call), (404, "not-found"));
@@ -172,7 +178,7 @@ async fn clients_do_not_command_the_leader() {
 }
 
 #[tokio::test]
-async fn a_node_that_takes_no_commands_says_so() {
+async fn stopped_node_reports_unavailable() {
     let service = Service::start().await;
     let health = service.get("/health").await;
     assert_eq!((health.status, health.json), (200, json!({ "status": "ok" })));
@@ -185,7 +191,7 @@ async fn a_node_that_takes_no_commands_says_so() {
 }
 
 #[tokio::test]
-async fn an_order_is_bought_and_has_an_invoice() {
+async fn order_is_bought_and_invoiced() {
     let service = Service::start().await;
     let stock = json!({ "sku": "tea", "pieces": 9 });
     let stocked = service.post("/depot/stock", Some("s"), stock.clone()).await;
@@ -212,7 +218,7 @@ async fn an_order_is_bought_and_has_an_invoice() {
             tokio::task::yield_now().await;
         }
     });
-    shipped.await.expect("it is shipped");
+    shipped.await.expect("the order should ship in time");
     assert_eq!(service.get(&path("")).await.json["status"], "shipped");
     assert_eq!(service.get("/depot").await.json["stock"]["tea"], 7);
     let invoice = service.post(&path("/invoice"), None, Value::Null).await;
@@ -225,11 +231,11 @@ async fn an_order_is_bought_and_has_an_invoice() {
     service.stop().await;
 }
 
-/// Cause: the service waited for a request as long as its client liked. Consequence: connections that were
-/// opened and not used took all files that the process may have open, and its log wrote no more. Fix: so many
-/// there are at once, and one that is not used ends.
+/// Cause: the service waited indefinitely for a request. Consequence: idle connections used up the
+/// process's file descriptors, and its log could no longer write. Fix: the number of connections is
+/// limited, and idle ones are closed.
 #[tokio::test]
-async fn a_client_that_says_nothing_makes_room_for_the_next() {
+async fn silent_client_is_disconnected_for_the_next() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let bounds = Bounds { count: 1, head: Duration::from_millis(100) };
@@ -240,13 +246,13 @@ async fn a_client_that_says_nothing_makes_room_for_the_next() {
     next.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut answer = String::new();
     let read = timeout(Duration::from_secs(30), next.read_to_string(&mut answer)).await;
-    read.expect("there is room").unwrap();
+    read.expect("the second client should be served").unwrap();
     assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
     server.abort();
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_arrive_is_not_waited_for() {
+async fn stalled_body_times_out() {
     let never = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
     assert!(to_bytes(within(Duration::ZERO, never), 9).await.is_err());
     let whole = to_bytes(within(Duration::from_secs(60), Body::from("whole")), 9).await;

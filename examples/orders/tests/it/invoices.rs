@@ -1,4 +1,4 @@
-//! The book of invoices, and what it refuses.
+//! Tests of the invoice book and the writes that it rejects.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -8,19 +8,19 @@ use duractor::{Node, SessionOptions};
 use orders::invoices::{Book, InvoiceError};
 
 #[test]
-fn numbers_are_counted_tokens_rise_and_an_order_has_one() {
+fn invoices_are_numbered_consecutively_and_unique_per_order() {
     let folder = tempfile::tempdir().unwrap();
     let book = Book::new(folder.path().join("book"));
     let first = book.enter(3, "a").unwrap();
     assert_eq!((first.number, first.token), (1, 3));
     assert_eq!(book.enter(5, "b").unwrap().number, 2);
-    assert_eq!(book.enter(9, "a").unwrap(), first, "asked for again");
+    assert_eq!(book.enter(9, "a").unwrap(), first, "a repeated request gets the same invoice");
     assert_eq!(book.read().unwrap().len(), 2);
 }
 
-/// A holder that stood still while another took over, and one that writes twice.
+/// Covers a holder that stalled while another took over, and one that writes twice.
 #[test]
-fn a_stale_holder_is_refused() {
+fn stale_holder_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let book = Book::new(folder.path().join("book"));
     book.enter(7, "a").unwrap();
@@ -32,9 +32,9 @@ fn a_stale_holder_is_refused() {
     assert_eq!(book.enter(8, "b").unwrap().number, 2);
 }
 
-/// A process that died while it wrote leaves a line without an end.
+/// A process that dies during a write leaves an unterminated line.
 #[test]
-fn a_torn_line_is_no_invoice() {
+fn torn_line_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let (path, torn) = (folder.path().join("book"), "1 3 a\n2 4");
     fs::write(&path, torn).unwrap();
@@ -45,12 +45,12 @@ fn a_torn_line_is_no_invoice() {
 }
 
 #[test]
-fn writers_at_once_take_turns() {
+fn concurrent_writers_are_serialized() {
     let folder = tempfile::tempdir().unwrap();
     let book = Arc::new(Book::new(folder.path().join("book")));
     let writer = |writer: u64| {
         let book = book.clone();
-        #[allow(clippy::disallowed_methods, reason = "a test of files and threads")]
+        #[allow(clippy::disallowed_methods, reason = "this test needs real files and threads")]
         thread::spawn(move || {
             let entered = |n: u64| book.enter(4 * n + writer + 1, &format!("{writer}-{n}")).is_ok();
             (0..50).filter(|n| entered(*n)).count()
@@ -64,10 +64,10 @@ fn writers_at_once_take_turns() {
     assert!(invoices.windows(2).all(|two| two[0].token < two[1].token));
 }
 
-/// The whole of it: a holder that goes on with its token after its session is over, as one does that stood
-/// still, while the lock is another's.
+/// End to end: a holder uses its token after its session has ended, as a stalled one would, and
+/// after another holder has had the lock.
 #[tokio::test]
-async fn who_held_the_lock_before_is_refused() {
+async fn previous_lock_holder_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let book = Book::new(folder.path().join("book"));
     let node = Node::builder(folder.path().join("data")).start().await.unwrap();

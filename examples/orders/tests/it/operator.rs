@@ -1,4 +1,5 @@
-//! The operator's commands: the real program, and a real node to ask. (The demo drains nodes of three.)
+//! Tests of the operator commands, with the real binary and a real node. The demo covers draining
+//! in a three-node cluster.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -25,10 +26,10 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// Runs the program to its end: exit code, output, errors.
+/// Runs the binary to completion and returns its exit code, stdout and stderr.
 async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_orders"));
-    // What it logs unless told otherwise is looked at, too.
+    // The tests also check the default log output.
     let done = program.args(arguments).env_remove("RUST_LOG").output().await.unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (done.status.code(), text(done.stdout), text(done.stderr))
@@ -38,7 +39,7 @@ async fn change(what: &str, node: &str, reason: &str, at: &str) -> (Option<i32>,
     run(&[what, "--node", node, "--reason", reason, "--at", at]).await
 }
 
-/// The only node of a cluster, and where it takes requests.
+/// Starts a single-node cluster and returns the process and its URL.
 async fn start(folder: &Path) -> (Child, String) {
     let dir = folder.to_owned();
     let options = certs::Options { dir, cluster: "one".into(), nodes: 1, first_port: 0 };
@@ -58,7 +59,7 @@ async fn start(folder: &Path) -> (Child, String) {
 }
 
 #[tokio::test]
-async fn an_operator_sees_the_nodes_and_is_told_why_nothing_was_done() {
+async fn operator_sees_nodes_and_reasons_for_rejections() {
     let folder = tempfile::tempdir().unwrap();
     let (mut node, at) = start(folder.path()).await;
     let (code, shown, error) = run(&["nodes", "--at", &at]).await;
@@ -82,18 +83,18 @@ async fn an_operator_sees_the_nodes_and_is_told_why_nothing_was_done() {
         assert_eq!(code, Some(1), "{what} {number}: {error}");
         assert!(error.contains(why), "{what} {number}: {error}");
     }
-    // It was not drained, so there is nothing to do.
+    // The node was not drained, so resuming it does nothing.
     let (code, told, error) = change("resume", "1", "done", &at).await;
     assert_eq!(
         (code, told.as_str()),
-        (Some(0), "node 1 is in use, and gets its leaderships back\n"),
+        (Some(0), "node 1 is back in service and will regain its leaderships\n"),
         "{error}"
     );
     node.kill().await.unwrap();
 }
 
 #[tokio::test]
-async fn an_operator_holds_moves_back_and_says_who_leads() {
+async fn operator_pauses_rebalancing_and_chooses_leaders() {
     let folder = tempfile::tempdir().unwrap();
     let (mut node, at) = start(folder.path()).await;
     let at = ["--at", at.as_str()];
@@ -102,17 +103,23 @@ async fn an_operator_holds_moves_back_and_says_who_leads() {
         assert_eq!(code, Some(0), "{arguments:?}: {error}");
         told
     };
-    // All is in place.
+    // The cluster is balanced.
     let (nothing, held) = (": 0 of 12 shards move\n", "must be: the night\n");
     assert!(told(&["plan"]).await.ends_with(nothing));
     assert!(told(&["pause", "--reason", "the night"]).await.ends_with(held));
-    assert!(told(&["cancel", "--reason", "again"]).await.ends_with(held), "it is paused already");
+    assert!(
+        told(&["cancel", "--reason", "again"]).await.ends_with(held),
+        "rebalancing is already paused"
+    );
     assert!(told(&["plan"]).await.ends_with(held));
     assert!(told(&["unpause", "--reason", "morning"]).await.ends_with(nothing));
 
     let lead = ["move", "--reason", "it is hot", "--shard"];
     assert!(told(&[&lead[..], &["3", "--node", "1"]].concat()).await.ends_with(nothing));
-    assert!(told(&[&lead[..], &["3"]].concat()).await.ends_with(nothing), "whoever it likes");
+    assert!(
+        told(&[&lead[..], &["3"]].concat()).await.ends_with(nothing),
+        "the preference can be cleared"
+    );
     for (shard, number, why) in
         [("3", "9", "node 9 has no vote in shard 3"), ("99", "1", "the cluster has no shard 99")]
     {
@@ -123,17 +130,18 @@ async fn an_operator_holds_moves_back_and_says_who_leads() {
     node.kill().await.unwrap();
 }
 
-/// Takes requests in place of a node, and says where, until it is aborted.
+/// Starts a mock node that serves `routes` until it is aborted, and returns its URL.
 async fn answer(routes: Router) -> (JoinHandle<()>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = format!("http://{}", listener.local_addr().unwrap());
     (tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() }), at)
 }
 
-/// Cause: the reason was only in what `/cluster` says of the balance. Consequence: a node that was up and not
-/// drained led nothing, and nobody saw why. Fix: it is on the node's line.
+/// Cause: the reason appeared only in the balance section of `/cluster`. Consequence: a node that
+/// was up and not drained led no shards, with no visible explanation. Fix: the reason is shown on
+/// the node's line.
 #[tokio::test]
-async fn an_operator_sees_why_a_node_leads_nothing() {
+async fn operator_sees_why_node_leads_nothing() {
     let mut balance = serde_json::to_value(BalanceStatus::default()).unwrap();
     balance["sights"] = json!([{
         "member": "2.1", "reached_by": ["1.1"], "missed_by": [], "log_delay_ms": 3000,
@@ -147,12 +155,16 @@ async fn an_operator_sees_why_a_node_leads_nothing() {
     let (code, shown, error) = run(&["nodes", "--at", &at]).await;
     server.abort();
     assert_eq!(code, Some(0), "{error}");
-    assert!(shown.starts_with("node 2: up, leads nothing; sick: its log is slow\n"), "{shown}");
+    assert!(
+        shown.starts_with("node 2: up, leads nothing; unhealthy: its log is slow\n"),
+        "{shown}"
+    );
 }
 
-/// Copying takes longer than a request may. Where another node is down it never ends: the reason is told.
+/// Copying can outlast one request, and never ends if another node is down, so the command logs the
+/// reason while it waits.
 #[tokio::test]
-async fn a_node_is_decommissioned_once_it_keeps_nothing() {
+async fn decommission_waits_until_node_has_no_replicas() {
     let asked = Arc::new(AtomicU32::new(0));
     let count = asked.clone();
     let decommission = async move || {
@@ -171,13 +183,13 @@ async fn a_node_is_decommissioned_once_it_keeps_nothing() {
     let (code, told, error) = change("decommission", "2", "sold", &at).await;
     server.abort();
     assert_eq!(code, Some(0), "{error}");
-    assert_eq!(told, "node 2 keeps nothing: stop it, and remove it\n");
+    assert_eq!(told, "node 2 has no replicas left: stop it, then remove it\n");
     assert_eq!(asked.load(SeqCst), 3);
     assert!(error.contains("without it, shard 3 would have no quorum"), "{error}");
 }
 
 #[tokio::test]
-async fn a_node_becomes_a_new_cluster_when_it_is_stopped_and_the_operator_means_it() {
+async fn force_requires_stopped_node_and_confirmation() {
     let folder = tempfile::tempdir().unwrap();
     let (mut node, _) = start(folder.path()).await;
     let config = folder.path().join("node1.toml");
@@ -191,18 +203,18 @@ async fn a_node_becomes_a_new_cluster_when_it_is_stopped_and_the_operator_means_
     assert!(code == Some(1) && error.contains("confirm it with the text \"one/1\""), "{error}");
     let (code, told, error) = force("one/1").await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(told.starts_with("node 1 is the only one of a new cluster: start it"), "{told}");
-    assert!(told.ends_with("or with the old copy that is here: nothing\n"), "{told}");
+    assert!(told.starts_with("node 1 is the only member of a new cluster: start it"), "{told}");
+    assert!(told.ends_with("or from this node's outdated copy: nothing\n"), "{told}");
 }
 
 #[tokio::test]
-async fn an_operator_can_tell_by_the_exit_code_whether_something_may_have_been_done() {
+async fn exit_code_says_whether_command_may_have_taken_effect() {
     let nobody = format!("http://{}", free_addresses(1).unwrap()[0]);
     let (code, _, error) = change("drain", "1", "a new disk", &nobody).await;
     assert_eq!(code, Some(1), "{error}");
     assert!(error.contains("cannot be reached"), "{error}");
 
-    // One that takes the request, and is gone.
+    // A server that accepts the request and then closes the connection.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dying = format!("http://{}", listener.local_addr().unwrap());
     let server = tokio::spawn(async move {
@@ -212,9 +224,9 @@ async fn an_operator_can_tell_by_the_exit_code_whether_something_may_have_been_d
     let (code, _, error) = change("drain", "1", "a new disk", &dying).await;
     server.abort();
     assert_eq!(code, Some(3), "{error}");
-    assert!(error.contains("it may have taken effect all the same"), "{error}");
+    assert!(error.contains("the command may still have taken effect"), "{error}");
 
     let (code, _, error) = change("drain", "1", "a new disk", "localhost:8081").await;
     assert_eq!(code, Some(2), "{error}");
-    assert!(error.contains("it must look like http://"), "{error}");
+    assert!(error.contains("expected a URL such as http://"), "{error}");
 }

@@ -1,8 +1,8 @@
-//! Clients that are linked to this node.
+//! The clients connected to this node.
 //!
-//! A client is no member: it has no session among the members', so nothing that is counted, placed,
-//! probed or voted on knows of it. The gate lets it through to entities alone, and on the cluster's
-//! channel it is told who the members are.
+//! A client is not a member. Its session is tracked separately, so it is invisible to counting,
+//! placement, probing and voting. The peer filter lets it reach only entities, and it receives the
+//! member list on the cluster channel.
 
 use std::{
     collections::BTreeMap,
@@ -11,13 +11,13 @@ use std::{
 
 use duractor_journal::Member;
 
-/// The clients of one node.
+/// The clients connected to one node.
 #[derive(Default)]
 pub(crate) struct Guests(Mutex<BTreeMap<Member, Guest>>);
 
 struct Guest {
     session: u64,
-    /// The revision of the cluster's state that it was told.
+    /// The revision of the cluster state that was last sent to the client.
     told: Option<u64>,
 }
 
@@ -26,7 +26,7 @@ impl Guests {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many are linked.
+    /// Returns the number of connected clients.
     pub(crate) fn count(&self) -> usize {
         self.lock().len()
     }
@@ -35,7 +35,7 @@ impl Guests {
         self.lock().insert(client, Guest { session, told: None });
     }
 
-    /// False where it has come back already.
+    /// Removes a client's session. Returns `false` if the client has already reconnected.
     pub(crate) fn goes(&self, client: Member, session: u64) -> bool {
         let mut guests = self.lock();
         let goes = guests.get(&client).is_some_and(|guest| guest.session == session);
@@ -45,7 +45,7 @@ impl Guests {
         goes
     }
 
-    /// Those that were not told this revision.
+    /// Returns the clients that have not been sent this revision.
     pub(crate) fn untold(&self, revision: u64) -> Vec<Member> {
         let guests = self.lock();
         let untold = guests.iter().filter(|(_, guest)| guest.told != Some(revision));

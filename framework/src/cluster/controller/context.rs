@@ -1,4 +1,5 @@
-//! What a node knows of its cluster, and shares between the parts that work on it.
+//! The cluster context: a node's knowledge of its cluster, shared among the controller's
+//! components.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,13 +46,13 @@ use crate::{
     support::task::spawn,
 };
 
-/// How often a node looks at its cluster.
+/// The interval of the manager's control loop.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
-/// A leader's report counts for so long.
+/// How long a leader's report stays valid.
 const REPORT_LIFE: Duration = Duration::from_secs(2);
-/// What went wrong once is among the problems for so long.
+/// How long a one-off failure stays in the list of problems.
 const INCIDENT: Duration = Duration::from_secs(60);
-/// So old is what steps are decided on where that bug is planted.
+/// The age of the reports that the planner uses when the `StaleView` bug is planted.
 const STALE: Duration = Duration::from_secs(3);
 
 /// A session with a peer.
@@ -72,44 +73,44 @@ pub(crate) struct Shared {
     pub(crate) calls: Calls,
     pub(crate) groups: Arc<dyn Groups>,
     pub(crate) tenancy: Tenancy,
-    /// Clients that are linked to this node.
+    /// The clients connected to this node.
     pub(crate) guests: Guests,
     identity: Mutex<Identity>,
     state: Mutex<Arc<ClusterState>>,
     sessions: Mutex<BTreeMap<Member, Session>>,
     reports: Mutex<BTreeMap<ShardId, (GroupReport, Instant)>>,
-    /// Shards with a step under way.
+    /// The shards with a step in progress.
     busy: Mutex<BTreeMap<ShardId, UnderWay>>,
-    /// When the last step of a shard failed, in milliseconds since this node started; without those that have
-    /// gone well since.
+    /// When each shard's last step failed, in milliseconds since this node started. A successful
+    /// step removes the entry.
     failed: Mutex<BTreeMap<ShardId, u64>>,
-    /// Groups led here that are being changed, and how to call that off.
+    /// The groups led by this node that are being changed, each with its cancellation signal.
     executing: Mutex<BTreeMap<ShardId, Arc<Notify>>>,
-    /// What members said of themselves, and when.
+    /// Each member's latest report, and when it arrived.
     about: Mutex<BTreeMap<Member, (About, Instant)>>,
-    /// How much is asked of the shards, as their leaders said.
+    /// The load on each shard, as reported by its leader.
     loads: Mutex<BTreeMap<ShardId, (ShardLoad, Instant)>>,
-    /// The term of shard 0 when what is reported was looked at last.
+    /// The term of shard 0 when the reports were last examined.
     leading: Mutex<Term>,
-    /// Groups of which nothing is heard, since when that is known.
+    /// The groups without a report, and when that was first noticed.
     silent: Mutex<BTreeMap<ShardId, Instant>>,
-    /// Since when members are not reached.
+    /// When each unreachable member was last known to be reachable.
     lost: Mutex<BTreeMap<Member, Instant>>,
-    /// Who had better lead nothing, and why.
+    /// The unhealthy members, which should not lead, each with the reason.
     sick: Mutex<BTreeMap<Member, String>>,
-    /// What the leader of shard 0 said last, in which term, and when.
+    /// The latest balance status from the leader of shard 0, with its term and arrival time.
     overview: Mutex<Option<(Term, BalanceStatus, Instant)>>,
-    /// What is asked of this node.
+    /// This node's load counters.
     pub(crate) load: OnceLock<Weak<Load>>,
-    /// This node is about to stop: it hands over what it leads.
+    /// Whether this node is about to stop and is transferring its leaderships.
     pub(crate) stopping: AtomicBool,
-    /// By what it is about: what is wrong, and until when it counts where nobody says that it is over.
+    /// The current problems by subject, each with its description and an optional expiry time.
     problems: Mutex<BTreeMap<String, (String, Option<Instant>)>>,
-    /// The longest time without a leader before other nodes elect one, as they said last.
+    /// The maximum election timeout that each other node last reported.
     elections: Mutex<BTreeMap<NodeId, u64>>,
-    /// Peers that do not let this node in, and why.
+    /// The peers that reject this node, each with the reason.
     refusals: Mutex<BTreeMap<Member, Refusal>>,
-    /// Set once: this node is no member any more.
+    /// Set once, when this node stops being a member.
     out: OnceLock<Refusal>,
     tasks: Mutex<Vec<AbortHandle>>,
 }
@@ -118,7 +119,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a problem is about.
+/// Returns the problem subject for a peer's timing settings.
 fn timing_of(peer: Member) -> String {
     format!("the settings of {peer}")
 }
@@ -176,7 +177,7 @@ impl Shared {
         *lock(&self.identity) = identity;
     }
 
-    /// The cluster's state, as far as this node has it.
+    /// Returns this node's copy of the cluster state.
     pub(crate) fn state(&self) -> Arc<ClusterState> {
         lock(&self.state).clone()
     }
@@ -213,12 +214,12 @@ impl Shared {
         lock(&self.sessions).get(&peer).copied()
     }
 
-    /// Whether this node leads the cluster: the group of shard 0.
+    /// Returns whether this node is the cluster leader, which is the leader of shard 0.
     pub(crate) fn leads(&self) -> bool {
         self.groups.group(ShardId(0)).role == Role::Leader
     }
 
-    /// The groups that this node leads.
+    /// Returns the groups that this node leads.
     pub(crate) fn led(&self) -> Vec<GroupReport> {
         let executing: BTreeSet<ShardId> = lock(&self.executing).keys().copied().collect();
         let groups = (0..self.groups.shards()).map(|shard| self.groups.group(ShardId(shard)));
@@ -238,13 +239,13 @@ impl Shared {
         .collect()
     }
 
-    /// What this node tells the leader of shard 0.
+    /// Builds this node's report to the leader of shard 0.
     pub(crate) fn report(&self) -> Message {
         let (about, loads) = (Some(self.about()), self.own_loads());
         Message::Report(Report { groups: self.led(), about, loads })
     }
 
-    /// What this node says of itself.
+    /// Returns this node's status for its report.
     pub(crate) fn about(&self) -> About {
         About {
             properties: Properties::of(&self.config),
@@ -258,23 +259,24 @@ impl Shared {
         }
     }
 
-    /// Whether whatever this node leads stands still, as its entities are not up yet.
+    /// Returns whether shards led by this node would stall because its entities are not running
+    /// yet.
     fn cannot_lead(&self) -> bool {
         matches!(self.tenancy.present(), Present::NotNow)
     }
 
-    /// Why the log takes nothing more.
+    /// Returns the reason why the log has stopped, if it has.
     pub(crate) fn log_failure(&self) -> Option<JournalError> {
         self.groups.stopped().now_or_never()
     }
 
-    /// Why the log gets no more room, where it does not.
+    /// Returns the error if the log is out of disk space.
     pub(crate) fn lacks_room(&self) -> Option<JournalError> {
         let shortage = self.groups.shortage(ShardId(0)).filter(Shortage::is_of_room)?;
         Some(shortage.error)
     }
 
-    /// What is asked of the shards that this node leads.
+    /// Returns the load on the shards that this node leads.
     fn own_loads(&self) -> Vec<ShardLoad> {
         let Some(load) = self.load.get().and_then(Weak::upgrade) else { return Vec::new() };
         let mut loads = load.shards();
@@ -282,7 +284,7 @@ impl Shared {
         loads
     }
 
-    /// Takes what a member reports of the groups that it leads: those, and no others.
+    /// Stores a member's report of the groups that it leads, replacing its previous set.
     pub(crate) fn reported(&self, from: Member, groups: Vec<GroupReport>) {
         let now = Instant::now();
         let mut reports = lock(&self.reports);
@@ -300,7 +302,7 @@ impl Shared {
         }
     }
 
-    /// What was reported to a former leadership of this node says nothing about now.
+    /// Discards reports received during an earlier term of shard 0, which are outdated.
     fn forget_former(&self) {
         let term = self.groups.group(ShardId(0)).term;
         let mut leading = lock(&self.leading);
@@ -311,7 +313,7 @@ impl Shared {
         *leading = term;
     }
 
-    /// The groups that are not among those that are heard of, and for how long that is known.
+    /// Returns the groups without a report, each with how long that has been known.
     pub(crate) fn silent_for(
         &self,
         heard: &BTreeMap<ShardId, GroupReport>,
@@ -327,7 +329,7 @@ impl Shared {
         silent.iter().map(|(shard, since)| (*shard, now.duration_since(*since))).collect()
     }
 
-    /// Takes what a member says of itself, and how much is asked of what it leads.
+    /// Stores a member's reported status and the load on the shards that it leads.
     pub(crate) fn told(&self, member: Member, about: Option<About>, loads: Vec<ShardLoad>) {
         let now = Instant::now();
         if let Some(about) = about {
@@ -339,13 +341,13 @@ impl Shared {
         }
     }
 
-    /// Whether a member said lately that it is about to stop.
+    /// Returns whether a member recently reported that it is about to stop.
     pub(crate) fn is_stopping(&self, member: Member) -> bool {
         let about = lock(&self.about);
         about.get(&member).is_some_and(|(about, at)| about.stopping && at.elapsed() < REPORT_LIFE)
     }
 
-    /// Takes what the leader of shard 0 says of the balance.
+    /// Stores the balance status from the leader of shard 0.
     pub(crate) fn take_overview(&self, term: Term, status: BalanceStatus) {
         let mut overview = lock(&self.overview);
         if overview.as_ref().is_none_or(|(known, _, _)| *known <= term) {
@@ -353,14 +355,15 @@ impl Shared {
         }
     }
 
-    /// How the cluster is balanced, where somebody who knows has said so lately.
+    /// Returns the balance status, if a recent one is available.
     pub(crate) fn overview(&self) -> Option<BalanceStatus> {
         let overview = lock(&self.overview);
         let fresh = overview.as_ref().filter(|(_, _, at)| at.elapsed() < REPORT_LIFE);
         fresh.map(|(_, status, _)| status.clone())
     }
 
-    /// Who is sick, as the leader of shard 0 said lately, whichever that is. `None` where nobody did.
+    /// Returns the unhealthy members from the most recent balance status of any leader of shard 0,
+    /// or `None` if there is no recent status.
     pub(crate) fn said_sick(&self) -> Option<BTreeMap<Member, String>> {
         let overview = self.overview()?;
         let state = self.state();
@@ -369,7 +372,7 @@ impl Shared {
         Some(sick.filter_map(|sight| Some((member(&sight.member)?, sight.sick?))).collect())
     }
 
-    /// What the leader of shard 0 decides on.
+    /// Builds the view on which the leader of shard 0 bases its decisions.
     pub(crate) fn view(&self) -> View {
         self.forget_former();
         self.reported(self.me, self.led());
@@ -401,7 +404,7 @@ impl Shared {
         }
     }
 
-    /// What was said lately.
+    /// Returns the reports that have not expired.
     fn fresh(
         &self,
         now: Instant,
@@ -424,7 +427,8 @@ impl Shared {
         )
     }
 
-    /// For how long members are not reached, neither by this node nor by any that it reaches.
+    /// Returns how long each member has been unreachable, both from this node and from every node
+    /// that it reaches.
     fn down(
         &self,
         now: Instant,
@@ -437,7 +441,7 @@ impl Shared {
         lost.retain(|member, _| state.phase_of(*member) != Some(Phase::Removed));
         let mut down = BTreeMap::new();
         for member in state.placed().filter(|member| !up.contains_key(member)) {
-            // One that was never reached is lost since this node looks for it.
+            // A member that was never reached counts as unreachable from the first check.
             let since = lost.entry(member).or_insert(now);
             if reached.contains(&member) {
                 *since = now;
@@ -447,7 +451,7 @@ impl Shared {
         down
     }
 
-    /// Another member has just got an answer from one that this node does not reach.
+    /// Records that another member just got a response from a member that this node cannot reach.
     pub(crate) fn reached_by_another(&self, member: Member) {
         if let Some(since) = lock(&self.lost).get_mut(&member) {
             *since = Instant::now();
@@ -458,7 +462,7 @@ impl Shared {
         *lock(&self.sick) = sick;
     }
 
-    /// A step of a shard begins. False where one is under way.
+    /// Registers the start of a shard's step. Returns `false` if one is already in progress.
     pub(crate) fn begin(&self, shard: ShardId, step: UnderWay) -> bool {
         let mut busy = lock(&self.busy);
         let free = !busy.contains_key(&shard);
@@ -468,12 +472,12 @@ impl Shared {
         free
     }
 
-    /// The steps under way.
+    /// Returns the steps in progress.
     pub(crate) fn under_way(&self) -> BTreeMap<ShardId, UnderWay> {
         lock(&self.busy).clone()
     }
 
-    /// A step of a shard ended. What was reported of it before is out of date.
+    /// Registers the end of a shard's step, and discards the shard's outdated report.
     pub(crate) fn end(&self, shard: ShardId, failed: bool) {
         if !planted!(StaleView) {
             lock(&self.reports).remove(&shard);
@@ -486,8 +490,8 @@ impl Shared {
         lock(&self.busy).remove(&shard);
     }
 
-    /// A group that is led here begins to be changed; what is returned tells when that is called off.
-    /// `None` where it is being changed.
+    /// Marks a group that this node leads as being changed, and returns its cancellation signal.
+    /// Returns `None` if it is already being changed.
     pub(crate) fn execute(&self, shard: ShardId) -> Option<Arc<Notify>> {
         let mut executing = lock(&self.executing);
         if executing.contains_key(&shard) {
@@ -496,12 +500,13 @@ impl Shared {
         Some(executing.entry(shard).or_default().clone())
     }
 
-    /// Whether a group that is led here is being changed or handed over.
+    /// Returns whether a group that this node leads is being changed or transferred.
     pub(crate) fn is_executing(&self, shard: ShardId) -> bool {
         lock(&self.executing).contains_key(&shard)
     }
 
-    /// Calls off what is done to a group that is led here, if it can be still. False where nothing is.
+    /// Cancels the change of a group that this node leads, if that is still possible. Returns
+    /// `false` if there is no change in progress.
     pub(crate) fn call_off(&self, shard: ShardId) -> bool {
         let executing = lock(&self.executing);
         let called_off = executing.get(&shard);
@@ -512,12 +517,12 @@ impl Shared {
         lock(&self.executing).remove(&shard);
     }
 
-    /// Notes what is wrong, or with `None` that it is not any more.
+    /// Records a problem, or clears it with `None`.
     pub(crate) fn problem(&self, about: &str, what: Option<String>) {
         self.note_problem(about, what, None);
     }
 
-    /// Something went wrong once. Nobody may ever say that it is over, so it counts for a while.
+    /// Records a one-off failure. It may never be cleared explicitly, so it expires after a while.
     pub(crate) fn incident(&self, about: &str, what: Option<String>) {
         self.note_problem(about, what, Some(Instant::now() + INCIDENT));
     }
@@ -529,7 +534,7 @@ impl Shared {
             return;
         };
         if problems.get(about).is_none_or(|(known, _)| *known != what) {
-            tracing::warn!(about, what, "a problem of the cluster");
+            tracing::warn!(about, what, "cluster problem detected");
         }
         problems.insert(about.to_owned(), (what, until));
     }
@@ -540,26 +545,27 @@ impl Shared {
         problems.iter().map(|(about, (what, _))| format!("{about}: {what}")).collect()
     }
 
-    /// A peer does not let this node in. Where that is for good, nobody will.
+    /// Records that a peer rejected this node. A permanent rejection ends the node's membership.
     pub(crate) fn refused_by(&self, by: Member, refusal: Refusal) {
-        self.problem(&format!("refused by {by}"), Some(refusal.to_string()));
+        self.problem(&format!("rejected by {by}"), Some(refusal.to_string()));
         lock(&self.refusals).insert(by, refusal.clone());
         if refusal.is_final() && self.out.set(refusal.clone()).is_ok() {
-            tracing::error!(%refusal, "this node is no member any more");
+            tracing::error!(%refusal, "this node is no longer a cluster member");
             for peer in self.gate.peers() {
                 self.gate.expel(peer);
             }
         }
     }
 
-    /// A peer belongs to this node's cluster, so whatever it said before is mended.
+    /// Clears a peer's earlier rejection, because the peer belongs to this node's cluster.
     pub(crate) fn heard_well(&self, peer: Member) {
         lock(&self.refusals).remove(&peer);
-        self.problem(&format!("refused by {peer}"), None);
+        self.problem(&format!("rejected by {peer}"), None);
     }
 
-    /// A peer says how long it waits for others. Where that is less than here, leaders must count on it for
-    /// no longer: it may have elected another, and what they answer from memory be old.
+    /// Records a peer's timing settings. If its election timeout is shorter than this node's,
+    /// leases must be shortened to match; otherwise it could elect a new leader while the old one
+    /// still serves stale reads from memory.
     pub(crate) fn timed(&self, peer: Member, times: Option<Times>) {
         let mine = Times::of(&self.config);
         let theirs = times.unwrap_or(mine);
@@ -573,12 +579,13 @@ impl Shared {
         self.problem(&timing_of(peer), (!differences.is_empty()).then_some(what));
     }
 
-    /// Why this node is no member any more; `None` while it is.
+    /// Returns why this node is no longer a member, or `None` while it is one.
     pub(crate) fn out(&self) -> Option<&Refusal> {
         self.out.get()
     }
 
-    /// Why nobody lets this node in; `None` while somebody does, or while nobody has refused.
+    /// Returns why no peer admits this node. Returns `None` if some peer does, or if none has
+    /// rejected it.
     pub(crate) fn refused(&self) -> Option<Refusal> {
         if let Some(out) = self.out() {
             return Some(out.clone());
@@ -587,7 +594,7 @@ impl Shared {
         alone.then(|| lock(&self.refusals).values().next().cloned()).flatten()
     }
 
-    /// Spawns a task that ends with the node.
+    /// Spawns a task that is aborted when the node stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = lock(&self.tasks);
         tasks.retain(|task| !task.is_finished());

@@ -1,4 +1,5 @@
-//! What only the leader of shard 0 may do: letting members in and out, and what operators ask for.
+//! Decisions reserved for the leader of shard 0: admitting and removing members, and operator
+//! requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,10 +22,10 @@ use crate::cluster::{
     protocol::wire::{Message, Operation, Reply, Request},
 };
 
-/// A group that has a leader is heard of within this time.
+/// The time within which a group that has a leader is reported.
 const INFORMED: Duration = Duration::from_secs(1);
 
-/// Decides, and records what was decided.
+/// Makes cluster decisions and records them as events.
 pub(crate) struct Decider {
     pub(crate) shared: Arc<Shared>,
     pub(crate) records: Records,
@@ -38,13 +39,13 @@ impl Decider {
     ) -> Result<(), ClusterError> {
         let known = self.records.state.members.get(&member);
         if known.is_some_and(|known| known.address != address) {
-            let reason = "the node says so".to_owned();
+            let reason = "reported by the node".to_owned();
             self.records.record(&ClusterEvent::Moved { member, address, reason }).await?;
         }
         Ok(())
     }
 
-    /// Answers what only the leader of shard 0 can.
+    /// Handles a request that only the leader of shard 0 can decide.
     pub(crate) async fn answer(&mut self, from: Member, request: Request) -> Reply {
         match self.decide(from, request).await {
             Ok(reply) => reply,
@@ -96,7 +97,7 @@ impl Decider {
                 let status = drain_status(state, &self.shared.view(), member);
                 Ok(Reply::Draining { status })
             }
-            // The desk or the manager has answered these.
+            // The request handler or the manager has already handled these.
             Request::Which
             | Request::Probe { .. }
             | Request::Order { .. }
@@ -104,8 +105,9 @@ impl Decider {
         }
     }
 
-    /// A group of which nothing is heard for a moment only is about to be heard of: it has got another
-    /// leader, or this node has just begun to lead the cluster.
+    /// Defers a request that needs all groups' reports while a group has been silent only briefly.
+    /// Its report is probably imminent, because the group has a new leader or this node has just
+    /// become cluster leader.
     fn check_informed(&self, request: &Request) -> Result<(), Refusal> {
         let needs = matches!(
             request,
@@ -117,13 +119,13 @@ impl Decider {
         let silent = self.shared.silent_for(&self.shared.view().groups);
         if needs && silent.iter().any(|(_, silent)| *silent < INFORMED) {
             let shards: Vec<ShardId> = silent.into_iter().map(|(shard, _)| shard).collect();
-            let reason = format!("nobody has reported yet to lead {}", list(&shards));
+            let reason = format!("no node has reported leading {} yet", list(&shards));
             return Err(Refusal::NotNow { reason });
         }
         Ok(())
     }
 
-    /// Lets a node in, with an empty disk: its next incarnation.
+    /// Admits a node with an empty disk as that node's next incarnation.
     async fn join(
         &mut self,
         node: NodeId,
@@ -135,8 +137,8 @@ impl Decider {
             (about.as_ref().map_or(1, |about| about.level), self.records.state.level);
         if level < needed {
             let reason = format!(
-                "the release of node {node} understands the cluster's state up to level {level}, and \
-                 level {needed} is in use: start it with a newer one"
+                "the release of node {node} supports cluster state level {level}, but level \
+                 {needed} is in use; start it with a newer release"
             );
             return Err(Refusal::NotNow { reason }.into());
         }
@@ -153,25 +155,27 @@ impl Decider {
                 if member == self.shared.me || self.shared.session(member).is_some() {
                     return Err(Refusal::StillUp { node }.into());
                 }
-                // Once its next one is let in, the old disk never counts again.
+                // Once the next incarnation is admitted, the old disk can never count again.
                 let lost = lost_without(&self.records.state, &self.shared.view(), member);
                 if !lost.is_empty() {
                     let reason = format!(
-                        "{} may need the old disk of node {node} for a quorum: start it with that one \
-                         if there is one, or wait until the others have all their replicas",
+                        "{} may need the old disk of node {node} for a quorum; start the node \
+                         with that disk if it still exists, or wait until the other nodes have \
+                         all their replicas",
                         list(&lost)
                     );
                     return Err(Refusal::NotNow { reason }.into());
                 }
-                reason = format!("it takes the place of {member}, whose disk is gone");
-                let event = ClusterEvent::Removing { member, reason: "its disk is gone".into() };
+                reason = format!("replaces {member}, whose disk was lost");
+                let event = ClusterEvent::Removing { member, reason: "its disk was lost".into() };
                 self.records.record(&event).await?;
             }
         }
         let member = Member { node, incarnation };
         self.records.record(&ClusterEvent::Joining { member, address, token, reason }).await?;
         if let Some(about) = about {
-            // Before it gets its share, so that the share is the right one from the start.
+            // Record the properties before the node gets shards, so that its share is right from
+            // the start.
             let mut view = self.shared.view();
             view.about.insert(member, about.clone());
             if view.level(&self.records.state) >= 2 {
@@ -199,7 +203,7 @@ impl Decider {
             None => return Err(Refusal::UnknownNode { node: member.node }.into()),
         }
         check_rest(state, &self.shared.view(), member)?;
-        let reason = "the node wants to leave".to_owned();
+        let reason = "the node asked to leave".to_owned();
         self.records.record(&ClusterEvent::Leaving { member, reason }).await?;
         Ok(Reply::Done)
     }
@@ -223,7 +227,7 @@ impl Decider {
         Ok(Reply::Done)
     }
 
-    /// Does what an operator asks for. A repeat of what is so already records nothing.
+    /// Executes an operator request. Records nothing if the requested state already holds.
     async fn operate(
         &mut self,
         operation: Operation,
@@ -303,14 +307,15 @@ impl Decider {
         check_drain(state, &self.shared.view(), member, mode)?;
         let decommission = mode == DrainMode::Decommission;
         self.record(ClusterEvent::Draining { member, decommission, reason }).await?;
-        // A shard is not handed over while new replicas of it are waited for.
+        // Cancel changes in progress: leadership is not transferred while a shard waits for new
+        // replicas.
         for shard in self.shared.under_way().into_keys() {
             self.call_off(shard, true);
         }
         Ok(Reply::Done)
     }
 
-    /// The member that a node is now.
+    /// Returns a node's current incarnation.
     fn member(&self, node: NodeId) -> Result<Member, Refusal> {
         let state = &self.records.state;
         let member = state.newest(node).ok_or(Refusal::UnknownNode { node })?;
@@ -320,26 +325,26 @@ impl Decider {
         }
     }
 
-    /// Records what was decided, where every member understands it.
+    /// Records an event, provided that every member's release understands it.
     async fn record(&mut self, event: ClusterEvent) -> Result<(), ClusterError> {
         let (needed, level) = (event.level(), self.shared.view().level(&self.records.state));
         if level < needed {
             let reason = format!(
-                "a member's release understands the cluster's state up to level {level} only, and this \
-                 needs level {needed}: upgrade all nodes first"
+                "a member's release supports only cluster state level {level}, but this \
+                 operation needs level {needed}; upgrade all nodes first"
             );
             return Err(Refusal::NotNow { reason }.into());
         }
         self.records.record(&event).await
     }
 
-    /// Calls the change of a group off, whoever leads it. New replicas are dropped, unless they are to be
-    /// kept.
+    /// Cancels a group's change on whichever node leads the group. New replicas are dropped unless
+    /// `keep` is set.
     fn call_off(&self, shard: ShardId, keep: bool) {
         match self.shared.view().groups.get(&shard).map(|group| group.leader) {
             Some(leader) if leader != self.shared.me => {
                 let message = Message::Ask { id: 0, request: Request::CallOff { shard, keep } };
-                // No answer is needed: whatever comes of it shows in the groups' reports.
+                // No response is needed: the result shows in the groups' reports.
                 self.shared.calls.tell(leader, &message);
             }
             _ => call_off(&self.shared, shard, keep),

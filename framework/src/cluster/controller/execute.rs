@@ -1,4 +1,4 @@
-//! Steps carried out: by this node where it leads the group, else by whoever does.
+//! Execution of planned steps, on whichever node leads the group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,17 +22,18 @@ use crate::cluster::{
     protocol::wire::{Basis, Message, Order, Reply, Request},
 };
 
-/// After a step that failed, its shard is let be for so long.
+/// How long a shard is left alone after a failed step.
 const PAUSE: Duration = Duration::from_secs(1);
-/// For so long singletons may finish before their shard is handed over; or for a quarter of the time that the whole
-/// hand-over has, where that is less: one that never finishes must not keep the shard here.
+/// How long singletons may take to finish before a handoff. Capped at a quarter of the whole
+/// handoff's timeout, so that a singleton that never finishes cannot hold the shard.
 const FINISH: Duration = Duration::from_secs(5);
-/// A pause between two attempts to hand over what this node leads, or to drop new replicas.
+/// The delay between attempts to transfer this node's leaderships or to drop new replicas.
 const AGAIN: Duration = Duration::from_millis(20);
-/// A hand-over is asked for over at most so many nodes: whoever is to lead, and whoever does.
+/// The maximum number of hops of a transfer request: to the proposed leader, and on to the current
+/// one.
 pub(crate) const HOPS: u8 = 2;
 
-/// Carries a step out, in the background. What comes of it shows in the groups' reports.
+/// Executes a step in the background. The result shows in the groups' reports.
 pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &View) {
     let (shard, leader, order, handing) = match step {
         Step::Record(_) => return,
@@ -49,7 +50,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &
     if !shared.begin(shard, UnderWay { to: receivers(group, &order), handing }) {
         return;
     }
-    tracing::info!(%shard, %leader, ?order, "a group is changed");
+    tracing::info!(%shard, %leader, ?order, "changing a shard's Raft group");
     let ours = shared.clone();
     shared.spawn(async move {
         let wait = Duration::from_millis(ours.config.timing.operation_timeout_ms);
@@ -70,7 +71,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &
     });
 }
 
-/// Who gets a replica, a vote or the leadership by an order.
+/// Returns the members that gain a replica, a vote or the leadership from an order.
 fn receivers(group: &GroupReport, order: &Order) -> BTreeSet<Member> {
     match order {
         Order::Transfer { to } => [*to].into(),
@@ -82,7 +83,8 @@ fn receivers(group: &GroupReport, order: &Order) -> BTreeSet<Member> {
     }
 }
 
-/// Another node orders a change of a group that is led here. Answered when it is done.
+/// Handles another node's order to change a group that this node leads. Responds when the change is
+/// complete.
 pub(crate) fn order(
     shared: &Arc<Shared>,
     (from, id): (Member, u64),
@@ -92,7 +94,10 @@ pub(crate) fn order(
 ) {
     let known = shared.state().revision;
     let refusal = if revision < known {
-        Some(format!("the order follows from revision {revision}, and {known} is known here"))
+        Some(format!(
+            "the order is based on revision {revision}, but this node already has revision \
+             {known}"
+        ))
     } else if shared.groups.group(shard).role != Role::Leader {
         Some(format!("this node does not lead {shard}"))
     } else {
@@ -107,7 +112,8 @@ pub(crate) fn order(
     answer_after(shared, (from, id), async move { run(&ours, shard, order, basis).await });
 }
 
-/// An operator on another node wants a hand-over. Answered when it is done.
+/// Handles an operator's leadership transfer request from another node. Responds when the transfer
+/// is complete.
 pub(crate) fn order_hand_over(
     shared: &Arc<Shared>,
     asked: (Member, u64),
@@ -133,8 +139,8 @@ fn answer_after(
     });
 }
 
-/// Changes a group that is led here, if it is as it was when that was decided. A repeat of what is done
-/// already does nothing.
+/// Changes a group that this node leads, provided that it has not changed since the step was
+/// planned. Repeating a completed change has no effect.
 async fn run(
     shared: &Shared,
     shard: ShardId,
@@ -142,7 +148,7 @@ async fn run(
     basis: Option<Basis>,
 ) -> Result<(), Refusal> {
     let Some(called_off) = shared.execute(shard) else {
-        return Err(Refusal::NotNow { reason: format!("{shard} is being changed already") });
+        return Err(Refusal::NotNow { reason: format!("{shard} is already being changed") });
     };
     let _ends = Executing { shared, shard };
     let group = shared.groups.group(shard);
@@ -156,7 +162,8 @@ async fn run(
     }
 }
 
-/// A group that is being changed: until this is dropped, as whoever asked for it may stop waiting.
+/// A guard that marks a group as being changed. A guard is needed because the requester may drop
+/// the future.
 struct Executing<'a> {
     shared: &'a Shared,
     shard: ShardId,
@@ -168,17 +175,17 @@ impl Drop for Executing<'_> {
     }
 }
 
-/// Calls off the change of a group that is led here, as long as nothing of it counts. The replicas that were
-/// begun for it are dropped, or go on and wait for their votes.
+/// Cancels the change of a group that this node leads, unless it has begun to take effect. New
+/// replicas are dropped or, with `keep`, remain learners until they are promoted.
 pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
     shared.call_off(shard);
-    // Whoever follows shard 0 without a vote does so in any case.
+    // The learners of shard 0 always stay, because every member replicates it.
     if keep || shard == ShardId(0) {
         return;
     }
     let ours = shared.clone();
     shared.spawn(async move {
-        // What counts already is finished.
+        // A change that has begun to take effect runs to completion.
         while ours.is_executing(shard) {
             tokio::time::sleep(AGAIN).await;
         }
@@ -186,13 +193,13 @@ pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
         if group.role == Role::Leader && !group.changing && !group.learners.is_empty() {
             let (voters, learners) = (group.voters.into_iter().collect(), Vec::new());
             let dropped = run(&ours, shard, Order::Members { voters, learners }, None).await;
-            tracing::info!(%shard, ?dropped, "new replicas are dropped");
+            tracing::info!(%shard, ?dropped, "dropping the new replicas of a cancelled change");
         }
     });
 }
 
-/// Hands a group to another of its voters, if that one could serve it at once. Where another node leads it,
-/// that one is asked, over at most so many nodes.
+/// Transfers a group's leadership to another voter, if that voter can serve it immediately. If
+/// another node leads the group, forwards the request over at most `hops` nodes.
 pub(crate) async fn hand_over(
     shared: &Shared,
     shard: ShardId,
@@ -212,8 +219,8 @@ pub(crate) async fn hand_over(
     run(shared, shard, Order::Transfer { to }, None).await
 }
 
-/// Asks the leader of a group for a hand-over. A node without a replica does not know who that is, and asks
-/// who is to be the next: that one has a replica, or no vote.
+/// Asks a group's leader to transfer leadership. A node without a replica does not know the leader,
+/// and asks the proposed leader instead, which either has a replica or is not a voter.
 async fn ask_for_hand_over(
     shared: &Shared,
     group: &GroupStatus,
@@ -227,16 +234,17 @@ async fn ask_for_hand_over(
         return Err(Refusal::NoVote { node: to, shard });
     }
     if knows == shared.me || hops == 0 {
-        return Err(Refusal::NotNow { reason: format!("it is not known who leads {shard}") });
+        return Err(Refusal::NotNow { reason: format!("the leader of {shard} is unknown") });
     }
     let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
-    // It follows from no revision, so none is too old for it.
+    // The request is not based on a revision, so it is never outdated.
     let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
     let wait = Duration::from_millis(shared.config.timing.operation_timeout_ms);
     shared.calls.ask(knows, request, wait).await.map(drop)
 }
 
-/// Whether a voter could lead a group at once, as far as this node, which leads it, knows.
+/// Checks that a voter can lead the group immediately, as far as this node, the current leader,
+/// knows.
 fn check_successor(shared: &Shared, group: &GroupStatus, to: Member) -> Result<(), Refusal> {
     let node = to.node;
     if to == shared.me {
@@ -255,9 +263,10 @@ fn check_successor(shared: &Shared, group: &GroupStatus, to: Member) -> Result<(
     if lags { Err(Refusal::Lags { node, shard: group.shard, entries }) } else { Ok(()) }
 }
 
-/// Hands everything over that this node leads, as far as others can take it: first what no singleton holds
-/// up, and shard 0 last, as whoever leads it decides where the others go. It ends `within` a time after the
-/// singletons have finished.
+/// Transfers all of this node's leaderships that other nodes can take.
+///
+/// Shards that no singleton delays go first. Shard 0 goes last, because its leader decides where
+/// the others go. Stops trying `within` after the singletons have finished.
 pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
     let mut given: BTreeMap<Member, usize> = BTreeMap::new();
     let is_finishing = |shard| match shared.tenancy.present() {
@@ -266,7 +275,8 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
     };
     let work = async {
         loop {
-            // Two that stop at once are not to hand their shards to each other.
+            // Send a report first, so that two nodes that stop together do not transfer shards to
+            // each other.
             for peer in shared.gate.peers() {
                 shared.calls.tell(peer, &shared.report());
             }
@@ -286,12 +296,13 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
                 let fit = others.filter(|other| check_successor(shared, &group, *other).is_ok());
                 let least = |other: &Member| (given.get(other).copied().unwrap_or(0), *other);
                 let Some(to) = fit.min_by_key(least) else { continue };
-                // New replicas go on from whoever leads next.
+                // The next leader continues catching up any new replicas.
                 if shared.call_off(shard) {
                     continue;
                 }
                 let handed = run(shared, shard, Order::Transfer { to }, None).await;
-                tracing::info!(%shard, %to, ?handed, "handed over before the node stops");
+                tracing::info!(%shard, %to, ?handed, "attempted a leadership transfer before \
+                                                      shutdown");
                 *given.entry(to).or_default() += 1;
             }
             if !hope {
@@ -309,7 +320,8 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
     tokio::select! {
         biased;
         () = work => {}
-        () = over => tracing::warn!("not everything could be handed over in time"),
+        () = over => tracing::warn!("not all leaderships were transferred before the shutdown \
+                                     timeout"),
     }
 }
 
@@ -323,11 +335,11 @@ async fn attempt(
     let limit = Duration::from_millis(shared.config.timing.operation_timeout_ms);
     let tenant = match (shared.tenancy.present(), &order) {
         (Present::Tenant(tenant), _) => Some(tenant),
-        // Also while a node starts, which may take long: nothing runs there that would have to stop, and
-        // nobody serves what it leads.
+        // Transfers are also allowed while the node starts, which can be slow: nothing runs there
+        // that must stop, and the shards that it leads are not being served.
         (Present::Nobody, _) | (Present::NotNow, Order::Transfer { .. }) => None,
         (Present::NotNow, Order::Members { .. }) => {
-            let reason = "the entities of its leader's node are not up".into();
+            let reason = "the entity runtime on the leader's node is not running".into();
             return Err(JournalError::Membership { shard, reason });
         }
     };
@@ -347,13 +359,13 @@ async fn attempt(
         }
     };
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
-        let reason = format!("it took longer than {} ms", limit.as_millis());
+        let reason = format!("the change took longer than {} ms", limit.as_millis());
         Err(JournalError::Membership { shard, reason })
     })
 }
 
-/// Replicas first, which take their time, then what belongs to the group beside its log, and then the
-/// vote. Until then it can be called off.
+/// Changes a group's members: first adds and catches up the replicas, then synchronizes the data
+/// outside the log, and finally changes the voters. It can be cancelled until the last step.
 async fn change_members(
     shared: &Shared,
     tenant: Option<Arc<dyn Tenant>>,
@@ -379,17 +391,17 @@ async fn change_members(
         let Some(tenant) = tenant else { return Ok(None) };
         let prepared = tenant.prepare(shard, group.term, voters.clone(), joining);
         let prepared = prepared.await.map_err(refused)?;
-        // Another leader deletes events that the new voters were not asked about.
+        // Another leader may delete events whose snapshots the new voters were not asked to fetch.
         let same = shared.groups.group(shard).term == group.term;
         if same {
             Ok(Some(prepared))
         } else {
-            Err(refused("its leadership changed meanwhile".into()))
+            Err(refused("the leadership changed during the operation".into()))
         }
     };
     let prepared = tokio::select! {
         biased;
-        // Somebody asked for it: that is no problem to tell of, nor one to rest after.
+        // A requested cancellation is not a failure, so it is not reported and needs no backoff.
         () = called_off.notified() => return Ok(()),
         prepared = prepare => prepared,
     }?;
@@ -398,7 +410,8 @@ async fn change_members(
     changed
 }
 
-/// What runs here stops before the other node is elected, so that nothing ever runs twice.
+/// Transfers leadership. Local work stops before the other node is elected, so that nothing runs on
+/// two nodes at once.
 async fn transfer(
     shared: &Shared,
     tenant: Option<Arc<dyn Tenant>>,

@@ -1,5 +1,5 @@
-//! What runs on top of a node's journal, as far as the cluster has to ask it before it changes a group
-//! that is led here.
+//! Hooks through which the cluster consults the entity runtime before it changes a group that this
+//! node leads.
 
 use std::{
     any::Any,
@@ -11,13 +11,15 @@ use std::{
 use duractor_journal::{Member, ShardId, Term};
 use futures_util::future::BoxFuture;
 
-/// The entities of a node.
+/// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
 pub(crate) trait Tenant: Send + Sync {
-    /// A group is to get these voters, of whom `joining` do not vote yet and are replicas already: they
-    /// must get what belongs to it and is not in its log. What is returned is kept until it is done. It
-    /// counts only if this node has led the group all the time, in this `term`.
+    /// Prepares a change of the group's voters to `voters`. The members in `joining` are already
+    /// replicas but do not vote yet, and must receive the shard's data that is not in its log. The
+    /// caller holds the returned guard until the change completes. The preparation is valid only if
+    /// this node leads the group throughout, in this `term`.
     ///
-    /// The error says why the change must wait. What they got meanwhile is good for the next attempt.
+    /// An error explains why the change must wait. Data transferred so far is reused by the next
+    /// attempt.
     fn prepare(
         self: Arc<Self>,
         shard: ShardId,
@@ -26,13 +28,13 @@ pub(crate) trait Tenant: Send + Sync {
         joining: BTreeSet<Member>,
     ) -> BoxFuture<'static, Result<Box<dyn Any + Send>, String>>;
 
-    /// The group keeps its voters: whoever was prepared before does not come.
+    /// Reports that the group keeps its voters, so members prepared earlier will not join.
     fn nobody_comes(&self, shard: ShardId);
 
-    /// The group's leadership is to go to another node: what the shard runs here stops. Its singletons
-    /// have some time to `finish` before, in which all else goes on. Returns when everything has stopped.
-    /// What is returned is kept until the hand-over is over, whatever came of it: where this node leads
-    /// on, it runs the shard again then.
+    /// Stops the shard's work on this node before a leadership transfer, and returns once
+    /// everything has stopped. Singletons first get the `finish` grace period, during which all
+    /// other work continues. The caller holds the returned guard until the transfer ends, whatever
+    /// its outcome. If this node is still the leader then, it resumes running the shard.
     fn hand_over(
         self: Arc<Self>,
         shard: ShardId,
@@ -40,34 +42,37 @@ pub(crate) trait Tenant: Send + Sync {
         finish: Duration,
     ) -> BoxFuture<'static, Box<dyn Any + Send>>;
 
-    /// Whether the shard's singletons were told to finish, and have time left.
+    /// Returns whether the shard's singletons have been asked to finish and are still within their
+    /// grace period.
     fn is_finishing(&self, shard: ShardId) -> bool;
 
-    /// Whether the members are of different releases now, as while the cluster is upgraded. Said again and again.
+    /// Sets whether the members run different releases, as during a rolling upgrade. Called
+    /// periodically.
     fn set_mixed(&self, mixed: bool);
 }
 
-/// Who is on top of the journal.
+/// Registration of the hooks of the layer above the journal.
 pub(crate) struct Tenancy {
     inner: Mutex<Who>,
 }
 
 enum Who {
-    /// Nobody yet, or nobody any more.
+    /// No hooks are registered yet.
     Expected,
-    /// A node's entities.
+    /// The hooks of a node's entity runtime.
     Entities(Weak<dyn Tenant>),
-    /// Nobody ever: the application uses the journal itself.
+    /// No hooks will ever be registered: the application uses the journal directly.
     Nobody,
 }
 
-/// The answer to who is there.
+/// The result of looking up the registered hooks.
 pub(crate) enum Present {
-    /// Ask it.
+    /// Hooks that must be consulted.
     Tenant(Arc<dyn Tenant>),
-    /// Nobody needs to be asked.
+    /// No hooks are needed.
     Nobody,
-    /// Nobody now. Groups must keep their members; what is led here may go to others.
+    /// The hooks are currently unavailable. Groups must keep their members, but leadership may move
+    /// to other nodes.
     NotNow,
 }
 

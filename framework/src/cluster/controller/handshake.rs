@@ -1,4 +1,4 @@
-//! Who is who: what peers say to each other first, and whom this node lets in.
+//! The handshake in which peers identify themselves, and the rules for admitting them.
 
 use duractor_journal::Member;
 
@@ -15,7 +15,7 @@ use crate::{
     net::link::ASKING,
 };
 
-/// Tells a peer who this node is.
+/// Sends this node's identity to a peer.
 pub(crate) fn say_hello(shared: &Shared, peer: Member) {
     if peer.incarnation != ASKING {
         let identity = shared.identity();
@@ -26,14 +26,14 @@ pub(crate) fn say_hello(shared: &Shared, peer: Member) {
     }
 }
 
-/// Tells a peer that it is not let in.
+/// Expels a peer and sends it the rejection.
 pub(crate) fn turn_away(shared: &Shared, peer: Member, refusal: Refusal) {
     shared.gate.expel(peer);
     let cluster_id = shared.identity().cluster_id;
     shared.calls.tell(peer, &Message::Refused { cluster_id, refusal });
 }
 
-/// Whether a peer belongs to this cluster.
+/// Checks that a peer belongs to this cluster.
 pub(crate) fn check_peer(
     shared: &Shared,
     peer: Member,
@@ -42,19 +42,21 @@ pub(crate) fn check_peer(
 ) -> Result<(), Refusal> {
     let mine = shared.identity();
     if cluster_id != mine.cluster_id || cluster != mine.cluster {
-        // Both sides say this to each other: who obeys both empties the one that has the data, too.
+        // Both sides send this message. An operator who followed both would also empty the
+        // directory that has the data.
         let warning = match cluster == mine.cluster {
             true => {
-                ". But there are two clusters of this name: find out which one has the data before \
+                ". However, two clusters have this name: find out which one has the data before \
                  you empty any directory"
             }
             false => "",
         };
         return Err(Refusal::OtherCluster {
             reason: format!(
-                "the data directory of node {} is of cluster {cluster:?} with id {cluster_id:016x}, \
-                 and this is cluster {:?} with id {:016x}: give the node the directory that it had \
-                 here, or an empty one, with which it joins as a replacement{warning}",
+                "the data directory of node {} belongs to cluster {cluster:?} with id \
+                 {cluster_id:016x}, but this is cluster {:?} with id {:016x}; give the node the \
+                 directory that it had in this cluster, or an empty one to join as a \
+                 replacement{warning}",
                 peer.node, mine.cluster, mine.cluster_id
             ),
         });
@@ -62,7 +64,7 @@ pub(crate) fn check_peer(
     check_standing(&shared.state(), peer)
 }
 
-/// Whether a peer is one that was removed or replaced, as far as this node knows.
+/// Checks that a peer has not been removed or replaced, as far as this node knows.
 pub(crate) fn check_standing(state: &ClusterState, peer: Member) -> Result<(), Refusal> {
     if let Some(by) = state.newest(peer.node).filter(|newest| *newest > peer) {
         return Err(Refusal::Replaced { member: peer, by });
@@ -73,22 +75,22 @@ pub(crate) fn check_standing(state: &ClusterState, peer: Member) -> Result<(), R
     Ok(())
 }
 
-/// A client's link is up.
+/// Handles a client connecting.
 pub(crate) fn client_comes(shared: &Shared, client: Member, session: u64) {
     shared.guests.comes(client, session);
     shared.gate.admit(client, session);
     tell_clients(shared);
 }
 
-/// A client's link is down.
+/// Handles a client disconnecting.
 pub(crate) fn client_goes(shared: &Shared, client: Member, session: u64) {
     if shared.guests.goes(client, session) {
         shared.gate.expel(client);
     }
 }
 
-/// Tells every client who the members are, where it does not know yet. A node that is out, or has no
-/// state yet, says nothing.
+/// Sends the member list to every client that lacks the current revision. Does nothing if this node
+/// was removed or has no state yet.
 pub(crate) fn tell_clients(shared: &Shared) {
     let state = shared.state();
     if shared.out().is_some() || state.cluster_id.is_none() {
@@ -105,7 +107,7 @@ pub(crate) fn tell_clients(shared: &Shared) {
         members: state.present().into_iter().collect(),
     };
     for client in untold {
-        // What does not get through now is said with the next tick.
+        // A failed send is retried on the next tick.
         if shared.calls.tell(client, &message) {
             shared.guests.told(client, state.revision);
         }

@@ -1,5 +1,5 @@
-//! The cluster's manager on one node: an actor that follows the cluster's state, decides where this
-//! node leads shard 0, and answers what other nodes ask.
+//! The cluster manager: an actor on every node that tracks the cluster state, handles other nodes'
+//! requests, and makes decisions while this node leads shard 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,28 +41,28 @@ use crate::{
     net::link::ASKING,
 };
 
-/// How the cluster is balanced is told again after so long where little has changed. Whoever leads next goes
-/// on from what it heard in the last 2 seconds, and an election takes a part of them.
+/// The interval at which an essentially unchanged balance status is resent. The next leader
+/// continues from a status received in the last 2 seconds, and an election uses part of that time.
 const TOLD_AGAIN: Duration = Duration::from_millis(500);
 
-/// What the manager is told.
+/// A message to the manager.
 pub(crate) enum ManagerMessage {
-    /// Look at the cluster.
+    /// Run one iteration of the control loop.
     Tick,
-    /// Another node asks.
+    /// A request from another node.
     Asked {
-        /// Who.
+        /// The requesting node.
         from: Member,
-        /// Its number of the question.
+        /// The request id.
         id: u64,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// This node itself asks.
+    /// A request from this node.
     Local {
-        /// What.
+        /// The request.
         request: Request,
-        /// Where the answer goes.
+        /// The channel for the response.
         reply: oneshot::Sender<Reply>,
     },
 }
@@ -70,10 +70,10 @@ pub(crate) enum ManagerMessage {
 // Local only: never sent to another node.
 impl ractor::Message for ManagerMessage {}
 
-/// The actor.
+/// The cluster manager actor.
 pub(crate) struct Manager;
 
-/// What it works with.
+/// The manager's state.
 pub(crate) struct ManagerState {
     shared: Arc<Shared>,
     decider: Decider,
@@ -81,9 +81,9 @@ pub(crate) struct ManagerState {
     balancer: Balancer,
     watch: Watch,
     moves: Moves,
-    /// The gist of what was told last of the balance, and when.
+    /// The digest of the last balance status that was sent, and when it was sent.
     told: Option<(u64, Instant)>,
-    /// This node led shard 0 at the last look.
+    /// Whether this node led shard 0 at the last tick.
     leading: bool,
     prober: Prober,
     ticking: Arc<AtomicBool>,
@@ -93,7 +93,7 @@ pub(crate) struct ManagerState {
 impl Actor for Manager {
     type Msg = ManagerMessage;
     type State = ManagerState;
-    /// The flag is set while a tick waits to be handled.
+    /// The flag is set while a tick is queued.
     type Arguments = (Arc<Shared>, Records, Arc<AtomicBool>, Rules);
 
     async fn pre_start(
@@ -129,7 +129,7 @@ impl Actor for Manager {
             ManagerMessage::Tick => {
                 state.ticking.store(false, Ordering::Relaxed);
                 let problem = state.tick().await.err().map(|error| error.to_string());
-                state.shared.problem("the cluster's state", problem);
+                state.shared.problem("the cluster state", problem);
             }
             ManagerMessage::Asked {
                 id,
@@ -154,7 +154,7 @@ impl Actor for Manager {
             }
             ManagerMessage::Local { request, reply } => {
                 let me = state.shared.me;
-                // Whoever stopped waiting does not need it.
+                // The requester may have stopped waiting.
                 let _ = reply.send(state.decider.answer(me, request).await);
             }
         }
@@ -170,9 +170,9 @@ impl ManagerState {
         self.finish_forming().await?;
         self.decider.records.refresh().await?;
         self.follow();
-        // It is for the next start: a full disk must not keep the cluster from being managed.
+        // Only the next start needs this, so a full disk must not stop cluster management.
         let remembered = self.remember_peers().await.err();
-        let what = remembered.map(|error| format!("not written down: {error}"));
+        let what = remembered.map(|error| format!("could not be saved: {error}"));
         self.shared.problem("the members' addresses", what);
         self.report();
         if self.shared.leads() && self.shared.identity().stage == Stage::Member {
@@ -180,13 +180,13 @@ impl ManagerState {
         } else {
             self.leading = false;
             self.shared.set_sick(BTreeMap::new());
-            // Whoever leads says so now.
+            // Only the current leader reports this problem.
             self.shared.problem("shards", None);
         }
         Ok(())
     }
 
-    /// What follows from the cluster's state on every node: whom to link to, whom to let in.
+    /// Applies the cluster state on this node: which addresses to dial, and which peers to admit.
     fn follow(&mut self) {
         let (shared, state) = (&self.shared, &self.decider.records.state);
         shared.set_state(state);
@@ -209,7 +209,7 @@ impl ManagerState {
                 Err(refusal) if peer.incarnation != ASKING => {
                     turn_away(shared, peer, refusal);
                 }
-                // The first one may have been lost.
+                // The first hello may have been lost.
                 _ if !shared.gate.is_admitted(peer) => say_hello(shared, peer),
                 _ => {}
             }
@@ -219,7 +219,7 @@ impl ManagerState {
         }
     }
 
-    /// Keeps the members' addresses for the next start.
+    /// Saves the members' addresses for the next start.
     async fn remember_peers(&self) -> Result<(), ClusterError> {
         let shared = &self.shared;
         let present = self.decider.records.state.present();
@@ -242,15 +242,16 @@ impl ManagerState {
         Ok(())
     }
 
-    /// Tells the leader of shard 0 of the groups that are led here, and of this node's address.
+    /// Reports the groups that this node leads, and its address, to the leader of shard 0.
     fn report(&self) {
         let shared = &self.shared;
         let leader = shared.groups.group(ShardId(0)).leader;
         let to_all = match leader {
-            // One of them may lead: a node that is out of shard 0 and leads another group would be
-            // given no orders for it, and nobody could take that over.
+            // Any peer may be the leader. Otherwise a node that is outside shard 0 but leads
+            // another group would get no orders for it, and no node could take that group over.
             None => !shared.led().is_empty(),
-            // One of them leads next: it would give back at once what this node had better not lead.
+            // One of the peers leads next, and would otherwise immediately return shards that this
+            // node should not lead.
             Some(leader) => leader == shared.me && shared.about().stopping,
         };
         if to_all {
@@ -264,12 +265,12 @@ impl ManagerState {
         let known = self.decider.records.state.members.get(&shared.me);
         if known.is_some_and(|known| known.address != shared.address) {
             let request = Request::Moved { address: shared.address.clone() };
-            // No answer is needed: it shows in the state.
+            // No response is needed: the result shows in the state.
             shared.calls.tell(leader, &Message::Ask { id: 0, request });
         }
     }
 
-    /// Decides, as the leader of shard 0.
+    /// Runs one iteration as the leader of shard 0.
     async fn lead(&mut self) -> Result<(), ClusterError> {
         self.decider.records.refresh_all().await?;
         let address = self.shared.address.clone();
@@ -280,7 +281,7 @@ impl ManagerState {
         let mut view = self.shared.view();
         view.sick = self.watch_over(&view);
         self.prober.look(&self.shared, &view);
-        // Before anything is handed over: who leads next goes on from it.
+        // Send this before any transfer, because the next leader continues from it.
         self.tell_overview(&view);
         let mut recorded = Ok(());
         for step in plan(&self.decider.records.state, &view) {
@@ -288,7 +289,8 @@ impl ManagerState {
                 Step::Record(event) if recorded.is_ok() => {
                     recorded = self.decider.records.record(&event).await;
                 }
-                // A full disk takes no record, and that is why others are to lead.
+                // Transfer even if recording failed: a full disk is exactly when other nodes should
+                // lead.
                 step if recorded.is_ok() || matches!(step, Step::Transfer { .. }) => {
                     carry_out(&self.shared, self.decider.records.state.revision, step, &view);
                 }
@@ -297,31 +299,32 @@ impl ManagerState {
         }
         recorded?;
         self.balance(&view).await?;
-        // Those of which nothing is heard for a moment only have another leader in a moment.
+        // Ignore groups that have been silent only briefly, which are about to have a new leader.
         let silent =
             self.shared.silent_for(&view.groups).into_iter().filter(|(_, since)| *since > 2 * TICK);
         let silent: Vec<_> = silent.map(|(shard, _)| shard).collect();
-        let what = format!("nobody reports to lead {silent:?}");
+        let what = format!("no node reports leading {silent:?}");
         self.shared.problem("shards", (!silent.is_empty()).then_some(what));
         Ok(())
     }
 
-    /// Who had better lead nothing for a while.
+    /// Updates and returns the unhealthy members, which should not lead for a while.
     fn watch_over(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
         let sick = self.watch.look(state, view, SickRules::default(), now_ms);
         for (member, why) in sick.iter().filter(|(member, _)| !view.sick.contains_key(member)) {
-            tracing::warn!(%member, why, "it is to lead nothing until it is well");
+            tracing::warn!(%member, why, "node marked unhealthy; it will not lead shards until \
+                                          it recovers");
         }
         for member in view.sick.keys().filter(|member| !sick.contains_key(member)) {
-            tracing::info!(%member, "it is well, and may lead again");
+            tracing::info!(%member, "node is healthy again and may lead shards");
         }
         self.shared.set_sick(sick.clone());
         sick
     }
 
-    /// Moves a leadership because of load, where that is due.
+    /// Moves a leadership to balance load, if a move is due.
     async fn balance(&mut self, view: &View) -> Result<(), ClusterError> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
@@ -333,7 +336,7 @@ impl ManagerState {
         }
     }
 
-    /// Tells everybody who understands it how the cluster is balanced.
+    /// Sends the balance status to every member that understands it.
     fn tell_overview(&mut self, view: &View) {
         let (shared, state) = (&self.shared, &self.decider.records.state);
         let term = shared.groups.group(ShardId(0)).term;
@@ -353,7 +356,7 @@ impl ManagerState {
         }
     }
 
-    /// Does what is left to do of forming the cluster, or of forming it anew.
+    /// Completes an unfinished bootstrap or forced recovery.
     async fn finish_forming(&mut self) -> Result<(), ClusterError> {
         let shared = self.shared.clone();
         let mut identity = shared.identity();
@@ -363,7 +366,7 @@ impl ManagerState {
         for shard in (0..shared.groups.shards()).map(ShardId) {
             if shared.groups.group(shard).role == Role::Outside {
                 match shared.groups.initialize(shard, [shared.me].into()).await {
-                    // It is, and its replica is just starting.
+                    // The group is already initialized, and its replica is still starting.
                     Ok(()) | Err(JournalError::Membership { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -378,7 +381,7 @@ impl ManagerState {
         let event = match self.decider.records.state.cluster_id {
             Some(id) if id == cluster_id => None,
             Some(_) => {
-                let reason = "made the only node of a new cluster, by command".to_owned();
+                let reason = "an operator forced a new cluster from this node".to_owned();
                 Some(ClusterEvent::Recovered { cluster_id, member, address, reason })
             }
             None => Some(ClusterEvent::Formed {
@@ -388,7 +391,7 @@ impl ManagerState {
                 replication: shared.config.cluster.replication,
                 member,
                 address,
-                reason: "formed by command".into(),
+                reason: "formed by an operator".into(),
             }),
         };
         if let Some(event) = event {

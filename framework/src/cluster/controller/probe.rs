@@ -1,4 +1,4 @@
-//! Looking for a member by way of others.
+//! Indirect probing of a member through other members.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,21 +13,21 @@ use crate::cluster::{
     protocol::wire::{Message, Reply, Request},
 };
 
-/// How often others are asked about a member that is not reached.
+/// The interval between indirect probes of an unreachable member.
 const EVERY: Duration = Duration::from_secs(1);
-/// How long a member has to answer one that looks for it. Twice the default silence of a link: a link
-/// that holds on carries an answer within this.
+/// The timeout for a probe. It is twice a link's default silence timeout, so a link that stays up
+/// delivers a response within it.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// When others were asked last about members that are not reached, and how often.
+/// For each unreachable member, when it was last probed and how many rounds have run.
 #[derive(Debug, Default)]
 pub(crate) struct Prober {
     asked: BTreeMap<Member, (Instant, usize)>,
 }
 
 impl Prober {
-    /// Has some others look for each member that is not reached from here. Where one gets an answer, the
-    /// member is not taken for gone.
+    /// Asks some other members to probe each member that this node cannot reach. If any gets a
+    /// response, the member is not considered down.
     pub(crate) fn look(&mut self, shared: &Arc<Shared>, view: &View) {
         self.asked.retain(|member, _| view.down.contains_key(member));
         let now = Instant::now();
@@ -54,13 +54,14 @@ async fn probe(shared: Arc<Shared>, ask: Vec<Member>, member: Member) {
     let mut answers: FuturesUnordered<_> = ask.into_iter().map(question).collect();
     while let Some((helper, answer)) = answers.next().await {
         if answer == Ok(Reply::Probed { answers: true }) {
-            tracing::debug!(%member, %helper, "another one reaches a member that this node does not");
+            tracing::debug!(%member, %helper, "another member can reach a member that this node \
+                                               cannot");
             return shared.reached_by_another(member);
         }
     }
 }
 
-/// Another member asks whether this node gets an answer from one.
+/// Probes a member on behalf of another member, and reports whether it responded.
 pub(crate) async fn answer_probe(shared: Arc<Shared>, (from, id): (Member, u64), member: Member) {
     let answer = shared.calls.ask(member, Request::Which, PATIENCE).await;
     let ours = shared.identity().cluster_id;

@@ -1,7 +1,8 @@
-//! The desk: answers at once what needs no waiting, and passes on the rest.
+//! The handler for cluster messages, which responds immediately if it can and forwards the rest to
+//! the manager.
 //!
-//! It must never wait for the journal: a quorum forms only when peers are let in, and that is done
-//! here.
+//! It must never wait for the journal, because it admits the peers without which no quorum can
+//! form.
 
 use std::{
     collections::BTreeMap,
@@ -28,19 +29,19 @@ use crate::{
     net::link::is_client,
 };
 
-/// Hears what arrives on the cluster's channel.
+/// The receiver for the cluster channel.
 pub(crate) struct Desk {
     pub(crate) shared: Weak<Shared>,
     pub(crate) manager: ActorRef<ManagerMessage>,
     pub(crate) refused: Refused,
 }
 
-/// Peers that are refused, and why. They greet again with every look at their cluster.
+/// The rejected peers, each with its last rejection. They repeat their hello on every tick.
 #[derive(Default)]
 pub(crate) struct Refused(Mutex<BTreeMap<Member, Refusal>>);
 
 impl Refused {
-    /// Whether this is not what the peer was refused for last.
+    /// Records a rejection and returns whether it differs from the peer's previous one.
     fn is_new(&self, peer: Member, refusal: &Refusal) -> bool {
         lock(&self.0).insert(peer, refusal.clone()).as_ref() != Some(refusal)
     }
@@ -56,9 +57,9 @@ impl Receiver for Desk {
         match event {
             Event::Up { peer, session } if is_client(peer) => client_comes(&shared, peer, session),
             Event::Down { peer, session } if is_client(peer) => client_goes(&shared, peer, session),
-            // Members are told and asked by members.
+            // Only members exchange cluster messages.
             Event::Frame { from, .. } if is_client(from) => {
-                tracing::warn!(%from, "a client has nothing to say about the cluster: not heard");
+                tracing::warn!(%from, "ignoring a cluster message from a client");
             }
             Event::Up { peer, session } => {
                 shared.session_up(peer, session);
@@ -71,7 +72,7 @@ impl Receiver for Desk {
             Event::Frame { from, session, frame } => match decode(&frame) {
                 Ok(message) => self.take(&shared, from, session, message),
                 Err(reason) => {
-                    tracing::warn!(%from, reason, "a message of the cluster is not understood");
+                    tracing::warn!(%from, reason, "cannot decode a cluster message");
                     shared.incident(&format!("node {}", from.node), Some(reason));
                 }
             },
@@ -83,30 +84,31 @@ impl Desk {
     fn take(&self, shared: &Arc<Shared>, from: Member, session: u64, message: Message) {
         let known = shared.gate.is_admitted(from);
         match message {
-            // Who is out has nothing to say to members, nor to hear from them.
+            // A node that was removed takes no part in handshakes.
             Message::Hello { .. } if shared.out().is_some() => {}
             Message::Hello { cluster_id, cluster, known, times } => {
                 match check_peer(shared, from, cluster_id, &cluster) {
                     Ok(()) => {
                         shared.heard_well(from);
-                        // Before anything that it says to a leader here.
+                        // Record the peer's timeouts before any of its messages can reach a local
+                        // leader.
                         shared.timed(from, times);
                         shared.gate.admit(from, session);
-                        // What was said first may have come before the peer listened.
+                        // The first hello may have arrived before the peer was listening.
                         if !known {
                             say_hello(shared, from);
                         }
                     }
                     Err(refusal) => {
                         if self.refused.is_new(from, &refusal) {
-                            tracing::warn!(%from, %refusal, "a node is refused");
+                            tracing::warn!(%from, %refusal, "rejected a peer node");
                         }
                         turn_away(shared, from, refusal);
                     }
                 }
             }
-            // A stranger's word does not put a member out. It would only hide what the same node says to a
-            // hello: that it is of another cluster.
+            // A node of another cluster cannot remove a member. Its rejection would only hide the
+            // same node's response to a hello: that it belongs to another cluster.
             Message::Refused { cluster_id, refusal }
                 if refusal.is_final() && cluster_id != shared.identity().cluster_id => {}
             Message::Refused { refusal, .. } => shared.refused_by(from, refusal),
@@ -120,11 +122,14 @@ impl Desk {
                 shared.spawn(answer_probe(shared.clone(), (from, id), member));
             }
             Message::Ask { id, request } if may_ask(from, known, &request) => {
-                // A manager that is gone answers nobody; whoever asks tries another node.
+                // If the manager has stopped, there is no response and the requester tries another
+                // node.
                 let _ = self.manager.cast(ManagerMessage::Asked { from, id, request });
             }
             Message::Ask { id, .. } => {
-                let refusal = Refusal::NotNow { reason: "you are not let in yet".into() };
+                let refusal = Refusal::NotNow {
+                    reason: "the requesting node has not been admitted yet".into(),
+                };
                 shared.calls.tell(from, &Message::Answer { id, reply: Reply::Refused { refusal } });
             }
             Message::Answer { id, reply } => shared.calls.answered(from, id, reply),
@@ -135,17 +140,18 @@ impl Desk {
             Message::Overview(Overview { term, status }) if known => {
                 shared.take_overview(term, *status);
             }
-            // The last is for clients.
+            // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }
     }
 }
 
-/// Whether a peer may ask this of the manager; `known` where it is let in.
+/// Returns whether a peer may send this request to the manager. `known` means that the peer is
+/// admitted.
 fn may_ask(from: Member, known: bool, request: &Request) -> bool {
     match request {
-        // For itself alone, and its certificate says who that is: once a node is let in with an empty disk, the
-        // one that it had is out for good.
+        // A node may only join as itself, as proven by its certificate: once it is admitted with an
+        // empty disk, its previous disk is excluded permanently.
         Request::Join { node, .. } => *node == from.node,
         _ => known,
     }
@@ -157,10 +163,11 @@ mod tests {
 
     use super::*;
 
-    /// Cause: it was not compared who asks and who is to be let in. Consequence: with the certificate of any
-    /// node another one that was down could be replaced for good. Fix: each asks for itself.
+    /// Cause: the sender of a join request was not compared with the joining node. Consequence: any
+    /// node's certificate could permanently replace another node that was down. Fix: a node can
+    /// only join as itself.
     #[test]
-    fn nobody_is_let_in_in_anothers_name() {
+    fn node_cannot_join_as_another_node() {
         let join = |node| Request::Join {
             node: NodeId(node),
             address: "a:1".into(),
@@ -175,10 +182,10 @@ mod tests {
         }
     }
 
-    /// Cause: a peer that is refused greets again every 200 ms. Consequence: as many warnings were logged.
-    /// Fix: one for each reason.
+    /// Cause: a rejected peer repeats its hello every 200 ms. Consequence: a warning was logged
+    /// each time. Fix: one warning is logged per reason.
     #[test]
-    fn a_refusal_is_news_once() {
+    fn repeated_rejection_is_logged_once() {
         let (refused, peer, by) = (Refused::default(), Member::new(2, 1), Member::new(2, 2));
         let removed = Refusal::Removed { member: peer };
         assert!(refused.is_new(peer, &removed));

@@ -1,4 +1,4 @@
-//! The cluster's state in the journal: reading it as far as this node has it, and adding to it.
+//! Storage of the cluster state in the journal: reading the local replica, and appending events.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,18 +17,18 @@ use crate::{
     codec::event::Event,
 };
 
-/// No call of the journal may take longer: a node without a quorum must go on answering.
+/// The timeout for each journal call, so that a node without a quorum stays responsive.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// What expects so many events is refused, always.
+/// An expected sequence number that never matches, so the append is always rejected.
 const NEVER: Seq = Seq(u64::MAX / 2);
 
-/// The state as this node has read it.
+/// This node's copy of the cluster state, and its access to the journal.
 pub(crate) struct Records {
     journal: Arc<dyn Journal>,
     env: Env,
     entity: EntityId,
     epoch: Term,
-    /// Nobody knows what became of the last event that was recorded here.
+    /// Whether the outcome of the last append from this node is unknown.
     in_doubt: bool,
     pub(crate) state: ClusterState,
 }
@@ -40,12 +40,14 @@ impl Records {
         Ok(Self { journal, env, entity, epoch, in_doubt: false, state })
     }
 
-    /// Takes over what is new in the journal.
+    /// Applies any new events from the journal.
     ///
     /// # Errors
-    /// [`ClusterError::State`] where an event cannot be read: then nothing may be decided.
+    ///
+    /// Returns [`ClusterError::State`] if an event cannot be read. No decisions may be made then.
     pub(crate) async fn refresh(&mut self) -> Result<(), ClusterError> {
-        // The head is not asked for: it tells of deletions too, and is read back to the first event.
+        // Do not query the head: it also reports deletions, which requires reading back to the
+        // first event.
         let range = ReplayRange::from(Seq(self.state.revision + 1));
         let mut pieces = self.journal.replay(&self.entity, range);
         while let Some(piece) = patiently(pieces.next()).await? {
@@ -62,8 +64,8 @@ impl Records {
         Ok(())
     }
 
-    /// As [`refresh`](Self::refresh), and sees everything that was recorded before: for decisions,
-    /// at the leader.
+    /// Like [`refresh`](Self::refresh), but guaranteed to see every event recorded before the call.
+    /// The leader uses it before it decides.
     pub(crate) async fn refresh_all(&mut self) -> Result<(), ClusterError> {
         if self.in_doubt {
             self.settle().await?;
@@ -72,32 +74,35 @@ impl Records {
         self.refresh().await
     }
 
-    /// Waits until an event whose outcome is not known has one. A leader that was without a quorum for a while
-    /// has it in its log and commits it afterwards, and the barrier only waits for what was committed.
+    /// Waits until an append with an unknown outcome is resolved. A leader that temporarily lost
+    /// its quorum still has the event in its log and commits it later, whereas a barrier only waits
+    /// for entries that are already committed.
     async fn settle(&mut self) -> Result<(), ClusterError> {
         let nothing = NewEvent::new("settle", 1, Vec::new());
         match patiently(self.journal.append(self.batch(NEVER, nothing))).await? {
-            // Said by who came to it, after everything that was written before.
+            // These errors arise when the batch is applied, which is after all earlier entries.
             Err(JournalError::WrongExpectedSeq { .. } | JournalError::StaleEpoch { .. }) => {
                 self.in_doubt = false;
                 Ok(())
             }
             Err(error) => Err(error.into()),
-            Ok(_) => Err(ClusterError::State { reason: "it has events that nobody wrote".into() }),
+            Ok(_) => Err(ClusterError::State {
+                reason: "the cluster state contains events that no node wrote".into(),
+            }),
         }
     }
 
-    /// Records an event that was decided on the state as it is here. It is refused where somebody
-    /// else recorded something meanwhile: then refresh and decide again.
+    /// Appends an event that was decided on the local state. It is rejected if another node has
+    /// appended an event since; refresh and decide again in that case.
     ///
-    /// The shard's owner has an epoch, which entities are written under. This entity has many
-    /// writers and none that lasts, so it takes the epoch in force, and what keeps two of them
-    /// apart is the sequence number that each expects.
+    /// Other entities are written under the epoch of their shard's owner. This entity has many
+    /// writers and no permanent one, so it uses whichever epoch is current, and relies on the
+    /// expected sequence number for concurrency control.
     pub(crate) async fn record(&mut self, event: &ClusterEvent) -> Result<(), ClusterError> {
         let schema = event.schema();
         let payload =
             event.encode().map_err(|error| ClusterError::State { reason: error.to_string() })?;
-        tracing::info!(?event, revision = self.state.revision + 1, "the cluster changes");
+        tracing::info!(?event, revision = self.state.revision + 1, "recording a cluster change");
         for _ in 0..3 {
             let event = NewEvent::new(schema.name, schema.version, payload.clone());
             let batch = self.batch(Seq(self.state.revision), event);
@@ -110,7 +115,7 @@ impl Records {
                 Ok(_) => return self.refresh().await,
             }
         }
-        let reason = "the shard changed its owner again and again".to_owned();
+        let reason = "the shard's owner changed repeatedly".to_owned();
         Err(JournalError::Unavailable { shard: ShardId(0), reason }.into())
     }
 
@@ -126,10 +131,11 @@ impl Records {
     }
 }
 
-/// What happened from a revision on, as far as this node has it.
+/// Reads the events from a revision onward from this node's replica.
 ///
 /// # Errors
-/// [`ClusterError::State`] where an event cannot be read.
+///
+/// Returns [`ClusterError::State`] if an event cannot be read.
 pub(crate) async fn changes(
     journal: &dyn Journal,
     from: Seq,
@@ -158,11 +164,11 @@ fn decode(record: &EventRecord) -> Result<Vec<ClusterEvent>, ClusterError> {
     decoded.map_err(|error| ClusterError::State { reason: error.to_string() })
 }
 
-/// Waits, but not for ever.
+/// Awaits a journal call with a timeout.
 async fn patiently<T>(work: impl Future<Output = T>) -> Result<T, ClusterError> {
     let waited = tokio::time::timeout(PATIENCE, work).await;
     waited.map_err(|_| ClusterError::TimedOut {
-        what: "the journal of shard 0",
+        what: "a journal call on shard 0",
         after_ms: PATIENCE.as_millis() as u64,
         last: "there may be no quorum".into(),
     })
@@ -176,14 +182,14 @@ mod tests {
 
     use super::*;
 
-    /// Cause: to see whether something is new, the state's head was asked for, which is read back to the
-    /// first event. Consequence: every node looked into all its files five times a second. Fix: what is new
-    /// is asked for. Here the oldest file cannot be read.
+    /// Cause: checking for new events queried the state's head, which reads back to the first
+    /// event. Consequence: every node searched all its files five times per second. Fix: only new
+    /// events are requested. In this test, the oldest file is unreadable.
     #[tokio::test]
-    async fn what_is_new_is_not_looked_for_in_old_files() {
-        let dir = tempfile::tempdir().expect("a folder");
+    async fn refresh_does_not_read_old_files() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = LogConfig::new(dir.path());
-        // Files are not merged.
+        // Disable file merging.
         (config.shards, config.segment_bytes, config.merged_bytes) = (1, 16 << 10, 0);
         let journal = LogJournal::open(config, Env::production()).await.expect("opens");
         journal.claim(ShardId(0)).await.expect("a claim");
@@ -193,7 +199,7 @@ mod tests {
             records.record(&event).await.expect("recorded");
             journal.maintain().await.expect("sealed");
         }
-        let files = fs::read_dir(dir.path()).expect("a folder");
+        let files = fs::read_dir(dir.path()).expect("a directory");
         let paths = files.map(|file| file.expect("a file").path());
         let sealed = paths.filter(|path| path.extension().is_some_and(|of| of == "sealed"));
         let oldest = sealed.min().expect("a sealed file");

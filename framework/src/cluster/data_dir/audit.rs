@@ -1,4 +1,4 @@
-//! `audit.log` in the data directory: what a person made the node do that cannot be undone.
+//! `audit.log` in the data directory, which records irreversible operator actions.
 
 use std::{io, path::Path};
 
@@ -6,10 +6,10 @@ use duractor_journal::{Env, disk::create_dir_durably};
 
 use crate::cluster::model::error::{ClusterError, file_error};
 
-/// Its name.
+/// The file name.
 pub(crate) const FILE: &str = "audit.log";
 
-/// Appends a line, durably. Lines are never changed or removed.
+/// Appends a line durably. Lines are never changed or removed.
 pub(crate) fn write(env: &Env, dir: &Path, line: &str) -> Result<(), ClusterError> {
     let path = dir.join(FILE);
     let append = || {

@@ -1,15 +1,15 @@
-//! Whose a data directory is: the file `identity` in it.
+//! The `identity` file, which records the cluster and the node that own a data directory.
 //!
 //! ```text
 //! {"format":1,"cluster_id":...,"cluster":"orders","node":2,"incarnation":1,"shards":12,...}
 //! crc32c 0a1b2c3d
 //! ```
 //!
-//! One line of JSON, and a line with its checksum. Written whole under another name, synced and
-//! renamed, so there is always the old one or the new one.
+//! The file has one line of JSON and one line with its checksum. It is written to a temporary file,
+//! synced and renamed, so either the old or the new version always exists.
 //!
-//! Which log belongs to it stands beside it in `log-id`, in the same form: the release before this one
-//! refuses an identity that says more than it knows.
+//! The id of the directory's log is stored in a separate file, `log-id`, in the same format,
+//! because the previous release rejects an identity with unknown fields.
 
 use std::{
     io,
@@ -31,21 +31,21 @@ const FILE: &str = "identity";
 const LOG_ID: &str = "log-id";
 const FORMAT: u32 = 1;
 
-/// How far a node is with becoming a member.
+/// A node's progress toward membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Stage {
-    /// It forms a new cluster, and has not finished.
+    /// The node is forming a new cluster and has not finished.
     Forming,
-    /// It is a member.
+    /// The node is a member.
     Member,
-    /// It is made the only node of a new cluster, and its log still has the old voters.
+    /// A new cluster is being forced, and the log still has the old voters.
     Forcing,
-    /// Its log has it as the only voter, and the cluster's state does not know yet.
+    /// The log has this node as its only voter, but the cluster state does not reflect that yet.
     Forced,
 }
 
-/// Whose a data directory is.
+/// The owner of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
@@ -56,18 +56,18 @@ pub(crate) struct Identity {
     pub(crate) cluster: String,
     /// The node's number.
     pub(crate) node: u32,
-    /// Which disk of the node, from 1.
+    /// The number of the node's disk, starting at 1.
     pub(crate) incarnation: u32,
-    /// Into how many shards the cluster is cut.
+    /// The number of shards in the cluster.
     pub(crate) shards: u16,
-    /// How far it is.
+    /// The node's progress toward membership.
     pub(crate) stage: Stage,
-    /// Other members that were seen, with their addresses: where to look after a restart.
+    /// The other known members and their addresses, which are dialled after a restart.
     pub(crate) peers: Vec<(Member, String)>,
 }
 
 impl Identity {
-    /// A new one.
+    /// Creates an identity for the configured node.
     #[must_use]
     pub(crate) fn new(config: &Config, cluster_id: u64, incarnation: u32, stage: Stage) -> Self {
         Self {
@@ -82,16 +82,17 @@ impl Identity {
         }
     }
 
-    /// The member that the directory belongs to.
+    /// Returns the member that owns the directory.
     #[must_use]
     pub(crate) fn member(&self) -> Member {
         Member::new(self.node, self.incarnation)
     }
 
-    /// The identity in a directory; `None` where there is none.
+    /// Reads a directory's identity, or returns `None` if it has none.
     ///
     /// # Errors
-    /// [`ClusterError::File`] where it cannot be read or does not verify.
+    ///
+    /// Returns [`ClusterError::File`] if the file cannot be read or fails verification.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, ClusterError> {
         let path = dir.join(FILE);
         let bytes = match read_file(disk, &path) {
@@ -102,16 +103,18 @@ impl Identity {
         parse(&bytes).map(Some).map_err(|reason| ClusterError::File {
             path,
             reason: format!(
-                "{reason}. Nothing says whose this directory is: take the file from a backup, or \
-                 move the directory away and start the node with an empty one, as a replacement"
+                "{reason}. The owner of this directory is unknown: restore the file from a \
+                 backup, or move the directory away and start the node with an empty one as a \
+                 replacement"
             ),
         })
     }
 
-    /// Writes it, whole or not at all, durably.
+    /// Writes the identity atomically and durably.
     ///
     /// # Errors
-    /// [`ClusterError::File`]; then the old one is there, or this one.
+    ///
+    /// Returns [`ClusterError::File`]. The directory then has either the old or the new identity.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
         let path = dir.join(FILE);
         let line = serde_json::to_string(self).map_err(|error| ClusterError::File {
@@ -123,10 +126,11 @@ impl Identity {
             .map_err(|error| file_error(path, &error))
     }
 
-    /// Checks that a directory belongs to the node that is configured.
+    /// Checks that the directory belongs to the configured node.
     ///
     /// # Errors
-    /// [`ClusterError::WrongIdentity`] says what to do.
+    ///
+    /// Returns [`ClusterError::WrongIdentity`] with the remedy.
     pub(crate) fn check(&self, config: &Config) -> Result<(), ClusterError> {
         let refuse = |reason: String| {
             Err(ClusterError::WrongIdentity { dir: config.node.data_dir.clone(), reason })
@@ -134,49 +138,55 @@ impl Identity {
         let (name, number) = (&config.cluster.name, config.node.number);
         if self.cluster != *name {
             return refuse(format!(
-                "it belongs to cluster {:?}, and cluster.name is {name:?}: name the folder of this \
-                 cluster, or correct the name",
+                "it belongs to cluster {:?}, but cluster.name is {name:?}; use this cluster's \
+                 directory, or correct the name",
                 self.cluster
             ));
         }
         if self.node != number {
             return refuse(format!(
-                "it belongs to node {}, and node.number is {number}: name this node's own folder, \
-                 or correct the number",
+                "it belongs to node {}, but node.number is {number}; use this node's own \
+                 directory, or correct the number",
                 self.node
             ));
         }
         if self.stage == Stage::Forcing {
             return refuse(
-                "making it the only node of a new cluster was not finished: do that again".into(),
+                "forcing a new cluster from this node did not finish; run that operation again"
+                    .into(),
             );
         }
         Ok(())
     }
 }
 
-/// The id of the log that belongs to a directory; `None` where none was opened yet, or only by a release that
-/// did not write it down.
+/// Reads the id of the directory's log. Returns `None` if no log was opened yet, or only by a
+/// release that did not record the id.
 ///
 /// # Errors
-/// [`ClusterError::File`] where it cannot be read or does not verify.
+///
+/// Returns [`ClusterError::File`] if the file cannot be read or fails verification.
 pub(crate) fn read_log_id(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, ClusterError> {
     let path = dir.join(LOG_ID);
     let read = read_file(disk, &path).map_err(|error| file_error(&path, &error))?;
     let Some(bytes) = read else { return Ok(None) };
-    let number = |line: &str| line.parse::<u64>().map_err(|_| "it is no number".to_owned());
+    let number = |line: &str| {
+        line.parse::<u64>().map_err(|_| "the file does not contain a number".to_owned())
+    };
     verified(&bytes).and_then(number).map(Some).map_err(|reason| ClusterError::File {
         path,
         reason: format!(
-            "{reason}. It says which log belongs here: delete it if log/ is as this node left it"
+            "{reason}. This file identifies the directory's log: delete it if log/ is unchanged \
+             since this node last ran"
         ),
     })
 }
 
-/// Writes it, as an [`Identity`].
+/// Writes the log id atomically and durably, like an [`Identity`].
 ///
 /// # Errors
-/// [`ClusterError::File`].
+///
+/// Returns [`ClusterError::File`].
 pub(crate) fn write_log_id(disk: &dyn Disk, dir: &Path, id: u64) -> Result<(), ClusterError> {
     let written = write_whole(disk, dir, LOG_ID, &id.to_string());
     written.map_err(|error| file_error(dir.join(LOG_ID), &error))
@@ -190,17 +200,19 @@ fn parse(bytes: &[u8]) -> Result<Identity, String> {
     }
     let Format { format } = serde_json::from_str(line).map_err(|error| error.to_string())?;
     if format != FORMAT {
-        return Err(format!("it has format {format}, and this release reads format {FORMAT}"));
+        return Err(format!(
+            "the file has format {format}, but this release reads format {FORMAT}"
+        ));
     }
     serde_json::from_str(line).map_err(|error| error.to_string())
 }
 
-/// The line that a file holds beside its checksum.
+/// Verifies a file's checksum and returns its content line.
 fn verified(bytes: &[u8]) -> Result<&str, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
-    let (line, sum) = text.split_once('\n').ok_or("it is cut short")?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8".to_owned())?;
+    let (line, sum) = text.split_once('\n').ok_or("the file is truncated")?;
     if sum != sum_of(line) {
-        return Err("its checksum does not verify".into());
+        return Err("the file's checksum does not match".into());
     }
     Ok(line)
 }
@@ -209,7 +221,7 @@ fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
 
-/// A file's contents; `None` where there is none.
+/// Reads a file, or returns `None` if it does not exist.
 fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path) {
         Ok(file) => file,
@@ -221,7 +233,7 @@ fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Writes a line and its checksum.
+/// Atomically writes a line and its checksum.
 fn write_whole(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     match disk.remove(&temporary) {
@@ -235,7 +247,8 @@ fn write_whole(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Resul
     disk.sync_dir(dir)
 }
 
-/// The first file in a data directory that somebody's data may be in; `None` where it is empty.
+/// Returns the first file in a data directory that may contain data, or `None` if the directory is
+/// empty.
 pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, ClusterError> {
     for (sub, dir) in [("", dir.to_owned()), ("log/", dir.join("log"))] {
         let names = match disk.list(&dir) {
@@ -243,7 +256,7 @@ pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(file_error(dir, &error)),
         };
-        // What a process may leave that died before it had an identity.
+        // Ignore the files that a process can leave if it dies before it has an identity.
         let left = [concat!("identity", ".tmp"), super::audit::FILE];
         if let Some(name) = names.into_iter().find(|name| !left.contains(&name.as_str())) {
             return Ok(Some(format!("{sub}{name}")));
@@ -259,8 +272,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_comes_back_and_no_flipped_bit_is_taken() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn identity_round_trips_and_detects_bit_flips() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let at = dir.path().join("deep/data");
         assert_eq!(Identity::read(&StdDisk, &at).expect("nothing there"), None);
         let mut identity = Identity::new(&Config::default(), 7, 2, Stage::Member);
@@ -275,7 +288,7 @@ mod tests {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, bad).expect("writes");
-            let error = Identity::read(&StdDisk, &at).expect_err("a flipped bit is found");
+            let error = Identity::read(&StdDisk, &at).expect_err("a flipped bit is detected");
             assert!(matches!(error, ClusterError::File { .. }), "{error}");
         }
         std::fs::write(&path, &good[..good.len() / 2]).expect("writes");
@@ -283,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_of_another_is_refused_with_what_to_do() {
+    fn foreign_directory_is_rejected_with_remedy() {
         let config = Config::default();
         let mine = Identity::new(&config, 7, 1, Stage::Member);
         assert!(mine.check(&config).is_ok());
@@ -292,14 +305,14 @@ mod tests {
             change(&mut other);
             other.check(&config).expect_err("refused").to_string()
         };
-        assert!(refused(|i| i.node = 2).contains("it belongs to node 2, and node.number is 1"));
+        assert!(refused(|i| i.node = 2).contains("it belongs to node 2, but node.number is 1"));
         assert!(refused(|i| i.cluster = "x".into()).contains("belongs to cluster \"x\""));
-        assert!(refused(|i| i.stage = Stage::Forcing).contains("do that again"));
+        assert!(refused(|i| i.stage = Stage::Forcing).contains("run that operation again"));
     }
 
     #[test]
-    fn an_empty_folder_is_told_from_one_with_data() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn empty_directory_is_distinguished_from_one_with_data() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let first = || first_file(&StdDisk, dir.path()).expect("lists");
         assert_eq!(first(), None);
         std::fs::write(dir.path().join("identity.tmp"), "x").expect("writes");

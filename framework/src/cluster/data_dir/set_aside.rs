@@ -1,7 +1,8 @@
-//! A damaged data directory is set aside, never deleted, and the node comes back with an empty one.
+//! Setting aside a damaged data directory. Its files are moved, never deleted, and the node
+//! restarts with an empty directory.
 //!
-//! The mark `setting-aside` says where the files go. It is written before the first of them moves and
-//! removed after the last, so that a node that dies in between goes on with it.
+//! The marker file `setting-aside` records the destination. It is written before the first file
+//! moves and removed after the last, so a node that crashes midway resumes the move.
 
 use std::{
     io,
@@ -13,17 +14,19 @@ use duractor_journal::disk::{Disk, create_dir_durably};
 use crate::cluster::model::error::{ClusterError, file_error};
 
 const MARK: &str = "setting-aside";
-/// Folders of the data directory that have files.
+/// The subdirectories of the data directory that contain files.
 const FOLDERS: [&str; 2] = ["log", ""];
-/// What belongs to the node and not to the damaged disk.
+/// The files that belong to the node rather than to the damaged disk, and are not moved.
 const STAYS: [&str; 2] = [MARK, super::audit::FILE];
 
-/// Moves everything in a data directory into `<dir>.damaged-N`, or, where that is on another file
-/// system, into `<dir>/damaged-N`. Returns where it is. Where `log` is a file system of its own, its files
-/// go into a folder of the same name in there.
+/// Moves the contents of a data directory to `<dir>.damaged-N`, or to `<dir>/damaged-N` if the
+/// former is on another file system. Returns the destination.
+///
+/// If `log` is a separate file system, its files move to a directory of the same name inside `log`.
 ///
 /// # Errors
-/// [`ClusterError::File`]. Some of it may have moved; [`finish`] goes on.
+///
+/// Returns [`ClusterError::File`]. Some files may already have moved; [`finish`] resumes the move.
 pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, ClusterError> {
     let to = free_place(disk, dir).map_err(|error| file_error(dir, &error))?;
     let mark = dir.join(MARK);
@@ -39,7 +42,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, ClusterE
     Ok(to)
 }
 
-/// Finishes what a former process began. Nothing where it began nothing.
+/// Finishes a move that an earlier process started, if there is one.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     let mark = dir.join(MARK);
     let to = match read_mark(disk, &mark) {
@@ -50,7 +53,7 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     for folder in FOLDERS {
         let (from, place) = (dir.join(folder), to.join(folder));
         let moved = match move_files(disk, &from, &place) {
-            // It is a file system of its own, as `log` may be: its files stay on it.
+            // The directory is a separate file system, as `log` can be, so keep its files on it.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                 move_files(disk, &from, &from.join(to.file_name().unwrap_or_default()))
             }
@@ -62,12 +65,12 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     done.map_err(|error| file_error(mark, &error))
 }
 
-/// A folder that is not there yet, and that a file can be renamed into.
+/// Finds an unused destination directory that files can be renamed into.
 fn free_place(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     let mut beside = dir.as_os_str().to_owned();
     beside.push(".damaged");
     let bases = [PathBuf::from(beside), dir.join("damaged")];
-    let mut last = io::Error::other("no place");
+    let mut last = io::Error::other("no unused directory to move the damaged files to");
     for base in bases {
         for n in 1..10_000 {
             let mut place = base.clone().into_os_string();
@@ -89,7 +92,7 @@ fn free_place(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     Err(last)
 }
 
-/// Whether a file can be renamed into a folder: not across file systems.
+/// Checks that a file can be renamed into a directory, which fails across file systems.
 fn try_place(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()> {
     create_dir_durably(disk, place)?;
     let (from, to) = (dir.join("setting-aside.tmp"), place.join("setting-aside.tmp"));
@@ -114,7 +117,7 @@ fn read_mark(disk: &dyn Disk, mark: &Path) -> io::Result<Option<PathBuf>> {
     let mut bytes = vec![0; usize::try_from(file.len()?.min(1 << 16)).unwrap_or(0)];
     file.read_exact_at(0, &mut bytes)?;
     let text = String::from_utf8(bytes).unwrap_or_default();
-    // One that was made and not written yet has moved nothing.
+    // If the marker was created but not yet written, nothing has moved.
     if text.is_empty() {
         disk.remove(mark)?;
         return Ok(None);
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     fn filled() -> (tempfile::TempDir, PathBuf) {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a temporary directory");
         let dir = home.path().join("data");
         fs::create_dir_all(dir.join("log")).expect("makes");
         for (name, text) in
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_there_afterwards_and_the_folder_is_empty() {
+    fn set_aside_moves_all_files() {
         let (_home, dir) = filled();
         let to = set_aside(&StdDisk, &dir).expect("moves");
         assert!(to.ends_with("data.damaged-1"), "{}", to.display());
@@ -171,7 +174,7 @@ mod tests {
             crate::cluster::data_dir::identity::first_file(&StdDisk, &dir).expect("lists"),
             None
         );
-        assert_eq!(text(dir.join("audit.log")), "a", "what people did stays with the node");
+        assert_eq!(text(dir.join("audit.log")), "a", "the audit log stays with the node");
         fs::write(dir.join("identity"), "j").expect("writes");
         let again = set_aside(&StdDisk, &dir).expect("moves");
         assert!(again.ends_with("data.damaged-2"));
@@ -181,14 +184,15 @@ mod tests {
         );
     }
 
-    /// Cause: files are renamed, and `log` may be a file system of its own. Consequence: a node whose log was damaged was
-    /// replaced in the cluster and never started again. Fix: its files stay on it.
+    /// Cause: files are moved by renaming, and `log` can be a separate file system. Consequence: a
+    /// node with a damaged log was replaced in the cluster and never started again. Fix: the log's
+    /// files stay on their own file system.
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_log_on_another_file_system_is_set_aside_there() {
+    fn log_on_another_file_system_is_set_aside_there() {
         let (_home, dir) = filled();
-        // In memory, as a rule, where the other folder is on a disk.
-        let other = tempfile::tempdir_in("/dev/shm").expect("a folder");
+        // Usually a memory file system, while the other directory is on a disk.
+        let other = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
         for name in ["META", "1.log"] {
             fs::copy(dir.join("log").join(name), other.path().join(name)).expect("copies");
         }
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_died_in_between_is_finished() {
+    fn interrupted_set_aside_is_finished() {
         let (_home, dir) = filled();
         let to = dir.with_extension("damaged-1");
         fs::create_dir_all(to.join("log")).expect("makes");

@@ -1,4 +1,4 @@
-//! What can go wrong with a cluster, whether it may have taken effect, and what to do.
+//! Cluster errors, whether the failed operation may have taken effect, and how to resolve them.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -8,140 +8,143 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ConfigError;
 
-/// Why another node refused what it was asked. Travels between nodes.
+/// The reason why another node rejected a request. Sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "why", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Refusal {
-    /// It does not lead the cluster. Ask whoever does.
-    #[error("the node does not lead the cluster; {}", .address.as_deref().map_or("nobody is known to now: try again".to_owned(), |a| format!("{a} does")))]
+    /// The node is not the cluster leader. Send the request to the leader.
+    #[error("the node does not lead the cluster; {}", .address.as_deref().map_or("no leader is currently known, so retry later".to_owned(), |a| format!("the leader is at {a}")))]
     NotLeader {
-        /// Where the leader is, if known.
+        /// The leader's address, if known.
         address: Option<String>,
     },
-    /// It belongs to another cluster, or the asking one does.
+    /// The two nodes belong to different clusters.
     #[error("{reason}")]
     OtherCluster {
-        /// What does not fit, and what to do.
+        /// The mismatch and its remedy.
         reason: String,
     },
     /// The member was removed from the cluster.
     #[error(
-        "{member} was removed from the cluster: to come back as a new member, start the node with \
+        "{member} was removed from the cluster; to rejoin as a new member, start the node with \
          an empty data directory"
     )]
     Removed {
-        /// Which.
+        /// The removed member.
         member: Member,
     },
-    /// The node came back with another disk, and this is the old one.
-    #[error("{by} took the place of {member}, so this disk is out: move its data directory away")]
+    /// The node rejoined with another disk, and this is the old disk.
+    #[error(
+        "{member} was replaced by {by}, so this disk can no longer be used; move its data \
+         directory away"
+    )]
     Replaced {
-        /// The old one.
+        /// The old incarnation.
         member: Member,
-        /// The new one.
+        /// The new incarnation.
         by: Member,
     },
-    /// The node's old incarnation still runs.
+    /// The node's current incarnation is still running.
     #[error(
-        "node {node} is up, so its place cannot be taken: stop the one that runs, or give this one \
-         another number"
+        "node {node} is still up and cannot be replaced or removed; stop the running node, or \
+         give the new one another number"
     )]
     StillUp {
-        /// Which node.
+        /// The running node.
         node: NodeId,
     },
     /// The cluster has no such node.
     #[error("the cluster has no node {node}")]
     UnknownNode {
-        /// Which.
+        /// The unknown node.
         node: NodeId,
     },
     /// Without the node, some shards would have no quorum.
     #[error(
-        "without node {node}, {} would have no quorum: first bring other nodes back, or resume those \
-         that are drained", list(.shards)
+        "without node {node}, {} would have no quorum; first bring other nodes back, or resume \
+         drained nodes", list(.shards)
     )]
     WouldBreakQuorum {
-        /// Which node.
+        /// The node that the shards depend on.
         node: NodeId,
-        /// Which shards.
+        /// The shards that would have no quorum.
         shards: Vec<ShardId>,
     },
-    /// It is the last node.
+    /// The node is the last one in the cluster.
     #[error(
-        "node {node} is the cluster's last one, and all data are in its folder alone: to end the \
-         cluster, stop the node; who deletes the folder loses them all"
+        "node {node} is the last node of the cluster, and its data directory holds the only copy \
+         of all data; to end the cluster, stop the node (deleting the directory loses all data)"
     )]
     LastNode {
-        /// Which node.
+        /// The last node.
         node: NodeId,
     },
-    /// Nobody could take over what the node leads.
+    /// No other node can take over the node's shards.
     #[error(
-        "nobody could take over what node {node} has: there is no other node that is up and not \
+        "no node can take over the shards of node {node}: no other node is both up and not \
          drained"
     )]
     NobodyTakesOver {
-        /// Which node.
+        /// The node to be drained.
         node: NodeId,
-        /// What it has.
+        /// The shards in which it is a voter.
         shards: Vec<ShardId>,
     },
-    /// The node that is to lead a shard lacks some of it.
-    #[error("node {node} lacks {entries} entries of {shard}: wait until it has caught up")]
+    /// The proposed leader's replica of the shard is lagging.
+    #[error("node {node} is {entries} entries behind in {shard}; wait until it has caught up")]
     Lags {
-        /// Which node.
+        /// The proposed leader.
         node: NodeId,
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// How many it lacks.
+        /// The number of missing log entries.
         entries: u64,
     },
-    /// The node that is to lead a shard has no vote in it.
-    #[error("node {node} has no vote in {shard}")]
+    /// The proposed leader is not a voter in the shard.
+    #[error("node {node} is not a voter in {shard}")]
     NoVote {
-        /// Which node.
+        /// The proposed leader.
         node: NodeId,
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// The node cannot be reached, or is about to stop.
-    #[error("node {node} cannot be reached, or is about to stop")]
+    /// The node is unreachable or is about to stop.
+    #[error("node {node} is unreachable or is about to stop")]
     Unreachable {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
-    /// The node is drained, so it is to lead nothing.
-    #[error("node {node} is drained: resume it first")]
+    /// The node is drained, so it must not lead any shard.
+    #[error("node {node} is drained; resume it first")]
     Drained {
-        /// Which.
+        /// The drained node.
         node: NodeId,
     },
     /// There is no such shard.
     #[error("the cluster has no {shard}")]
     UnknownShard {
-        /// Which.
+        /// The unknown shard.
         shard: ShardId,
     },
-    /// The group is not what it was when this was decided.
-    #[error("{shard} is not as it was when this was decided: {reason}")]
+    /// The group has changed since this step was planned.
+    #[error("{shard} has changed since this step was planned: {reason}")]
     Stale {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// What is different.
+        /// What changed.
         reason: String,
     },
-    /// It cannot be done now. Nothing was done; try again.
-    #[error("not now: {reason}")]
+    /// The request cannot be executed at the moment. It had no effect; retry later.
+    #[error("temporarily rejected: {reason}")]
     NotNow {
-        /// Why.
+        /// The reason why it cannot be executed.
         reason: String,
     },
-    /// It could not be finished. It may have taken effect.
-    #[error("not finished: {reason}")]
+    /// The request did not finish. It may have taken effect.
+    #[error("the operation did not finish: {reason}")]
     Unfinished {
-        /// Why.
+        /// The reason why it did not finish.
         reason: String,
     },
 }
@@ -151,12 +154,12 @@ fn list(shards: &[ShardId]) -> String {
 }
 
 impl Refusal {
-    /// Whether it is said for good: the member is out, and nothing brings it back.
+    /// Returns whether the rejection is permanent because the member was removed or replaced.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, Refusal::Removed { .. } | Refusal::Replaced { .. })
     }
 
-    /// Whether it may have taken effect.
+    /// Returns whether the request may have taken effect.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {
@@ -166,18 +169,18 @@ impl Refusal {
     }
 }
 
-/// Why a cluster could not be started, joined or changed. [`ClusterError::effect`] says whether it
-/// may have taken effect.
+/// An error starting, joining or changing a cluster. [`ClusterError::effect`] reports whether the
+/// operation may have taken effect.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// The configuration is refused.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The node belongs to a cluster already.
+    /// The node already belongs to a cluster.
     #[error(
-        "{} belongs to cluster {cluster:?} already: start the node instead of forming a cluster \
-         anew", .dir.display()
+        "{} already belongs to cluster {cluster:?}; start the node instead of forming a new \
+         cluster", .dir.display()
     )]
     AlreadyFormed {
         /// The data directory.
@@ -185,90 +188,90 @@ pub enum ClusterError {
         /// The cluster's name.
         cluster: String,
     },
-    /// Another node knows the cluster that was to be formed.
+    /// Another node reports that the cluster to be formed already exists.
     #[error(
-        "{address} says that cluster {cluster:?} exists already: start this node, and it will join"
+        "{address} reports that cluster {cluster:?} already exists; start this node to join it"
     )]
     ClusterExists {
         /// The cluster's name.
         cluster: String,
-        /// Who says so.
+        /// The node that reported it.
         address: String,
     },
-    /// The data directory has files, and nothing says whose they are.
+    /// The data directory contains files, but no node identity.
     #[error(
-        "{} is not empty and has no identity of a node: {file} is there. Name another folder, or \
-         move what is in it away", .dir.display()
+        "{} is not empty (it contains {file}) and has no node identity; choose another \
+         directory, or move its contents away", .dir.display()
     )]
     NotEmpty {
         /// The data directory.
         dir: PathBuf,
-        /// A file that is there.
+        /// One of the files in it.
         file: String,
     },
-    /// The data directory is empty, and there is nobody to ask.
+    /// The data directory is empty, and no other nodes are configured.
     #[error(
-        "{} is empty and no other nodes are known: form a new cluster on one node, or set \
-         discovery.seeds to nodes of the one to join", .dir.display()
+        "{} is empty and no other nodes are known; form a new cluster on one node, or set \
+         discovery.seeds to nodes of the cluster to join", .dir.display()
     )]
     NotFormed {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The data directory is another node's or another cluster's.
-    #[error("{} is refused: {reason}", .dir.display())]
+    /// The data directory belongs to another node or another cluster.
+    #[error("cannot use the data directory {}: {reason}", .dir.display())]
     WrongIdentity {
         /// The data directory.
         dir: PathBuf,
-        /// What does not fit, and what to do.
+        /// The mismatch and its remedy.
         reason: String,
     },
-    /// A file of the data directory cannot be read, written or understood.
+    /// A file in the data directory cannot be read, written or parsed.
     #[error("{}: {reason}", .path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The recovery after a lost quorum was not confirmed.
+    /// Forced recovery after a lost quorum was requested without the correct confirmation text.
     #[error(
-        "forming a new cluster out of this node gives up what only other nodes have: confirm it \
-         with the text {expected:?}"
+        "forming a new cluster from this node discards all data that only other nodes have; \
+         confirm with the text {expected:?}"
     )]
     NotConfirmed {
-        /// What to give.
+        /// The required confirmation text.
         expected: String,
     },
-    /// A node of the cluster refused.
+    /// A node of the cluster rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// It took too long.
+    /// The operation timed out.
     #[error("{what} took longer than {after_ms} ms: {last}")]
     TimedOut {
-        /// What.
+        /// The operation.
         what: &'static str,
-        /// The time that it had, in milliseconds.
+        /// The timeout, in milliseconds.
         after_ms: u64,
-        /// How far it was.
+        /// The last known progress or error.
         last: String,
     },
-    /// The links to other nodes did not start.
-    #[error("the links to other nodes do not start: {reason}")]
+    /// The links to other nodes could not be started.
+    #[error("cannot start the links to other nodes: {reason}")]
     Links {
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The journal did not open, or refused.
+    /// The journal could not be opened, or returned an error.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The snapshot store did not open, or refused.
+    /// The snapshot store could not be opened, or returned an error.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
     /// The cluster's stored state cannot be read by this release.
     #[error("the cluster's state cannot be read: {reason}")]
     State {
-        /// What does not fit.
+        /// The cause of the failure.
         reason: String,
     },
     /// The node is shut down.
@@ -276,7 +279,8 @@ pub enum ClusterError {
     Closed,
 }
 
-/// Its text: this is what `unwrap`, and a `main` that returns it, print.
+/// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable
+/// message.
 impl fmt::Debug for ClusterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -284,11 +288,11 @@ impl fmt::Debug for ClusterError {
 }
 
 impl ClusterError {
-    /// Whether it may have taken effect.
+    /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {
-            // The store is asked last, when a part of the work is done.
+            // The snapshot store is used last, after part of the work is done.
             ClusterError::TimedOut { .. } | ClusterError::Closed | ClusterError::Snapshots(_) => {
                 TookEffect::Unknown
             }
@@ -299,7 +303,7 @@ impl ClusterError {
     }
 }
 
-/// A file of the data directory that does not read or write.
+/// Converts an I/O error on a file in the data directory.
 pub(crate) fn file_error(path: impl Into<PathBuf>, error: &io::Error) -> ClusterError {
     ClusterError::File { path: path.into(), reason: error.to_string() }
 }

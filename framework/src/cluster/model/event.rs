@@ -1,22 +1,26 @@
-//! What happened to the cluster: the events of its state, which is an entity of shard 0.
+//! The events of the cluster state, which is an entity of shard 0.
 
 use duractor_journal::{EntityId, InvalidId, Member, NodeId, ShardId};
 
 use crate::Event;
 
-/// The kind of the entity that holds the cluster's state. Kinds of applications do not begin with
+/// The kind of the entity that holds the cluster state. Application kinds cannot start with
 /// `duractor.`.
 pub const STATE_KIND: &str = "duractor.cluster";
 
-/// Which events this release understands: those of this level and below. An event is recorded only
-/// where every member understands it, so that nodes of two releases can be in one cluster.
+/// The highest event level that this release understands.
+///
+/// An event is recorded only if every member understands it, so that nodes of two releases can
+/// share a cluster.
 pub const LEVEL: u16 = 2;
 
-/// The entity that holds the cluster's state, where there are `shards`: `members`, with the first
-/// number after it that makes its shard the shard 0.
+/// Returns the id of the entity that holds the cluster state, given the number of shards.
+///
+/// Its key is the first of `members`, `members-2`, `members-3` and so on that hashes to shard 0.
 ///
 /// # Errors
-/// None in truth: kind and key are fit.
+///
+/// Never fails in practice, because the kind and the keys are valid.
 pub fn state_entity(shards: u16) -> Result<EntityId, InvalidId> {
     let mut id = EntityId::new(STATE_KIND, "members")?;
     for n in 2_u32.. {
@@ -28,205 +32,206 @@ pub fn state_entity(shards: u16) -> Result<EntityId, InvalidId> {
     Ok(id)
 }
 
-/// A change of the cluster. When it happened is with the record.
+/// A change to the cluster. Its timestamp is stored in the journal record.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum ClusterEvent {
     /// The cluster was formed.
     #[event(name = "cluster-formed")]
     Formed {
-        /// Its id, drawn at random.
+        /// The cluster's randomly generated id.
         cluster_id: u64,
-        /// Its name.
+        /// The cluster's name.
         name: String,
-        /// Into how many shards it is cut.
+        /// The number of shards.
         shards: u16,
-        /// On how many nodes each event is kept.
+        /// The number of nodes that store each event.
         replication: u8,
-        /// The node that formed it.
+        /// The node that formed the cluster.
         member: Member,
-        /// Where that node is.
+        /// That node's address.
         address: String,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node was let in. It is caught up before it counts.
+    /// A node was admitted. It must catch up before it counts as joined.
     #[event(name = "member-joining")]
     Joining {
-        /// Which.
+        /// The joining member.
         member: Member,
-        /// Where it is.
+        /// The member's address.
         address: String,
-        /// What it drew to tell its attempts apart.
+        /// A random token that identifies the node's join attempt.
         token: u64,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node is caught up, and gets its share.
+    /// A node has caught up, and gets its share of shards.
     #[event(name = "member-joined")]
     Joined {
-        /// Which.
+        /// The member that joined.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node is at another address.
+    /// A node's address changed.
     #[event(name = "member-moved")]
     Moved {
-        /// Which.
+        /// The member that moved.
         member: Member,
-        /// Where it is now.
+        /// The new address.
         address: String,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node gives away what it has, to be removed then.
+    /// A node started to hand off its shards, after which it is removed.
     #[event(name = "member-leaving")]
     Leaving {
-        /// Which.
+        /// The leaving member.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node that is gone loses its place.
+    /// The removal of a lost node started.
     #[event(name = "member-removing")]
     Removing {
-        /// Which.
+        /// The member being removed.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// No group counts on the node any more. It must never come back.
+    /// A node was removed, and no group depends on it any more. This incarnation must never return.
     #[event(name = "member-removed")]
     Removed {
-        /// Which.
+        /// The removed member.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// The cluster was formed anew out of one node, after the others were lost.
+    /// The cluster was re-created from one node after the others were lost.
     #[event(name = "cluster-recovered")]
     Recovered {
-        /// The new id.
+        /// The new cluster id.
         cluster_id: u64,
-        /// The node.
+        /// The surviving member.
         member: Member,
-        /// Where it is.
+        /// The member's address.
         address: String,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node says what it is.
+    /// A node reported its properties.
     #[event(name = "member-described")]
     Described {
-        /// Which.
+        /// The member.
         member: Member,
-        /// What it is for.
+        /// The node's roles.
         roles: Vec<String>,
-        /// Its zone.
+        /// The node's zone.
         zone: String,
-        /// Its rack.
+        /// The node's rack.
         rack: String,
-        /// The version of its application.
+        /// The version of the node's application.
         version: String,
-        /// How much it carries beside others.
+        /// The node's capacity relative to other nodes.
         weight: u32,
-        /// Which events its release understands.
+        /// The highest event level that the node's release understands.
         level: u16,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node is to lead nothing, or to keep nothing.
+    /// A node is being drained of its leaderships, and possibly of its replicas.
     #[event(name = "member-draining")]
     Draining {
-        /// Which.
+        /// The drained member.
         member: Member,
-        /// Whether it gives away its replicas, too.
+        /// Whether its replicas move too.
         decommission: bool,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node that was drained is used again.
+    /// A drained node was put back into service.
     #[event(name = "member-resumed")]
     Resumed {
-        /// Which.
+        /// The resumed member.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node was not reached for so long that others get its replicas.
+    /// A node was unreachable for so long that its replicas move to other nodes.
     #[event(name = "member-absent")]
     Absent {
-        /// Which.
+        /// The absent member.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// A node that was absent is back, and gets its share again.
+    /// An absent node returned, and gets its share of shards again.
     #[event(name = "member-returned")]
     Returned {
-        /// Which.
+        /// The member that returned.
         member: Member,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// Nothing is moved for balance any more.
+    /// Rebalancing was paused.
     #[event(name = "rebalance-paused")]
     Paused {
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// What is out of balance is moved again.
+    /// Rebalancing was resumed.
     #[event(name = "rebalance-resumed")]
     Unpaused {
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// How shards are placed.
+    /// The placement strategy changed.
     #[event(name = "placement-chosen")]
     PlacementChosen {
-        /// Shard after shard to node after node, instead of by hash, weight and zone.
+        /// Whether shards are placed round-robin instead of by hash, weight and zone.
         modulo: bool,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// Whether the newest version is preferred for leading.
+    /// The preference for leaders with the newest version changed.
     #[event(name = "newest-preferred")]
     NewestPreferred {
-        /// Whether it is.
+        /// Whether the preference is enabled.
         on: bool,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// Where a shard had better be. At most one of the three is given; none takes it back.
+    /// A shard's affinity changed. At most one of `nodes`, `role` and `zone` is set; if none is,
+    /// the affinity is removed.
     #[event(name = "shard-bound")]
     Bound {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// On these nodes.
+        /// The preferred nodes.
         nodes: Vec<NodeId>,
-        /// On nodes of this role.
+        /// The role of the preferred nodes.
         role: String,
-        /// On nodes of this zone.
+        /// The zone of the preferred nodes.
         zone: String,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
-    /// Who had better lead a shard.
+    /// A shard's preferred leader changed.
     #[event(name = "leader-preferred")]
     LeaderPreferred {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// Who; nobody in particular where it is `None`.
+        /// The preferred leader, or `None` to remove the preference.
         node: Option<NodeId>,
-        /// Whether an operator said so: then it is not changed because of load.
+        /// Whether an operator set the preference, in which case load balancing does not change it.
         pinned: bool,
-        /// Why.
+        /// The reason for the change.
         reason: String,
     },
 }
 
 impl ClusterEvent {
-    /// Which release understands it.
+    /// Returns the level that a release must support to understand this event.
     #[must_use]
     pub fn level(&self) -> u16 {
         use ClusterEvent as E;
@@ -259,12 +264,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_always_in_shard_0() {
+    fn state_entity_is_always_in_shard_0() {
         for shards in 1..=256 {
             assert_eq!(state_entity(shards).expect("fit").shard(shards), ShardId(0));
         }
         assert_eq!(state_entity(1).expect("fit").key(), "members");
-        // Golden: it is where clusters have their state.
+        // Golden value: existing clusters store their state under this key.
         assert_eq!(state_entity(12).expect("fit").key(), STATE_KEY_OF_12);
     }
 

@@ -1,9 +1,10 @@
-//! How much is asked of each shard, and of which entities: cheap enough to count every command.
+//! Per-shard command rates and hot-entity detection, cheap enough to count every command.
 //!
-//! A command costs one relaxed addition. One of 16 is sampled, and only those are counted by entity, in a
-//! table of 16 rows a shard (*space-saving*: an entity that is not in it takes the row of the one with the
-//! least count, and that count with it). So an entity that is asked for a tenth of all commands is always
-//! in it, and a rate is at most too great.
+//! Each command costs one relaxed atomic addition. One command in 16 is sampled and counted by
+//! entity, in a table of 16 rows per shard. The table uses the *space-saving* algorithm: a new
+//! entity replaces the row with the lowest count and inherits that count. An entity that receives a
+//! tenth of all commands is therefore always in the table, and the table can only overestimate a
+//! rate.
 
 use std::{
     collections::BTreeMap,
@@ -18,38 +19,38 @@ use duractor_journal::{EntityId, ShardId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// One of so many commands is sampled; a power of two.
+/// One in this many commands is sampled. A power of two.
 const SAMPLED: u64 = 16;
-/// How many entities of a shard are told apart.
+/// The number of entities tracked per shard.
 const ROWS: usize = 16;
-/// How many of them are told of.
+/// The number of entities reported per shard.
 const TOLD: usize = 3;
-/// Entities are counted for so long, and then told of.
+/// The period over which entities are counted before they are reported.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Rates are measured this often.
+/// The interval between rate measurements.
 const MEASURED: Duration = Duration::from_secs(1);
 
-/// What is asked of one shard.
+/// The load on one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardLoad {
-    /// Which.
+    /// The shard.
     pub shard: ShardId,
-    /// Commands per second, smoothed over some seconds.
+    /// Commands per second, smoothed over a few seconds.
     pub commands_per_s: u64,
-    /// The entities that were asked most lately, with their commands per second, estimated.
+    /// The recently busiest entities, with their estimated commands per second.
     pub entities: Vec<(String, u64)>,
 }
 
 impl ShardLoad {
-    /// So much is asked of a shard.
+    /// Creates a load with the given rate and no entities.
     #[must_use]
     pub fn new(shard: ShardId, commands_per_s: u64) -> Self {
         Self { shard, commands_per_s, entities: Vec::new() }
     }
 }
 
-/// The counts of a node.
+/// A node's load counters.
 pub(crate) struct Load {
     shards: Vec<Counter>,
     rates: Mutex<Rates>,
@@ -60,7 +61,7 @@ struct Counter {
     top: Mutex<Top>,
 }
 
-/// What was measured last.
+/// The latest measurements.
 struct Rates {
     at: Instant,
     counted: Vec<u64>,
@@ -85,17 +86,17 @@ impl Load {
         Self { shards, rates: Mutex::new(rates) }
     }
 
-    /// A command was accepted.
+    /// Counts an accepted command.
     pub(crate) fn count(&self, shard: ShardId, entity: &EntityId) {
         let Some(counter) = self.shards.get(usize::from(shard.0)) else { return };
         let n = counter.commands.fetch_add(1, Relaxed);
-        // Not every 16th: entities that are asked in turn would hide.
+        // Sample by hash: a fixed stride would miss entities that are addressed round-robin.
         if mix(n).is_multiple_of(SAMPLED) {
             counter.top.lock().unwrap_or_else(PoisonError::into_inner).take(entity);
         }
     }
 
-    /// What is asked of the shards. Measured anew where that is due.
+    /// Returns the load on each shard, taking a new measurement if one is due.
     pub(crate) fn shards(&self) -> Vec<ShardLoad> {
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         self.measure(&mut rates, Instant::now());
@@ -119,7 +120,7 @@ impl Load {
             let count = counter.commands.load(Relaxed);
             let new = (count - rates.counted[n]) * 1_000 / ms;
             rates.counted[n] = count;
-            // A burst of a moment is not worth a move.
+            // Smooth the rate, because a brief burst does not justify moving a shard.
             rates.per_s[n] = (3 * rates.per_s[n] + new).div_ceil(4);
             if new == 0 && rates.per_s[n] < 4 {
                 rates.per_s[n] = 0;
@@ -138,7 +139,7 @@ impl Load {
     }
 }
 
-/// The entities of which most samples were taken.
+/// The most frequently sampled entities.
 #[derive(Default)]
 struct Top {
     rows: BTreeMap<EntityId, u64>,
@@ -171,7 +172,7 @@ impl Top {
     }
 }
 
-/// Spreads the bits of a counter.
+/// Hashes a counter value.
 fn mix(n: u64) -> u64 {
     let n = (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (n ^ (n >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rates_follow_what_is_asked() {
+    async fn rates_track_command_load() {
         let load = Load::new(2);
         for _ in 0..20 {
             (0..500).for_each(|_| load.count(ShardId(1), &id("a")));
@@ -199,13 +200,13 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
             load.shards();
         }
-        assert_eq!(load.shards()[1].commands_per_s, 0, "nothing is asked any more");
+        assert_eq!(load.shards()[1].commands_per_s, 0, "the rate decays to zero without commands");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hot_entity_is_found_among_many() {
+    async fn hot_entity_is_detected_among_many() {
         let load = Load::new(1);
-        // In turn, so that a sample at fixed distances would see the same ones again and again.
+        // Round-robin, so that a fixed sampling stride would keep seeing the same entities.
         for n in 0..16_000 {
             load.count(ShardId(0), &id(&format!("cold-{}", n % 1_000)));
             if n % 4 == 0 {
@@ -215,7 +216,8 @@ mod tests {
         tokio::time::sleep(WINDOW).await;
         let top = load.shards().remove(0).entities;
         assert_eq!(top[0].0, "counter/hot");
-        // 4 000 in 5 s; what the table adds to it is at most a sixteenth of all others.
+        // 4,000 commands in 5 s. The table overestimates by at most a sixteenth of all other
+        // commands.
         assert!((600..=1_100).contains(&top[0].1), "{top:?}");
     }
 }

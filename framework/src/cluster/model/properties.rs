@@ -1,4 +1,4 @@
-//! What a member is, beside its address: what it says of itself when it starts.
+//! The properties that a member reports about itself when it starts.
 
 use std::collections::BTreeSet;
 
@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Version};
 
-/// The weight of a node that gives none.
+/// The default weight of a node.
 pub const WEIGHT: u32 = 100;
 
-/// What a node says of itself.
+/// A node's self-reported properties.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Properties {
-    /// What it is for.
+    /// The node's roles.
     pub roles: BTreeSet<String>,
-    /// What fails together; nodes that give none are in one zone together.
+    /// The node's failure domain. All nodes without a zone share one.
     pub zone: String,
-    /// What fails together within a zone.
+    /// The node's failure domain within its zone.
     pub rack: String,
-    /// The version of its application, or nothing.
+    /// The version of the node's application, or empty.
     pub version: String,
-    /// How much it carries beside others.
+    /// The node's capacity relative to other nodes.
     pub weight: u32,
 }
 
@@ -33,7 +33,7 @@ impl Default for Properties {
 }
 
 impl Properties {
-    /// As configured.
+    /// Returns the properties set in a configuration.
     #[must_use]
     pub fn of(config: &Config) -> Self {
         let node = &config.node;
@@ -46,14 +46,14 @@ impl Properties {
         }
     }
 
-    /// The version, where it gives one. Those that give none count as the oldest.
+    /// Returns the parsed version, if there is one. A node without a version counts as the oldest.
     #[must_use]
     pub fn version(&self) -> Option<Version> {
         self.version.parse().ok()
     }
 }
 
-/// Settings that must be the same on all nodes.
+/// The timing settings that must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Times {
     pub(crate) heartbeat_ms: u64,
@@ -73,7 +73,7 @@ impl Times {
         }
     }
 
-    /// What is not the same on another node.
+    /// Describes each setting that differs on another node.
     pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
         let all = [
             ("heartbeat_ms", self.heartbeat_ms, other.heartbeat_ms),
@@ -86,45 +86,46 @@ impl Times {
     }
 }
 
-/// What a member says of itself, again and again, to whoever leads the cluster.
+/// The status that a member periodically reports to the cluster leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
-    /// What it is.
+    /// The member's properties.
     #[serde(default)]
     pub properties: Properties,
-    /// Which events of the cluster's state its release understands.
+    /// The highest cluster event level that the member's release understands.
     pub level: u16,
-    /// It had better lead nothing: it is about to stop and hands its leaderships over, or its entities are not up yet.
+    /// Whether the member should not lead, because it is transferring its leaderships before it
+    /// stops or its entities are not running yet.
     #[serde(default)]
     pub stopping: bool,
-    /// The members that it reaches.
+    /// The members that this member can reach.
     #[serde(default)]
     pub reaches: Vec<duractor_journal::Member>,
-    /// The revision of the cluster's state that it has.
+    /// The revision of the member's copy of the cluster state.
     #[serde(default)]
     pub revision: u64,
-    /// How long its log takes until a write is durable, in milliseconds; 0 from a release that does not
-    /// say.
+    /// The time that the member's log takes to make a write durable, in milliseconds. 0 if its
+    /// release does not report this.
     #[serde(default)]
     pub log_delay_ms: u64,
-    /// Whether it can be asked to look for another member.
+    /// Whether the member supports probing other members on request.
     #[serde(default)]
     pub probes: bool,
-    /// Whether its log gets no more room, as on a full disk.
+    /// Whether the member's log is out of disk space.
     #[serde(default)]
     pub disk_full: bool,
 }
 
 #[cfg(test)]
 impl About {
-    /// Of a node that is well and reaches nobody.
+    /// Returns the report of a healthy node that reaches no peers.
     pub(crate) fn of_tests() -> Self {
         Self::silent(Properties::default(), super::event::LEVEL)
     }
 }
 
 impl About {
-    /// Of a node that has nothing to say yet but what it is.
+    /// Returns the report of a node that has only its properties to report so far.
     pub(crate) fn silent(properties: Properties, level: u16) -> Self {
         let reaches = Vec::new();
         Self {
@@ -140,24 +141,25 @@ impl About {
     }
 }
 
-/// Where a shard had better be.
+/// A shard's preference for certain nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Affinity {
-    /// On these nodes first; the first of them that can is to lead.
+    /// Prefer these nodes. The first eligible one leads.
     Nodes(Vec<duractor_journal::NodeId>),
-    /// On nodes of this role first.
+    /// Prefer nodes with this role.
     Role(String),
-    /// On nodes of this zone first, instead of spread over zones.
+    /// Prefer nodes in this zone, instead of spreading over zones.
     Zone(String),
 }
 
-/// Why leaderships are given away, or everything.
+/// What a drain moves off a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrainMode {
-    /// The node keeps its replicas and leads nothing: so that it can be stopped for a while.
+    /// Only leaderships move and the node keeps its replicas, so that it can be stopped
+    /// temporarily.
     Leaderships,
-    /// The node keeps nothing: so that it can be taken away.
+    /// All replicas move, so that the node can be removed.
     Decommission,
 }

@@ -1,4 +1,4 @@
-//! The cluster's state: what its events amount to. Pure.
+//! The cluster state, folded from its events. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,102 +10,102 @@ use super::{
     properties::{Affinity, DrainMode, Properties},
 };
 
-/// How a member stands.
+/// The lifecycle phase of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// It catches up with the cluster's state.
+    /// The member is catching up with the cluster state.
     Joining,
-    /// It has its share.
+    /// The member has joined and has its share of shards.
     Joined,
-    /// It gives away what it has.
+    /// The member is handing off its shards.
     Leaving,
-    /// It is gone, and loses its place.
+    /// The member is lost, and is being removed from its groups.
     Removing,
-    /// It is no member any more.
+    /// The node is no longer a member.
     Removed,
 }
 
-/// A member.
+/// The recorded state of one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MemberState {
-    /// Where it is, `HOST:PORT`.
+    /// The member's address, as `HOST:PORT`.
     pub address: String,
-    /// How it stands.
+    /// The member's lifecycle phase.
     pub phase: Phase,
-    /// What it drew when it asked to join.
+    /// The random token from the member's join request.
     #[serde(skip)]
     pub token: u64,
-    /// Since when it stands so, in milliseconds since 1970.
+    /// When the member entered this phase, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Why it stands so.
+    /// The reason why the member entered this phase.
     pub reason: String,
-    /// What it says of itself.
+    /// The member's self-reported properties.
     pub properties: Properties,
-    /// Which events its release understands.
+    /// The highest event level that the member's release understands.
     pub level: u16,
-    /// Where it is drained.
+    /// The member's drain, if it is drained.
     pub drain: Option<Drain>,
-    /// Where others have got its replicas because it was not reached: since when, in milliseconds since
-    /// 1970.
+    /// When the member's replicas were reassigned because it was unreachable, in milliseconds since
+    /// the Unix epoch. `None` if it is not absent.
     pub absent_since_ms: Option<u64>,
 }
 
-/// That a member is drained, until it is resumed.
+/// A member's drain, which lasts until the member is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Drain {
-    /// Of what.
+    /// What the drain moves off the member.
     pub mode: DrainMode,
-    /// Since when, in milliseconds since 1970.
+    /// When the drain started, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Why.
+    /// The reason given for the drain.
     pub reason: String,
-    /// Who has the cluster's state up to this revision knows of it.
+    /// The revision of the cluster state that recorded the drain.
     pub revision: u64,
 }
 
-/// What is set for the whole cluster.
+/// Cluster-wide settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Settings {
-    /// Why nothing is moved for balance, where that is so.
+    /// The reason why rebalancing is paused, if it is.
     pub paused: Option<String>,
-    /// Shard after shard to node after node, whatever the nodes are.
+    /// Whether shards are placed round-robin, ignoring node properties.
     pub modulo: bool,
-    /// Only nodes of the newest version among a shard's lead it.
+    /// Whether only a shard's replicas with the newest version lead it.
     pub newest_leads: bool,
-    /// Where shards had better be.
+    /// The shards' affinities.
     pub affinity: BTreeMap<ShardId, Affinity>,
-    /// Who had better lead.
+    /// The shards' preferred leaders.
     pub leaders: BTreeMap<ShardId, Wish>,
 }
 
-/// Who had better lead a shard.
+/// The preferred leader of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Wish {
-    /// Who.
+    /// The preferred node.
     pub node: NodeId,
-    /// Whether an operator said so: then it is not changed because of load.
+    /// Whether an operator set the preference, in which case load balancing does not change it.
     pub pinned: bool,
 }
 
-/// The cluster's state, folded from its events.
+/// The cluster state, folded from its events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterState {
-    /// The sequence number of the last event that is in it.
+    /// The sequence number of the last event applied.
     pub revision: u64,
-    /// The cluster's id; `None` before it was formed.
+    /// The cluster's id, or `None` before the cluster is formed.
     pub cluster_id: Option<u64>,
     /// The cluster's name.
     pub name: String,
-    /// Into how many shards it is cut.
+    /// The number of shards.
     pub shards: u16,
-    /// On how many nodes each event is kept.
+    /// The number of nodes that store each event.
     pub replication: u8,
-    /// What is set.
+    /// The cluster-wide settings.
     pub settings: Settings,
-    /// Which release understands all that is in it.
+    /// The highest level of any event applied. A release must support this level to read the state.
     pub level: u16,
-    /// All members that there ever were.
+    /// All current and former members.
     #[serde(serialize_with = "as_list")]
     pub members: BTreeMap<Member, MemberState>,
 }
@@ -125,7 +125,7 @@ fn as_list<S: serde::Serializer>(
 }
 
 impl ClusterState {
-    /// Takes the next event, which has this sequence number and time.
+    /// Applies the next event, which has the given sequence number and timestamp.
     pub fn apply(&mut self, event: &ClusterEvent, seq: Seq, at: Timestamp) {
         self.revision = seq.0;
         self.level = self.level.max(event.level());
@@ -215,7 +215,7 @@ impl ClusterState {
         }
     }
 
-    /// Takes an event that is about the whole cluster.
+    /// Applies an event that changes the cluster-wide settings.
     fn set(&mut self, event: &ClusterEvent) {
         let settings = &mut self.settings;
         match event {
@@ -252,7 +252,7 @@ impl ClusterState {
         at: Timestamp,
     ) {
         let (address, reason) = (address.to_owned(), reason.to_owned());
-        // A node that gets another disk while it is drained stays so until it is resumed.
+        // A drained node that gets a new disk stays drained until it is resumed.
         let before = self.newest(member.node).and_then(|newest| self.members.get(&newest));
         let drain = before.filter(|before| before.phase != Phase::Removed);
         let drain = drain.and_then(|before| before.drain.clone());
@@ -281,27 +281,27 @@ impl ClusterState {
         }
     }
 
-    /// How a member stands; `None` where there never was one.
+    /// Returns a member's phase, or `None` if it was never a member.
     #[must_use]
     pub fn phase_of(&self, member: Member) -> Option<Phase> {
         self.members.get(&member).map(|state| state.phase)
     }
 
-    /// The members in one of these phases, in order.
+    /// Returns the members in any of these phases, in order.
     pub fn in_phase<'a>(&'a self, phases: &'a [Phase]) -> impl Iterator<Item = Member> + 'a {
         let within = self.members.iter().filter(|(_, state)| phases.contains(&state.phase));
         within.map(|(member, _)| *member)
     }
 
-    /// Members that are not removed, with their addresses.
+    /// Returns the members that have not been removed, with their addresses.
     #[must_use]
     pub fn present(&self) -> BTreeMap<Member, String> {
         let there = self.members.iter().filter(|(_, state)| state.phase != Phase::Removed);
         there.map(|(member, state)| (*member, state.address.clone())).collect()
     }
 
-    /// Whether members are of different releases, by the versions that they give (`node.version`). Those that are
-    /// absent do not count: they may never come back.
+    /// Returns whether the members report different values of `node.version`. Absent members are
+    /// ignored, because they may never return.
     #[must_use]
     pub fn is_mixed(&self) -> bool {
         let counts =
@@ -310,33 +310,36 @@ impl ClusterState {
         versions.next().is_some_and(|first| versions.any(|version| version != first))
     }
 
-    /// The newest incarnation of a node, removed or not.
+    /// Returns a node's newest incarnation, even if it was removed.
     #[must_use]
     pub fn newest(&self, node: NodeId) -> Option<Member> {
         self.members.keys().copied().rfind(|member| member.node == node)
     }
 
-    /// The nodes that have a share, each with its incarnation.
+    /// Returns the joined nodes, each with its current incarnation.
     #[must_use]
     pub fn sharing(&self) -> BTreeMap<NodeId, Member> {
         self.in_phase(&[Phase::Joined]).map(|member| (member.node, member)).collect()
     }
 
-    /// The members that have a share of the replicas, and those that are about to get the share of
-    /// their former incarnation back. So nothing moves for a disk that is replaced.
+    /// Returns the joined members, and the joining members that will regain their previous
+    /// incarnation's share. Including the latter means that replacing a disk moves no other
+    /// replicas.
     pub(crate) fn placed(&self) -> impl Iterator<Item = Member> + '_ {
         let replaces = |member: &Member| member.incarnation > 1;
         let back = self.in_phase(&[Phase::Joining]).filter(replaces);
         self.in_phase(&[Phase::Joined]).chain(back)
     }
 
-    /// The nodes that replicas are placed on: those that have a share and keep it.
+    /// Returns the nodes on which replicas are placed: those that have a share and are neither
+    /// absent nor decommissioned.
     #[must_use]
     pub fn placed_nodes(&self) -> BTreeSet<NodeId> {
         self.placed().filter(|member| !self.gives_away(*member)).map(|member| member.node).collect()
     }
 
-    /// Whether a member gives its replicas away, or has given them, though it is one still.
+    /// Returns whether a member is absent or decommissioned, so that its replicas move, or have
+    /// moved, to other nodes.
     #[must_use]
     pub fn gives_away(&self, member: Member) -> bool {
         self.members.get(&member).is_some_and(|state| {
@@ -344,19 +347,20 @@ impl ClusterState {
         })
     }
 
-    /// What a member is drained of; `None` where it is not.
+    /// Returns a member's drain mode, or `None` if it is not drained.
     #[must_use]
     pub fn drained(&self, member: Member) -> Option<DrainMode> {
         self.members.get(&member)?.drain.as_ref().map(|drain| drain.mode)
     }
 
-    /// Whether a member has its share and keeps it.
+    /// Returns whether a member has joined and keeps its replicas.
     #[must_use]
     pub fn keeps(&self, member: Member) -> bool {
         self.phase_of(member) == Some(Phase::Joined) && !self.gives_away(member)
     }
 
-    /// Why nothing is moved for balance now: it is paused, or a member is in maintenance.
+    /// Returns why rebalancing is suspended, if it is: it was paused, or a member is in
+    /// maintenance.
     #[must_use]
     pub fn held_back(&self) -> Option<String> {
         if let Some(reason) = &self.settings.paused {

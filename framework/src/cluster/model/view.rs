@@ -1,4 +1,4 @@
-//! What the leader of shard 0 sees of the cluster, and decides on. Pure.
+//! The view of the cluster on which the leader of shard 0 bases its decisions. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,39 +11,39 @@ use super::{
 };
 use crate::cluster::model::load::ShardLoad;
 
-/// A replica that lacks no more entries than this counts as caught up.
+/// The maximum number of entries by which a replica may lag and still count as caught up.
 pub(crate) const CAUGHT_UP: u64 = 128;
 
-/// A group, as its leader reports it.
+/// A group's status as reported by its leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupReport {
     /// The shard.
     pub shard: ShardId,
-    /// Who leads and reports.
+    /// The leader, which sent this report.
     pub leader: Member,
     /// The Raft term.
     pub term: Term,
     /// The replicas that vote.
     pub voters: BTreeSet<Member>,
-    /// The replicas that only follow.
+    /// The non-voting replicas.
     pub learners: BTreeSet<Member>,
-    /// Whether a change of its members is under way, or was when its leader was deposed.
+    /// Whether a membership change is in progress, or was when the previous leader was deposed.
     #[serde(default)]
     pub changing: bool,
-    /// Whether its leader is handing it over, or changing its members, right now.
+    /// Whether the leader is currently executing a leadership transfer or a membership change.
     #[serde(default)]
     pub executing: bool,
     /// The index of the last entry in the leader's log.
     pub last_index: Option<u64>,
-    /// Up to where each other replica has the log.
+    /// The last replicated index of each other replica.
     pub replicated: Vec<(Member, Option<u64>)>,
-    /// To whom a copy of the whole shard is sent, and how many bytes of it were.
+    /// The replicas that are being sent a copy of the whole shard, with the bytes sent so far.
     #[serde(default)]
     pub copied: Vec<(Member, u64)>,
 }
 
 impl GroupReport {
-    /// How many entries a replica lacks, where its leader knows.
+    /// Returns the number of entries by which a replica lags, if the leader knows.
     pub(crate) fn lacks(&self, member: Member) -> Option<u64> {
         if member == self.leader {
             return Some(0);
@@ -52,23 +52,25 @@ impl GroupReport {
         index.map(|index| self.last_index.unwrap_or(0).saturating_sub(index))
     }
 
-    /// Whether a replica has nearly all of the log.
+    /// Returns whether a replica has nearly all of the log.
     pub(crate) fn is_caught_up(&self, member: Member) -> bool {
         self.lacks(member).is_some_and(|entries| entries <= CAUGHT_UP)
     }
 
-    /// How many bytes of a copy were sent to a replica, while one is.
+    /// Returns the bytes sent so far, if a shard copy to the replica is in progress.
     pub(crate) fn copied_to(&self, member: Member) -> Option<u64> {
         self.copied.iter().find(|(other, _)| *other == member).map(|(_, bytes)| *bytes)
     }
 
-    /// The replicas that follow until they vote. In the group of shard 0 every member follows.
+    /// Returns the learners that are to become voters. Shard 0 has none, because every member
+    /// replicates it.
     pub(crate) fn newcomers(&self) -> impl Iterator<Item = Member> {
         self.learners.iter().copied().filter(move |_| self.shard != ShardId(0))
     }
 
-    /// Whether a copy of the whole shard is being sent to a replica that is to vote. One that is refused for want of
-    /// room is begun again and again, with nothing sent: it must not keep other shards from being moved.
+    /// Returns whether a copy of the whole shard is being sent to a future voter. A copy that is
+    /// rejected for lack of disk space restarts repeatedly with no bytes sent. It does not count,
+    /// so that it cannot block moves of other shards.
     pub(crate) fn is_copied(&self) -> bool {
         self.newcomers().any(|member| self.copied_to(member).is_some_and(|bytes| bytes > 0))
     }
@@ -78,34 +80,36 @@ impl GroupReport {
     }
 }
 
-/// What the leader of shard 0 sees.
+/// The cluster as observed by the leader of shard 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Members that can be reached, itself included, and for how many milliseconds.
+    /// The reachable members, including the leader itself, with the milliseconds for which each has
+    /// been reachable.
     pub up: BTreeMap<Member, u64>,
-    /// The groups that have a leader, as it reported last.
+    /// The latest report of each group that has a leader.
     pub groups: BTreeMap<ShardId, GroupReport>,
-    /// Shards with a step under way.
+    /// Shards with a step in progress.
     pub busy: BTreeSet<ShardId>,
-    /// Members that a hand-over under way is from or to.
+    /// Members that are the source or target of a leadership transfer in progress.
     pub handing: BTreeSet<Member>,
-    /// Members that get a replica, a vote or a leadership by a step under way.
+    /// Members that gain a replica, a vote or a leadership through a step in progress.
     pub receiving: BTreeSet<Member>,
-    /// Shards whose last step failed, and when, on any clock.
+    /// Shards whose last step failed, with the time of the failure on an arbitrary clock.
     pub failed: BTreeMap<ShardId, u64>,
-    /// How long a member is up before it gets its leaderships back, in milliseconds.
+    /// How long a member must be up before it gets its leaderships back, in milliseconds.
     pub settle_ms: u64,
-    /// Members that cannot be reached, and for how many milliseconds.
+    /// The unreachable members, with the milliseconds for which each has been unreachable.
     pub down: BTreeMap<Member, u64>,
-    /// How long a member may not be reached before others get its replicas, in milliseconds.
+    /// How long a member may be unreachable before its replicas are reassigned, in milliseconds.
     pub replace_after_ms: u64,
-    /// How many groups may take in new voters at once: each may ship a whole shard.
+    /// The maximum number of groups that may add voters at once. Each may have to transfer a whole
+    /// shard.
     pub moves: usize,
-    /// Members that had better lead nothing for a while, and why.
+    /// Unhealthy members that should not lead shards for a while, with the reason.
     pub sick: BTreeMap<Member, String>,
-    /// What members say of themselves.
+    /// Each member's report about itself.
     pub about: BTreeMap<Member, About>,
-    /// How much is asked of the shards, as their leaders say.
+    /// The load on each shard, as reported by its leader.
     pub loads: BTreeMap<ShardId, ShardLoad>,
 }
 
@@ -130,14 +134,14 @@ impl Default for View {
 }
 
 impl View {
-    /// Whether a member is about to stop, as it says.
+    /// Returns whether a member has reported that it is about to stop.
     #[must_use]
     pub fn is_stopping(&self, member: Member) -> bool {
         self.about.get(&member).is_some_and(|about| about.stopping)
     }
 
-    /// Whether a voter of a group could lead it at once: it is there, has nearly all of the log, and is
-    /// to lead at all.
+    /// Returns whether a voter could lead the group immediately: it is reachable, caught up and
+    /// eligible to lead.
     #[must_use]
     pub fn can_lead(&self, state: &ClusterState, group: &GroupReport, member: Member) -> bool {
         group.voters.contains(&member)
@@ -148,7 +152,8 @@ impl View {
             && !self.sick.contains_key(&member)
     }
 
-    /// Which events every member understands: as it says now, or said when it was last there.
+    /// Returns the highest level of events that every member understands, based on each member's
+    /// current report or its last known level.
     #[must_use]
     pub fn level(&self, state: &ClusterState) -> u16 {
         let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);

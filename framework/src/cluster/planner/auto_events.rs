@@ -1,5 +1,5 @@
-//! What the leader of shard 0 records by itself: who has joined, is gone, is absent, or has changed.
-//! Pure.
+//! Events that the leader of shard 0 records automatically: members that have joined, left, become
+//! absent or changed. Pure.
 
 use duractor_journal::{Member, ShardId};
 
@@ -10,7 +10,7 @@ use crate::cluster::model::{
     view::View,
 };
 
-/// The events to record now. None that a member would not understand.
+/// Returns the events to record now, omitting any that some member would not understand.
 pub(crate) fn noted(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = members(state, view);
     events.extend(described(state, view));
@@ -20,30 +20,31 @@ pub(crate) fn noted(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     events
 }
 
-/// Members whose joining or leaving is done.
+/// Returns events for the members that have finished joining or leaving.
 fn members(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
     let system = view.groups.get(&ShardId(0));
     for member in state.in_phase(&[Phase::Joining]) {
         let ready = system.is_some_and(|group| group.has(member) && group.is_caught_up(member));
         if ready && view.up.contains_key(&member) {
-            let reason = "it is caught up with the cluster's state".to_owned();
+            let reason = "caught up with the cluster state".to_owned();
             events.push(ClusterEvent::Joined { member, reason });
         }
     }
     let all_known = (0..state.shards).all(|shard| view.groups.contains_key(&ShardId(shard)));
     for member in state.in_phase(&[Phase::Leaving, Phase::Removing]) {
-        // A step that was decided on before may be giving it something.
+        // A step that is already running may be giving it a replica.
         let gets_nothing = !view.receiving.contains(&member);
         if all_known && gets_nothing && view.groups.values().all(|group| !group.has(member)) {
-            let reason = "no group counts on it any more".to_owned();
+            let reason = "no group depends on it any more".to_owned();
             events.push(ClusterEvent::Removed { member, reason });
         }
     }
     events
 }
 
-/// Members that are not what they were, as when they were started with other settings.
+/// Returns events for the members whose properties changed, for example after a restart with new
+/// settings.
 fn described(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
     let differs = present.filter_map(|(member, known)| {
@@ -54,7 +55,7 @@ fn described(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     differs.map(|(member, about)| description(member, about)).collect()
 }
 
-/// A member is what it says.
+/// Builds the event that records a member's reported properties.
 pub(crate) fn description(member: Member, about: About) -> ClusterEvent {
     let properties = about.properties;
     ClusterEvent::Described {
@@ -65,26 +66,27 @@ pub(crate) fn description(member: Member, about: About) -> ClusterEvent {
         version: properties.version,
         weight: properties.weight,
         level: about.level,
-        reason: "the node says so".to_owned(),
+        reason: "reported by the node".to_owned(),
     }
 }
 
-/// Members that are not reached for so long that others are to get their replicas, and those that are
-/// back. Others get them only where there are enough of them: with fewer replicas nothing is gained.
+/// Returns events for the members that have been unreachable long enough to be replaced, and for
+/// those that have returned. A member is replaced only if enough others remain, because fewer
+/// replicas would gain nothing.
 fn absent(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
     for member in state.placed() {
         let away = state.members.get(&member).is_some_and(|known| known.absent_since_ms.is_some());
         let up_ms = view.up.get(&member);
         if away && up_ms.is_some_and(|ms| *ms >= view.settle_ms) {
-            let reason = "it is back".to_owned();
+            let reason = "reachable again".to_owned();
             events.push(ClusterEvent::Returned { member, reason });
         }
         let down_ms = view.down.get(&member).copied().filter(|_| up_ms.is_none());
         let gone = down_ms.is_some_and(|ms| ms >= view.replace_after_ms);
-        // One at a time, each decided on what the one before has left.
+        // Mark one at a time, so that each decision sees the result of the previous one.
         if gone && !away && events.is_empty() && can_be_replaced(state, view, member) {
-            let reason = format!("it is not reached for {} s", down_ms.unwrap_or(0) / 1_000);
+            let reason = format!("unreachable for {} s", down_ms.unwrap_or(0) / 1_000);
             events.push(ClusterEvent::Absent { member, reason });
         }
     }
@@ -94,7 +96,7 @@ fn absent(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
 fn can_be_replaced(state: &ClusterState, view: &View, member: Member) -> bool {
     let others = state.in_phase(&[Phase::Joined]).filter(|other| view.up.contains_key(other));
     let others: Vec<Member> = others.collect();
-    // Who leads shard 0 since a moment ago does not know yet whom the others reach.
+    // A new leader of shard 0 does not yet know which members the others can reach.
     let heard = others.iter().all(|other| view.about.contains_key(other));
     let fit = others.into_iter().filter(|other| state.keeps(*other)).count();
     let in_maintenance = state.drained(member) == Some(DrainMode::Leaderships);

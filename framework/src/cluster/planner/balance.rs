@@ -1,14 +1,14 @@
-//! Which leadership to move because of what is asked of its shard. Pure, but for what it remembers.
+//! Load-based leader balancing. Pure, apart from the timestamps that it keeps.
 //!
-//! Leaderships are spread evenly by number ([`placement`](super::placement)). Where some shards are asked
-//! much more than others, that is not even by load. Then whoever leads the cluster says, of one shard
-//! at a time, who had better lead it. It does so only when
+//! [`placement`](super::placement) spreads leaderships evenly by count, which leaves the load
+//! uneven if some shards are much busier than others. The cluster leader then sets a preferred
+//! leader for one shard at a time. It does so only if all of these hold:
 //!
-//! - a node has more than its share of all commands, by a margin, for a while without a break;
-//! - the node that takes over has clearly less afterwards than the other had before;
-//! - the last such move is some time ago, and everything else is in its place.
+//! - A node's load has exceeded its share by a margin, continuously, for some time.
+//! - After the move, the receiving node's load is clearly below the other node's previous load.
+//! - Enough time has passed since the last such move, and no other change is pending.
 //!
-//! Each move makes the greatest loads less, so it comes to an end, and noise within the margin moves
+//! Each move reduces the highest loads, so balancing converges, and noise within the margin moves
 //! nothing.
 
 use std::collections::BTreeMap;
@@ -22,39 +22,41 @@ use crate::cluster::model::{
     view::{GroupReport, View},
 };
 
-/// When a leadership moves because of load.
+/// The thresholds for moving a leadership because of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// By how much more than its share a node must have, in percent of it. 0: never.
+    /// How far a node's load must exceed its share, as a percentage of that share. 0 disables load
+    /// balancing.
     pub margin_percent: u64,
-    /// Where less is asked of all shards together nothing moves, in commands per second.
+    /// The total commands per second, across all shards, below which nothing moves.
     pub least_per_s: u64,
-    /// For how long it must be so, in milliseconds.
+    /// How long the imbalance must persist, in milliseconds.
     pub hold_ms: u64,
-    /// Between two moves, in milliseconds.
+    /// The minimum time between moves, in milliseconds.
     pub pause_ms: u64,
 }
 
 impl Rules {
-    /// With this margin: 1 000 commands per second, for 20 s, and a move every 30 s.
+    /// Creates rules with this margin, a minimum of 1,000 commands per second, a hold time of 20 s
+    /// and 30 s between moves.
     #[must_use]
     pub fn of_margin(margin_percent: u64) -> Self {
         Self { margin_percent, least_per_s: 1_000, hold_ms: 20_000, pause_ms: 30_000 }
     }
 }
 
-/// What is remembered between two looks.
+/// The load balancer's state between evaluations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Balancer {
-    /// Since when a node has had too much.
+    /// When the current imbalance began.
     since_ms: Option<u64>,
-    /// When a leadership was moved last.
+    /// When a leadership was last moved.
     moved_ms: Option<u64>,
 }
 
 impl Balancer {
-    /// Looks at the loads, at a time in milliseconds that only ever grows. Returns what to record, if
-    /// anything.
+    /// Evaluates the loads and returns the event to record, if any. `now_ms` is a monotonic time in
+    /// milliseconds.
     pub fn look(
         &mut self,
         state: &ClusterState,
@@ -74,19 +76,19 @@ impl Balancer {
         }
         (self.since_ms, self.moved_ms) = (None, Some(now_ms));
         let (node, pinned) = (Some(to.node), false);
-        let reason = format!("more is asked of {from} than its share");
+        let reason = format!("{from} has more than its share of the load");
         Some(ClusterEvent::LeaderPreferred { shard, node, pinned, reason })
     }
 }
 
-/// The move that helps most, where one does.
+/// Returns the move that helps most, if any helps.
 fn relief(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId, Member, Member)> {
     if rules.margin_percent == 0 || (state.held_back().is_some() && !planted!(PauseForgotten)) {
         return None;
     }
     let places = placement(state, view).places();
     let group = |n: usize| view.groups.get(&ShardId(n as u16));
-    // A load that is about to move anyway is not one to decide on.
+    // Do not decide based on load that is about to move anyway.
     let in_place = places.iter().enumerate().all(|(n, place)| {
         group(n).is_some_and(|group| !group.changing && group.leader.node == place.preferred)
     });
@@ -142,16 +144,16 @@ fn takes(state: &ClusterState, view: &View, group: &GroupReport, to: Member) -> 
     view.can_lead(state, group, to)
 }
 
-/// Whether somebody has said who is to lead the shard.
+/// Returns whether the shard has a pinned leader or an affinity.
 fn is_set(state: &ClusterState, shard: ShardId) -> bool {
     let pinned = state.settings.leaders.get(&shard).is_some_and(|wish| wish.pinned);
     pinned || state.settings.affinity.contains_key(&shard)
 }
 
-/// Heights are loads beside weights, times this.
+/// The fixed-point scale of load per weight.
 const SCALE: u128 = 1 << 20;
 
-/// What is asked of a node.
+/// A node's load and weight.
 struct Burden {
     asked: u64,
     weight: u64,
@@ -164,7 +166,7 @@ impl Burden {
         Self { asked: 0, weight }
     }
 
-    /// How much it is beside its weight, with so much more.
+    /// Returns the scaled load per weight, after adding `more` commands per second.
     fn height(&self, more: i128) -> u128 {
         let asked = u128::try_from(i128::from(self.asked) + more).unwrap_or(0);
         asked * SCALE / u128::from(self.weight)

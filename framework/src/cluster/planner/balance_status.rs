@@ -1,4 +1,4 @@
-//! How the cluster is balanced, as the leader of shard 0 sees it. Pure.
+//! The cluster's balance status, as seen by the leader of shard 0. Pure.
 
 use std::{
     collections::BTreeSet,
@@ -20,72 +20,75 @@ use crate::cluster::model::{
     view::{GroupReport, View},
 };
 
-/// How many of the shards and entities that are asked most are named.
+/// The maximum number of hot shards, and of hot entities, that are listed.
 const TOP: usize = 10;
-/// A shard of which less is asked is not hot, in commands per second.
+/// The minimum commands per second for a shard to count as hot.
 const HOT_SHARD_PER_S: u64 = 200;
-/// A shard of which so many times as much is asked as of all on average is hot.
+/// A shard is hot if its load is at least this multiple of the average.
 const HOT_TIMES: u64 = 3;
-/// An entity of which less is asked is not hot, in commands per second.
+/// The minimum commands per second for an entity to count as hot.
 const HOT_ENTITY_PER_S: u64 = 100;
 
-/// How the cluster is balanced, as the leader of shard 0 sees it.
+/// The cluster's balance status, as seen by the leader of shard 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BalanceStatus {
-    /// The revision of the cluster's state that it follows from.
+    /// The revision of the cluster state that this status is based on.
     pub revision: u64,
-    /// Why nothing is moved for balance now, where that is so.
+    /// The reason why rebalancing is suspended, if it is.
     pub held_back: Option<String>,
-    /// How many shards have their replicas and their leader where they belong.
+    /// The number of shards whose replicas and leader are where they belong.
     pub in_place: usize,
-    /// Shards that are being moved.
+    /// The shards that are being moved.
     pub moving: Vec<u16>,
-    /// What of them is on its way to whom, and how far; and replicas that get a copy because they lag behind.
+    /// The target and progress of each move, including copies to lagging replicas.
     #[serde(default)]
     pub moves: Vec<MoveStatus>,
-    /// Shards that are to be moved.
+    /// The shards that are waiting to be moved.
     pub waiting: Vec<u16>,
-    /// Shards that nobody reports to lead.
+    /// The shards without a reported leader.
     pub unknown: Vec<u16>,
-    /// The nodes that are drained, and how far they are.
+    /// The drained nodes and their progress.
     pub drains: Vec<DrainStatus>,
-    /// Members whose replicas others have got because they were not reached for too long, as `2.1`.
+    /// The members, such as `2.1`, whose replicas were reassigned because they were unreachable for
+    /// too long.
     pub absent: Vec<String>,
-    /// Who reaches whom, whose log is slow, and who leads nothing because of that.
+    /// The health of each member: its reachability, its log latency, and whether it is barred from
+    /// leading.
     #[serde(default)]
     pub sights: Vec<Sight>,
-    /// Commands per second, of all shards.
+    /// The total commands per second across all shards.
     pub commands_per_s: u64,
-    /// Shards of which much more is asked than of others, the hottest first.
+    /// The shards with much more load than the others, hottest first.
     pub hot_shards: Vec<HotShard>,
-    /// Entities of which much is asked, the hottest first. Estimated from samples.
+    /// The entities with a high load, hottest first. Estimated by sampling.
     pub hot_entities: Vec<HotEntity>,
 }
 
-/// A shard of which much more is asked than of others.
+/// A shard with much more load than the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HotShard {
-    /// Which.
+    /// The shard.
     pub shard: u16,
     /// Commands per second.
     pub commands_per_s: u64,
 }
 
-/// An entity of which much is asked.
+/// An entity with a high load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HotEntity {
-    /// Its shard.
+    /// The entity's shard.
     pub shard: u16,
-    /// Its kind and key, as `order/17`.
+    /// The entity's kind and key, such as `order/17`.
     pub entity: String,
-    /// Commands per second, about.
+    /// The estimated commands per second.
     pub commands_per_s: u64,
 }
 
-/// Changes with all that is to be told at once: who is there and well, who leads what, what is under way.
+/// Hashes everything whose change must be reported immediately: liveness, health, leaders and steps
+/// in progress.
 pub(crate) fn gist(term: Term, state: &ClusterState, view: &View) -> u64 {
     let mut gist = DefaultHasher::new();
     (term, state.revision, &view.sick, &view.busy).hash(&mut gist);
@@ -96,9 +99,9 @@ pub(crate) fn gist(term: Term, state: &ClusterState, view: &View) -> u64 {
     gist.finish()
 }
 
-/// Looks at everything; `moves` are under way.
+/// Builds the balance status. `moves` are the moves in progress.
 pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>) -> BalanceStatus {
-    // Without a supposition it cannot fail.
+    // A dry run without a hypothetical change cannot fail.
     let Forecast { moves: wanted, unknown, held_back, .. } =
         forecast(state, view, WhatIf::Nothing).unwrap_or_default();
     let moving: BTreeSet<u16> = view.busy.iter().map(|shard| shard.0).collect();
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_all_the_time_is_not_told_at_once() {
+    fn digest_ignores_frequently_changing_values() {
         let (state, mut view) = (ClusterState::default(), View::default());
         let member = Member::new(1, 1);
         view.up.insert(member, 5);

@@ -1,9 +1,9 @@
-//! What the cluster's state asks of the placement. Pure.
+//! Derivation of the placement constraints from the cluster state. Pure.
 
 use super::placement::{Placement, Site};
 use crate::cluster::model::{state::ClusterState, view::View};
 
-/// What is to be placed, and where it can be.
+/// Returns the shards to place and the nodes available for them.
 #[must_use]
 pub(crate) fn placement(state: &ClusterState, view: &View) -> Placement {
     let site = |node| {

@@ -1,4 +1,4 @@
-//! A dry run: what would be moved, and why. Pure.
+//! Rebalancing dry runs: which shards would move, and why. Pure.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -14,86 +14,87 @@ use crate::cluster::model::{
     view::{GroupReport, View},
 };
 
-/// A change to try out without doing it.
+/// A hypothetical change for a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "if", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum WhatIf {
-    /// None: what is to be moved as it is.
+    /// No change: shows the moves that the current state requires.
     Nothing,
     /// A node is drained.
     Drain {
-        /// Which.
+        /// The node to drain.
         node: NodeId,
-        /// Of what.
+        /// What the drain moves off the node.
         mode: DrainMode,
     },
-    /// A node that is drained is resumed.
+    /// A drained node is resumed.
     Resume {
-        /// Which.
+        /// The node to resume.
         node: NodeId,
     },
-    /// A node leaves, or is removed.
+    /// A node leaves or is removed.
     Remove {
-        /// Which.
+        /// The node to remove.
         node: NodeId,
     },
 }
 
-/// What moves.
+/// The part of a shard that moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Change {
-    /// A shard gets other replicas.
+    /// The shard's replicas change.
     Replicas {
-        /// Who gets one, as `2.1`.
+        /// The members that gain a replica, such as `2.1`.
         add: Vec<String>,
-        /// Who loses its own.
+        /// The members that lose their replica.
         remove: Vec<String>,
     },
-    /// Another replica is to lead.
+    /// The shard's leader changes.
     Leader {
-        /// Who leads, as `2.1`.
+        /// The current leader, such as `2.1`.
         from: String,
-        /// Who is to.
+        /// The new leader.
         to: String,
     },
 }
 
-/// A shard that moves.
+/// One planned move of a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Move {
-    /// Which.
+    /// The shard.
     pub shard: u16,
-    /// What of it.
+    /// The part of the shard that moves.
     #[serde(flatten)]
     pub change: Change,
-    /// Why.
+    /// The reason for the move.
     pub reason: String,
 }
 
-/// What would be moved. [`Display`](fmt::Display) prints it, a line for each move.
+/// The result of a rebalancing dry run. Its [`Display`](fmt::Display) output has one line per move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Forecast {
-    /// The revision of the cluster's state that it follows from.
+    /// The revision of the cluster state that the plan is based on.
     pub revision: u64,
-    /// Why nothing of it is done for now, but for what must be, where that is so.
+    /// The reason why only essential moves are currently executed, if rebalancing is held back.
     pub held_back: Option<String>,
-    /// The moves, by shard.
+    /// The moves, ordered by shard.
     pub moves: Vec<Move>,
-    /// Shards that nobody reports to lead: what they need is not known.
+    /// The shards without a reported leader, whose moves are unknown.
     pub unknown: Vec<u16>,
-    /// How many shards there are.
+    /// The total number of shards.
     pub shards: u16,
 }
 
-/// What would be moved.
+/// Computes the moves that a hypothetical change would cause.
 ///
 /// # Errors
-/// [`Refusal::UnknownNode`] for a node that is no member.
+///
+/// Returns [`Refusal::UnknownNode`] if the node is not a member.
 pub fn forecast(state: &ClusterState, view: &View, what_if: WhatIf) -> Result<Forecast, Refusal> {
     let state = suppose(state, what_if)?;
     let mut forecast = Forecast {
@@ -111,7 +112,7 @@ pub fn forecast(state: &ClusterState, view: &View, what_if: WhatIf) -> Result<Fo
     Ok(forecast)
 }
 
-/// The state after a change.
+/// Returns the state after a hypothetical change.
 fn suppose(state: &ClusterState, what_if: WhatIf) -> Result<ClusterState, Refusal> {
     let mut state = state.clone();
     let revision = state.revision;
@@ -148,14 +149,14 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
     if !add.is_empty() || !gone.is_empty() {
         let mut reasons: Vec<String> = gone.iter().filter_map(|m| why_gone(state, **m)).collect();
         if reasons.is_empty() {
-            reasons.push("the shares of the nodes have changed".to_owned());
+            reasons.push("the nodes' shares have changed".to_owned());
         }
         let change = Change::Replicas { add: text(add), remove: text(gone) };
         moves.push(Move { shard, change, reason: reasons.join("; ") });
     }
     if let Some(to) = sharing.get(&place.preferred).filter(|to| **to != group.leader) {
         let sick = view.sick.get(&group.leader);
-        let sick = sick.map(|why| format!("{} is sick: {why}", group.leader));
+        let sick = sick.map(|why| format!("{} is unhealthy: {why}", group.leader));
         let why = || why_leader(state, group.leader, *to, group.shard, &wanted);
         let reason = sick.unwrap_or_else(why);
         let change = Change::Leader { from: group.leader.to_string(), to: to.to_string() };
@@ -164,13 +165,15 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
     moves
 }
 
-/// Why a member loses its replicas, where that is not for balance.
+/// Returns why a member loses its replicas, unless the reason is rebalancing.
 fn why_gone(state: &ClusterState, member: Member) -> Option<String> {
     let known = state.members.get(&member)?;
     match known.phase {
-        Phase::Leaving => Some(format!("{member} leaves: {}", known.reason)),
+        Phase::Leaving => Some(format!("{member} is leaving: {}", known.reason)),
         Phase::Removing | Phase::Removed => Some(format!("{member} is removed: {}", known.reason)),
-        _ if known.absent_since_ms.is_some() => Some(format!("{member} is absent for too long")),
+        _ if known.absent_since_ms.is_some() => {
+            Some(format!("{member} has been absent for too long"))
+        }
         _ => {
             let drain = known.drain.as_ref().filter(|d| d.mode == DrainMode::Decommission)?;
             Some(format!("{member} is decommissioned: {}", drain.reason))
@@ -189,16 +192,16 @@ fn why_leader(
         return format!("{from} is drained: {}", drain.reason);
     }
     if !wanted.contains(&from) {
-        return format!("{from} does not keep it any more");
+        return format!("{from} no longer keeps a replica");
     }
     if let Some(wish) = state.settings.leaders.get(&shard).filter(|wish| wish.node == to.node) {
         return match wish.pinned {
-            true => format!("{to} is asked for"),
-            false => "what is asked of the nodes is evened out".to_owned(),
+            true => format!("{to} is the pinned leader"),
+            false => "load is balanced across the nodes".to_owned(),
         };
     }
     if state.settings.affinity.contains_key(&shard) {
-        return "the shard is bound".to_owned();
+        return "the shard has an affinity".to_owned();
     }
     "leaderships are spread evenly".to_owned()
 }
@@ -208,7 +211,7 @@ impl fmt::Display for Forecast {
         let shards: BTreeSet<u16> = self.moves.iter().map(|one| one.shard).collect();
         writeln!(f, "revision {}: {} of {} shards move", self.revision, shards.len(), self.shards)?;
         if let Some(reason) = &self.held_back {
-            writeln!(f, "held back, but for what must be: {reason}")?;
+            writeln!(f, "only essential moves are executed: {reason}")?;
         }
         for one in &self.moves {
             let shard = ShardId(one.shard);
@@ -226,7 +229,7 @@ impl fmt::Display for Forecast {
         }
         if !self.unknown.is_empty() {
             let unknown: Vec<_> = self.unknown.iter().copied().map(ShardId).collect();
-            writeln!(f, "nobody reports to lead {}", list(&unknown))?;
+            writeln!(f, "no node reports leading {}", list(&unknown))?;
         }
         Ok(())
     }

@@ -1,16 +1,18 @@
-//! Which members had better lead nothing for a while: those that few others reach, and those whose log
-//! is slow or has no room. Pure, but for what it remembers.
+//! Health tracking, which finds the members that should not lead for a while: those that few others
+//! can reach, and those whose log is slow or out of disk space. Pure, apart from the history that
+//! it keeps.
 //!
-//! A sick node still takes part: it keeps its replicas and votes. It does harm where it leads, for
-//! each of its commits waits for it. So its leaderships go to others, until it has been well for long.
+//! An unhealthy node keeps its replicas and votes. It is harmful only as a leader, because every
+//! commit waits for it. Its leaderships therefore move to other nodes until it has been free of
+//! symptoms for a long time.
 //!
 //! ```text
-//!            ill for hold_ms                     well for recover_ms (doubled with each relapse)
-//!   well ────────────────────► sick: leads nothing ────────────────────────► well
+//!              symptoms for hold_ms             no symptoms for recover_ms (doubles per relapse)
+//!   healthy ───────────────────────► unhealthy: leads nothing ───────────────────────► healthy
 //! ```
 //!
-//! Where as many as half of the members are ill at once, nobody becomes sick: the cause is what they
-//! have in common, or the view from here, and others would fare no better.
+//! If at least half of the members have symptoms at once, none is marked unhealthy. The cause is
+//! then something that they share, or this node's own view, and other leaders would do no better.
 
 use std::collections::BTreeMap;
 
@@ -22,18 +24,18 @@ use crate::cluster::model::{
     view::View,
 };
 
-/// When a member is sick. Times are in milliseconds.
+/// The thresholds for marking a member unhealthy. Times are in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// A log that takes so long is ill. A disk that syncs in 1 s holds up everything that elections
-    /// and heartbeats take 150 ms for.
+    /// The log latency that counts as a symptom. A disk that takes 1 s to sync delays everything,
+    /// whereas elections and heartbeats work on a scale of 150 ms.
     pub(crate) delay_ms: u64,
-    /// For how long it must be so, without a break. Ten times an election, so that what elections
-    /// settle is not settled twice.
+    /// How long symptoms must persist without interruption. Ten times an election, so that problems
+    /// that an election resolves are not handled twice.
     pub(crate) hold_ms: u64,
-    /// For how long it must be well to lead again.
+    /// How long a member must be free of symptoms before it may lead again.
     pub(crate) recover_ms: u64,
-    /// A relapse within so long doubles that, up to 16 times.
+    /// A relapse within this time doubles the recovery time, up to a factor of 16.
     pub(crate) forget_ms: u64,
 }
 
@@ -43,7 +45,7 @@ impl Default for Rules {
     }
 }
 
-/// What is remembered between two looks.
+/// The health history of all members.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     cases: BTreeMap<Member, Case>,
@@ -51,24 +53,26 @@ pub(crate) struct Watch {
 
 #[derive(Debug, Default)]
 struct Case {
-    /// Since when it is ill, or, of one that is sick, well.
+    /// When a healthy member's symptoms began, or an unhealthy member's symptoms ended.
     turning_ms: Option<u64>,
     sick: Option<String>,
-    /// When it became well last, and how often it was sick since one could forget it.
+    /// When the member last recovered, and how often it has been unhealthy since its history was
+    /// last reset.
     well_ms: Option<u64>,
     times: u32,
 }
 
 impl Watch {
-    /// Goes on from what another one saw: who is sick stays so until it has been well for long.
-    /// Otherwise the next leader of shard 0, who has yet to see anything, would give back what the one
-    /// before has just moved away.
+    /// Continues from a previous leader's findings: unhealthy members stay so until they complete
+    /// their recovery time. Otherwise a new leader of shard 0, which has no history, would return
+    /// the leaderships that its predecessor just moved away.
     pub(crate) fn after(sick: BTreeMap<Member, String>) -> Self {
         let case = |why| Case { sick: Some(why), times: 1, ..Case::default() };
         Self { cases: sick.into_iter().map(|(member, why)| (member, case(why))).collect() }
     }
 
-    /// Looks at everybody, at a time that only ever grows. Gives who is sick, and why.
+    /// Evaluates all members and returns the unhealthy ones with their reasons. `now_ms` must be
+    /// monotonic.
     pub(crate) fn look(
         &mut self,
         state: &ClusterState,
@@ -77,7 +81,7 @@ impl Watch {
         now_ms: u64,
     ) -> BTreeMap<Member, String> {
         let joined: Vec<Member> = state.in_phase(&[Phase::Joined]).collect();
-        // Of who is not reached there is nothing to say: what it led others lead.
+        // Skip unreachable members. Other nodes already lead their shards.
         let there = |member: &Member| joined.contains(member) && view.up.contains_key(member);
         self.cases.retain(|member, _| joined.contains(member));
         for (_, case) in self.cases.iter_mut().filter(|(member, _)| !there(member)) {
@@ -124,7 +128,7 @@ impl Case {
     }
 }
 
-/// What is wrong with a member now.
+/// Returns a member's current symptom, if any.
 fn illness(view: &View, member: Member, rules: Rules) -> Option<String> {
     let about = view.about.get(&member);
     if about.is_some_and(|about| about.disk_full) {
@@ -135,8 +139,8 @@ fn illness(view: &View, member: Member, rules: Rules) -> Option<String> {
         return Some("its log is slow".to_owned());
     }
     let (reach, miss) = seen(view, member);
-    // Of a single line that is cut nobody knows on which side it is.
-    (reach.len() < miss.len()).then(|| "few others reach it".to_owned())
+    // A single broken link does not show which side is at fault.
+    (reach.len() < miss.len()).then(|| "few other members can reach it".to_owned())
 }
 
 #[cfg(test)]
@@ -161,7 +165,7 @@ mod tests {
     }
 
     impl Ward {
-        /// Members that all reach each other, with fast logs.
+        /// Creates members that all reach each other and have fast logs.
         fn of(nodes: u32) -> Self {
             let mut state = ClusterState::default();
             let mut record = |event: ClusterEvent| {
@@ -192,7 +196,8 @@ mod tests {
             Self { state, view, watch: Watch::default(), now_ms: 0 }
         }
 
-        /// For so long; looked at every 200 ms. Who is sick in the end.
+        /// Advances time by `ms`, evaluating every 200 ms, and returns the members that are then
+        /// unhealthy.
         fn after(&mut self, ms: u64) -> Vec<Member> {
             let until = self.now_ms + ms;
             let mut sick = BTreeMap::new();
@@ -204,34 +209,35 @@ mod tests {
         }
 
         fn slow(&mut self, node: u32, delay_ms: u64) {
-            self.view.about.get_mut(&m(node)).expect("it is heard").log_delay_ms = delay_ms;
+            self.view.about.get_mut(&m(node)).expect("the member has reported").log_delay_ms =
+                delay_ms;
         }
 
-        /// The line between two is cut.
+        /// Cuts the link between two members.
         fn cut(&mut self, one: u32, other: u32) {
             for (a, b) in [(one, other), (other, one)] {
-                let about = self.view.about.get_mut(&m(a)).expect("it is heard");
+                let about = self.view.about.get_mut(&m(a)).expect("the member has reported");
                 about.reaches.retain(|peer| *peer != m(b));
             }
         }
     }
 
     #[test]
-    fn a_slow_log_must_be_slow_for_a_while_and_well_for_long() {
+    fn slow_log_is_flagged_and_cleared_with_hysteresis() {
         let mut ward = Ward::of(3);
         assert_eq!(ward.after(60_000), []);
         ward.slow(2, 1_500);
-        assert_eq!(ward.after(4_800), [], "a moment is not worth a hand-over");
+        assert_eq!(ward.after(4_800), [], "a brief slowdown does not justify a transfer");
         assert_eq!(ward.after(600), [m(2)]);
         ward.slow(2, 3);
-        assert_eq!(ward.after(29_000), [m(2)], "nor is one of recovery");
+        assert_eq!(ward.after(29_000), [m(2)], "a brief recovery does not justify a transfer");
         assert_eq!(ward.after(1_600), []);
     }
 
-    /// Cause: a disk that is slow for 6 s and well for 31 s. Consequence without hysteresis that grows:
-    /// its leaderships would go and come back every 37 s, for ever.
+    /// Cause: a disk that is slow for 6 s and fast for 31 s. Consequence without growing
+    /// hysteresis: its leaderships would move away and back every 37 s, forever.
     #[test]
-    fn each_relapse_takes_twice_as_long() {
+    fn recovery_time_doubles_with_each_relapse() {
         let mut ward = Ward::of(3);
         let mut hand_overs = 0;
         let mut before = false;
@@ -243,14 +249,14 @@ mod tests {
                 before = sick;
             }
         }
-        assert_eq!(hand_overs, 3, "sick, well, and sick for good");
+        assert_eq!(hand_overs, 3, "unhealthy, healthy, then permanently unhealthy");
         ward.slow(2, 3);
-        assert_eq!(ward.after(28_000), [m(2)], "31 s of it are over");
-        assert_eq!(ward.after(2_000), [], "the second time it takes a minute");
+        assert_eq!(ward.after(28_000), [m(2)], "31 s of the recovery time have already passed");
+        assert_eq!(ward.after(2_000), [], "the second recovery takes a minute");
     }
 
     #[test]
-    fn flicker_is_no_illness() {
+    fn brief_symptoms_are_ignored() {
         let mut ward = Ward::of(3);
         for _ in 0..20 {
             ward.slow(2, 2_000);
@@ -261,16 +267,16 @@ mod tests {
     }
 
     #[test]
-    fn one_cut_line_makes_nobody_sick() {
+    fn single_cut_link_marks_no_member_unhealthy() {
         for nodes in [3, 4, 5] {
             let mut ward = Ward::of(nodes);
             ward.cut(1, 2);
-            assert_eq!(ward.after(60_000), [], "of {nodes}");
+            assert_eq!(ward.after(60_000), [], "{nodes} nodes");
         }
     }
 
     #[test]
-    fn one_that_few_reach_is_sick() {
+    fn poorly_reachable_member_is_unhealthy() {
         let mut ward = Ward::of(5);
         ward.cut(5, 2);
         ward.cut(5, 3);
@@ -280,38 +286,38 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_over_goes_on_with_the_sick() {
+    fn new_leader_inherits_unhealthy_members() {
         let mut ward = Ward::of(3);
         ward.watch = Watch::after([(m(2), "its log is slow".to_owned())].into());
         assert_eq!(ward.after(29_000), [m(2)]);
         assert_eq!(ward.after(2_000), []);
     }
 
-    /// As when they share a disk array: who should take over?
+    /// For example, if the members share a disk array, no other member would do better.
     #[test]
-    fn where_half_are_ill_nobody_is_sick() {
+    fn no_member_is_flagged_if_half_have_symptoms() {
         let mut ward = Ward::of(4);
         ward.slow(1, 2_000);
         ward.slow(2, 2_000);
         assert_eq!(ward.after(60_000), []);
         ward.slow(1, 3);
         assert_eq!(ward.after(6_000), [m(2)]);
-        // Who fell ill alone stays sick when others follow.
+        // A member that was flagged alone stays unhealthy when others develop symptoms.
         ward.slow(3, 2_000);
         assert_eq!(ward.after(60_000), [m(2)]);
     }
 
     #[test]
-    fn of_who_is_away_nothing_is_said() {
+    fn unreachable_member_is_not_evaluated() {
         let mut ward = Ward::of(3);
         ward.slow(2, 2_000);
         ward.after(4_000);
-        let about = ward.view.about.remove(&m(2)).expect("it was heard");
+        let about = ward.view.about.remove(&m(2)).expect("the member has reported");
         ward.view.up.remove(&m(2));
         assert_eq!(ward.after(10_000), []);
         ward.view.up.insert(m(2), 0);
         ward.view.about.insert(m(2), about);
-        assert_eq!(ward.after(4_000), [], "what was before does not count");
+        assert_eq!(ward.after(4_000), [], "symptoms from before the outage do not count");
         assert_eq!(ward.after(2_000), [m(2)]);
     }
 }

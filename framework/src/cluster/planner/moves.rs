@@ -1,4 +1,4 @@
-//! What is under way to the shards' replicas, and how far it is. Pure.
+//! Tracking of replica and leadership moves in progress. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,62 +7,63 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::model::view::{GroupReport, View};
 
-/// What is seen again within so many milliseconds is the same move: a step that takes long ends and is taken anew,
-/// and meanwhile nothing is heard of its group for a moment.
+/// A move that reappears within this many milliseconds counts as the same move. A long step can
+/// time out and be retried, and its group is briefly unreported in between.
 const GAP_MS: u64 = 5_000;
 
-/// What is done for a node that gets something of a shard.
+/// The phase of a move to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Doing {
-    /// A copy of the whole shard is sent to it.
+    /// A copy of the whole shard is being sent to the node.
     Copy,
-    /// It gets the entries of the log that it lacks.
+    /// The node is receiving the log entries that it lacks.
     CatchUp,
-    /// It has nearly all of them: the voters are changed.
+    /// The node has almost caught up, and the voter set is changing.
     Voters,
-    /// The leadership is handed over to it.
+    /// Leadership is being transferred to the node.
     Leader,
 }
 
-/// A replica or a leadership that is on its way.
+/// The status of a replica or leadership move in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MoveStatus {
-    /// Of which shard.
+    /// The shard.
     pub shard: u16,
-    /// Who leads the shard, as `1.1`: it sends what the other lacks, or hands over.
+    /// The shard's leader, such as `1.1`, which sends the missing data or transfers the leadership.
     pub from: String,
-    /// Who gets it; `None` where others only lose theirs.
+    /// The receiving member, or `None` if replicas are only being removed.
     pub to: Option<String>,
-    /// What is done now.
+    /// The current phase.
     pub doing: Doing,
-    /// How many entries of the log `to` lacks. `None` where that is not known, as before its first copy is there.
+    /// The number of log entries that `to` lacks. `None` if unknown, such as before its first copy
+    /// has arrived.
     pub lacks: Option<u64>,
-    /// How many bytes of the copy were sent, while one is.
+    /// The number of bytes sent so far, while a copy is in progress.
     pub copied_bytes: Option<u64>,
-    /// Since when it is under way, in milliseconds since 1970, as far as the present leader of shard 0 has seen.
+    /// When the current leader of shard 0 first saw the move, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// A step that is being carried out.
+/// A step that is being executed.
 #[derive(Debug, Clone)]
 pub(crate) struct UnderWay {
-    /// Who gets a replica, a vote or the leadership by it.
+    /// The members that gain a replica, a vote or the leadership.
     pub(crate) to: BTreeSet<Member>,
-    /// From whom and to whom the leadership goes, where it does.
+    /// The old and the new leader, if the step is a transfer.
     pub(crate) handing: BTreeSet<Member>,
 }
 
-/// Which shard, who gets something of it, and whether that is the leadership.
+/// The identity of a move: the shard, the receiver, and whether it is a leadership transfer.
 type What = (ShardId, Option<Member>, bool);
 
-/// Remembers since when moves are under way.
+/// Tracks when each move started.
 #[derive(Debug, Default)]
 pub(crate) struct Moves(BTreeMap<What, Seen>);
 
-/// In milliseconds since 1970.
+/// When a move was first and last seen, in milliseconds since the Unix epoch.
 #[derive(Debug)]
 struct Seen {
     first_ms: u64,
@@ -70,7 +71,7 @@ struct Seen {
 }
 
 impl Moves {
-    /// What is under way now.
+    /// Returns the moves currently in progress.
     pub(crate) fn look(
         &mut self,
         view: &View,
@@ -102,16 +103,18 @@ impl Moves {
     }
 }
 
-/// Who gets something of a shard; `None` where others only lose theirs.
+/// Returns the members that receive part of a shard, or a single `None` if replicas are only being
+/// removed.
 fn receivers(group: &GroupReport, step: Option<&UnderWay>) -> Vec<Option<Member>> {
-    // A copy may go on when its step was given up, and one that was down for long gets one without any.
+    // A copy can continue after its step was abandoned, and a member that was down for a long time
+    // gets one without any step.
     let mut to: BTreeSet<Member> = group.newcomers().collect();
     to.extend(group.copied.iter().map(|(member, _)| *member));
     to.extend(step.into_iter().flat_map(|step| &step.to));
     if to.is_empty() && (step.is_some() || group.changing) {
         return vec![None];
     }
-    // Who leads already has been handed it.
+    // A member that already leads has completed its transfer.
     to.into_iter().filter(|to| *to != group.leader).map(Some).collect()
 }
 
@@ -138,7 +141,7 @@ mod tests {
         Member::new(node, 1)
     }
 
-    /// A group that node 1 leads alone, and node 2 follows.
+    /// Returns a group with node 1 as its only voter and node 2 as a learner.
     fn group(shard: u16) -> GroupReport {
         GroupReport {
             shard: ShardId(shard),
@@ -169,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_is_followed_from_its_copy_to_its_vote() {
+    fn new_replica_is_tracked_from_copy_to_vote() {
         let (mut moves, mut group) = (Moves::default(), group(3));
         let step = || Some(UnderWay { to: [m(2)].into(), handing: BTreeSet::new() });
         group.copied = vec![(m(2), 7_000)];
         let rows = seen(&mut moves, &group, step(), 50_000);
         assert_eq!(rows, [(Doing::Copy, None, Some(7_000), 50_000)]);
 
-        // The step took too long and was given up, and for a moment nobody reports to lead the group.
+        // The step timed out, and for a moment no node reports leading the group.
         assert_eq!(moves.look(&View::default(), &BTreeMap::new(), 51_000), []);
         (group.copied, group.replicated) = (Vec::new(), vec![(m(2), Some(400))]);
         let rows = seen(&mut moves, &group, None, 52_000);
@@ -186,24 +189,24 @@ mod tests {
         let rows = seen(&mut moves, &group, step(), 53_000);
         assert_eq!(rows, [(Doing::Voters, Some(10), None, 50_000)]);
 
-        // What comes next is another move.
+        // The transfer is a separate move.
         (group.voters, group.learners) = ([m(1), m(2)].into(), BTreeSet::new());
         let step = UnderWay { to: [m(2)].into(), handing: [m(1), m(2)].into() };
         let rows = seen(&mut moves, &group, Some(step), 54_000);
         assert_eq!(rows, [(Doing::Leader, Some(10), None, 54_000)]);
         assert_eq!(seen(&mut moves, &group, None, 55_000), []);
         let step = UnderWay { to: [m(1)].into(), handing: [m(1), m(2)].into() };
-        assert_eq!(seen(&mut moves, &group, Some(step), 56_000), [], "it leads already");
+        assert_eq!(seen(&mut moves, &group, Some(step), 56_000), [], "the node already leads");
     }
 
     #[test]
-    fn who_only_follows_the_clusters_state_is_not_moved() {
+    fn learner_of_shard_0_is_not_a_move() {
         assert_eq!(seen(&mut Moves::default(), &group(0), None, 1), []);
         assert_eq!(seen(&mut Moves::default(), &group(1), None, 1).len(), 1);
     }
 
     #[test]
-    fn replicas_that_only_go_are_told_as_well() {
+    fn replica_removals_are_reported() {
         let mut group = group(3);
         (group.learners, group.changing) = (BTreeSet::new(), true);
         let view = View { groups: [(group.shard, group)].into(), ..View::default() };

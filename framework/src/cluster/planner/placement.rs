@@ -1,14 +1,13 @@
-//! Which nodes keep which shard, and which of them should lead it. Pure.
+//! Shard placement: which nodes store each shard, and which of them should lead it. Pure.
 //!
-//! Rendezvous hashing with a bound: a shard goes to the nodes with the greatest hash of shard and
-//! node, and no node gets more than its share. So shards are spread evenly, and when a node comes or
-//! goes, most replicas stay where they are. The hash is pinned by a test: with another one, a new
-//! release would move every replica.
+//! Placement uses rendezvous hashing with bounded loads: a shard goes to the nodes with the highest
+//! hash of shard and node, and no node gets more than its share. Shards are therefore spread
+//! evenly, and most replicas stay in place when a node joins or leaves. A test pins the hash,
+//! because changing it would make a new release move every replica.
 //!
-//! Zones are chosen first, then racks within each zone, then nodes within each rack, each time in the
-//! same way (`spread.rs`). A node's share follows from its weight beside those in its
-//! rack. Where nobody gives a zone, a rack or a weight, there is one zone with one rack and all nodes
-//! in it are alike.
+//! The same algorithm (`spread.rs`) selects zones first, then racks within each zone, then nodes
+//! within each rack. A node's share is proportional to its weight within its rack. If no node has a
+//! zone, a rack or a weight, there is one zone with one rack of equal nodes.
 
 use std::{
     cmp::Reverse,
@@ -24,23 +23,24 @@ use crate::{
     config::Version,
 };
 
-/// Where a shard belongs.
+/// The desired placement of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The nodes that keep it: as many as the replication factor, or all where there are fewer.
+    /// The nodes that store the shard: as many as the replication factor, or all nodes if there are
+    /// fewer.
     pub voters: BTreeSet<NodeId>,
-    /// Those of them that may lead it.
+    /// The voters that may lead the shard.
     pub candidates: BTreeSet<NodeId>,
-    /// Which of those should lead it.
+    /// The candidate that should lead the shard.
     pub preferred: NodeId,
 }
 
-/// A node, as far as it matters to what it keeps.
+/// The attributes of a node that affect placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
-    /// What it is.
+    /// The node's properties.
     pub properties: Properties,
-    /// Whether it may lead: it is not drained, and not about to stop.
+    /// Whether the node may lead: it is neither drained nor about to stop.
     pub leads: bool,
 }
 
@@ -50,26 +50,27 @@ impl Default for Site {
     }
 }
 
-/// What is to be placed, and where it can be.
+/// The input to placement: the shards, the nodes and the constraints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Placement {
     /// The nodes.
     pub sites: BTreeMap<NodeId, Site>,
-    /// How many shards there are.
+    /// The number of shards.
     pub shards: u16,
-    /// On how many nodes each is kept.
+    /// The number of nodes that store each shard.
     pub replication: u8,
-    /// Shard after shard to node after node, whatever the nodes are: for tests.
+    /// Whether to place shards round-robin, ignoring node properties. For tests.
     pub modulo: bool,
-    /// Only nodes of the newest version among a shard's may lead it.
+    /// Whether only a shard's replicas with the newest version may lead it.
     pub newest_leads: bool,
-    /// Where shards had better be.
+    /// The shards' affinities.
     pub affinity: BTreeMap<ShardId, Affinity>,
-    /// Who had better lead.
+    /// The shards' preferred leaders.
     pub leaders: BTreeMap<ShardId, NodeId>,
 }
 
-/// Where every shard belongs, by its number, on nodes that are all alike; empty where there are none.
+/// Returns the placement of every shard on identical nodes, indexed by shard. Empty if there are no
+/// nodes.
 #[must_use]
 pub fn place(nodes: &BTreeSet<NodeId>, shards: u16, replication: u8) -> Vec<Place> {
     let sites = nodes.iter().map(|node| (*node, Site::default())).collect();
@@ -77,7 +78,7 @@ pub fn place(nodes: &BTreeSet<NodeId>, shards: u16, replication: u8) -> Vec<Plac
 }
 
 impl Placement {
-    /// Where every shard belongs, by its number; empty where there are no nodes.
+    /// Returns the placement of every shard, indexed by shard. Empty if there are no nodes.
     #[must_use]
     pub fn places(&self) -> Vec<Place> {
         let copies = usize::from(self.replication.max(1)).min(self.sites.len());
@@ -96,7 +97,7 @@ impl Placement {
             places.push(Place { voters, candidates, preferred });
         }
         self.even_out(&mut places, &mut led);
-        // Last, so that a wish moves the leadership of its shard and no other.
+        // Apply preferences last, so that each moves only the leadership of its own shard.
         for (shard, node) in &self.leaders {
             if let Some(place) = places.get_mut(usize::from(shard.0))
                 && place.candidates.contains(node)
@@ -107,7 +108,7 @@ impl Placement {
         places
     }
 
-    /// What a node would lead with one shard more, beside its weight.
+    /// Returns a node's leaderships per weight if it led one more shard.
     fn burden(&self, led: &BTreeMap<NodeId, u64>, node: NodeId) -> u128 {
         let count = u128::from(led.get(&node).copied().unwrap_or(0)) + 1;
         (count << 32) / u128::from(self.weight(node))
@@ -117,8 +118,8 @@ impl Placement {
         self.sites.get(&node).map_or(1, |site| u64::from(site.properties.weight.max(1)))
     }
 
-    /// Moves preferences from nodes that would lead more to nodes that would lead less, as long as that
-    /// helps: the first choice cannot know what is left to choose from later.
+    /// Moves preferred leaderships from more loaded to less loaded nodes while that improves the
+    /// balance. The initial greedy pass cannot know which choices remain for later shards.
     fn even_out(&self, places: &mut [Place], led: &mut BTreeMap<NodeId, u64>) {
         let mut moved = true;
         while moved {
@@ -141,7 +142,7 @@ impl Placement {
         }
     }
 
-    /// Who of a shard's voters may lead it. Never nobody: where none may, all may.
+    /// Returns the voters that may lead a shard. Never empty: if none qualifies, all do.
     fn candidates(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let site = |node: &NodeId| self.sites.get(node);
         let mut fit = voters.clone();
@@ -183,7 +184,7 @@ impl Placement {
         (0..usize::from(self.shards)).map(of).collect()
     }
 
-    /// First the shards that had better be somewhere, then the others around them.
+    /// Places the shards with an affinity first, then the others around them.
     fn spread(&self, copies: usize) -> Vec<BTreeSet<NodeId>> {
         let mut voters: Vec<BTreeSet<NodeId>> = vec![BTreeSet::new(); usize::from(self.shards)];
         let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -201,7 +202,7 @@ impl Placement {
         voters
     }
 
-    /// Divides what shards want among nodes: by zones, then by racks, then one by one.
+    /// Divides the shards' replicas among nodes: by zone, then by rack, then by node.
     fn divide(
         &self,
         wants: &[(ShardId, usize)],
@@ -243,8 +244,8 @@ impl Placement {
         }
     }
 
-    /// The nodes of a shard that had better be somewhere: those that fit first, spread over zones and
-    /// racks, and others where they are not enough.
+    /// Selects the nodes for a shard with an affinity: matching nodes first, spread over zones and
+    /// racks, and then others if there are too few.
     fn bound(&self, shard: ShardId, affinity: &Affinity, copies: usize) -> BTreeSet<NodeId> {
         let mut chosen: BTreeSet<NodeId> = BTreeSet::new();
         let alike = |chosen: &BTreeSet<NodeId>, node: NodeId, with_rack: bool| {
@@ -270,7 +271,7 @@ impl Placement {
     }
 }
 
-/// What nodes are divided by.
+/// The level of the topology at which nodes are grouped.
 #[derive(Debug, Clone, Copy)]
 enum Level {
     Zones,
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn few_replicas_move_when_a_node_comes() {
+    fn few_replicas_move_when_a_node_joins() {
         for count in 3..=9 {
             let (before, after) = (place(&nodes(count), 64, 3), place(&nodes(count + 1), 64, 3));
             let moved: usize = before
@@ -357,14 +358,14 @@ mod tests {
                 .zip(&after)
                 .map(|(b, a)| a.voters.difference(&b.voters).count())
                 .sum();
-            // The new node's share must move; twice that is what the bound costs.
+            // The new node's share must move. The load bound can double that.
             let share = 64 * 3 / (count as usize + 1);
             assert!(moved <= 2 * share, "{count} nodes: {moved} moved, the share is {share}");
         }
     }
 
     #[test]
-    fn the_placement_is_golden() {
+    fn placement_matches_golden_values() {
         let voters = |place: &Place| place.voters.iter().map(|node| node.0).collect::<Vec<_>>();
         let rows: Vec<_> =
             place(&nodes(5), 6, 3).iter().map(|p| (voters(p), p.preferred.0)).collect();
@@ -381,7 +382,7 @@ mod tests {
     ];
 
     #[test]
-    fn without_nodes_there_is_no_place() {
+    fn placement_without_nodes_is_empty() {
         assert!(place(&BTreeSet::new(), 12, 3).is_empty());
     }
 }

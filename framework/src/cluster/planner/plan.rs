@@ -1,7 +1,8 @@
-//! What to do next, so that the groups become as the cluster's state wants them. Pure.
+//! The planner, which computes the next steps that bring the groups in line with the cluster state.
+//! Pure.
 //!
-//! Called again and again by whoever leads shard 0. It gives only steps that are safe to take now;
-//! what must wait is given by a later call. A step that is lost is given again.
+//! The leader of shard 0 calls it repeatedly. It returns only steps that are safe to take now; a
+//! step that must wait, or that was lost, is returned by a later call.
 
 use std::collections::BTreeSet;
 
@@ -15,46 +16,46 @@ use crate::cluster::model::{
     state::{ClusterState, Phase},
 };
 
-/// Something to do.
+/// One planned action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Record an event.
     Record(ClusterEvent),
-    /// Have a group's leader change its members.
+    /// Make a group's leader change the group's members.
     Members {
         /// The group.
         shard: ShardId,
-        /// Its leader.
+        /// The group's leader.
         leader: Member,
-        /// Who is to vote.
+        /// The new voters.
         voters: BTreeSet<Member>,
-        /// Who is to follow without a vote.
+        /// The new learners.
         learners: BTreeSet<Member>,
     },
-    /// Have a group's leader hand over.
+    /// Make a group's leader transfer its leadership.
     Transfer {
         /// The group.
         shard: ShardId,
-        /// Its leader.
+        /// The current leader.
         leader: Member,
-        /// Who is to lead.
+        /// The new leader.
         to: Member,
     },
 }
 
-/// The steps to take now.
+/// Returns the steps to take now.
 #[must_use]
 pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
     let mut steps: Vec<Step> = noted(state, view).into_iter().map(Step::Record).collect();
     let places = placement(state, view).places();
     let held = state.held_back().is_some();
-    // A copy goes on when the step that waited for it has taken too long.
+    // A copy continues after the step that waited for it has timed out.
     let copied = |group: &&GroupReport| group.is_copied() && !view.busy.contains(&group.shard);
     let moves = view.busy.len() + view.groups.values().filter(copied).count();
     let mut planner = Planner { state, view, held, moves, handing: view.handing.clone() };
     let mut places: Vec<(ShardId, &Place)> = (0..).map(ShardId).zip(&places).collect();
-    // A few that cannot be moved must not keep all others waiting: they come last, whoever failed first
-    // before the others.
+    // Shards whose steps failed go last, oldest failure first, so that a few stuck shards cannot
+    // block the rest.
     places.sort_by_key(|(shard, _)| (view.failed.get(shard).copied(), *shard));
     for (shard, place) in places {
         let Some(group) = view.groups.get(&shard) else { continue };
@@ -68,14 +69,14 @@ pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
 struct Planner<'a> {
     state: &'a ClusterState,
     view: &'a View,
-    /// Nothing is moved for balance.
+    /// Whether rebalancing is suspended.
     held: bool,
     moves: usize,
     handing: BTreeSet<Member>,
 }
 
 impl Planner<'_> {
-    /// What one group needs.
+    /// Returns the step that one group needs, if any.
     fn step(&mut self, group: &GroupReport, place: &Place) -> Option<Step> {
         let sharing = self.state.sharing();
         let desired: BTreeSet<Member> =
@@ -83,9 +84,10 @@ impl Planner<'_> {
         let target = self.target(group, &desired, place.voters.len());
         let drained = |member: &Member| self.state.drained(*member).is_some();
         let able = |member: &Member| self.view.can_lead(self.state, group, *member);
-        // Where all that belong there are drained, one of them leads in the end.
+        // If all target voters are drained, one of them has to lead anyway.
         let hopeful = !target.iter().all(drained);
-        // What a node leads whose entities are not up stands still: that is not a matter of balance.
+        // Shards stall on a leader whose entities are not running, so move them even if rebalancing
+        // is suspended.
         let up_ms = self.view.up.get(&group.leader).copied().unwrap_or(0);
         let stands_still = self.view.is_stopping(group.leader) && up_ms >= self.view.settle_ms;
         let sick = stands_still || self.view.sick.contains_key(&group.leader);
@@ -94,8 +96,8 @@ impl Planner<'_> {
             return self.transfer(group, to);
         }
         if !target.contains(&group.leader) {
-            // It hands over before it is taken out, so that the group is never without a leader; and not to
-            // one that is drained, which would give it back.
+            // Transfer leadership before removing the leader, so that the group always has one.
+            // Avoid a drained successor, which would give it back.
             if (!hopeful || target.iter().any(able))
                 && let Some(to) = self.successor(group, &target, place)
             {
@@ -120,9 +122,9 @@ impl Planner<'_> {
         if fit { self.transfer(group, preferred) } else { None }
     }
 
-    /// Who should vote now: those that belong there and can be reached or vote already, and as many
-    /// of the present voters beside them as are missing. So a replica goes only when another has
-    /// come.
+    /// Returns the voters that the group should have now: the desired members that are reachable or
+    /// already vote, topped up with current voters. A replica is therefore removed only after its
+    /// replacement has been added.
     fn target(
         &self,
         group: &GroupReport,
@@ -131,7 +133,8 @@ impl Planner<'_> {
     ) -> BTreeSet<Member> {
         let up = |member: &Member| self.view.up.contains_key(member);
         let stays = |member: &Member| self.state.keeps(*member);
-        // What is half-way is finished, and who must go does go.
+        // While rebalancing is suspended, still finish changes in progress and remove members that
+        // must go.
         if self.held && !group.changing && group.voters.iter().all(stays) {
             return group.voters.clone();
         }
@@ -147,9 +150,12 @@ impl Planner<'_> {
         target
     }
 
-    /// Who should follow without a vote: of shard 0 every member, so that it knows the cluster's
-    /// state. One that leaves, or is up while it is removed, follows until no other group has it. Of other
-    /// shards whoever was to get a vote when moves were held back: later all of it would be copied anew.
+    /// Returns the learners that the group should have.
+    ///
+    /// In shard 0, every non-voting member is a learner, so that it knows the cluster state. A
+    /// member that is leaving, or is up while being removed, stays a learner until no other group
+    /// contains it. In other shards, the learners are the members that were about to be promoted
+    /// when rebalancing was suspended; dropping them would mean copying everything again later.
     fn learners(&self, group: &GroupReport, voters: &BTreeSet<Member>) -> BTreeSet<Member> {
         if group.shard != ShardId(0) {
             let waits = |member: &Member| {
@@ -157,8 +163,8 @@ impl Planner<'_> {
             };
             return group.newcomers().filter(waits).collect();
         }
-        // A group of which nothing is heard may well count on it, and even be led by it: whoever is
-        // out of this group reports to nobody and is given no orders.
+        // An unreported group may still depend on the member, or even be led by it, and a member
+        // outside shard 0 sends no reports and gets no orders.
         let elsewhere = |member: &Member| {
             let mut others =
                 (1..self.state.shards).map(|shard| self.view.groups.get(&ShardId(shard)));
@@ -176,8 +182,8 @@ impl Planner<'_> {
         members.filter(|member| !voters.contains(member) && follows(member)).collect()
     }
 
-    /// Who takes over from a leader that is to go: of those that can, whoever should lead, or leads
-    /// least.
+    /// Selects the successor of an outgoing leader: among the eligible voters, the preferred
+    /// leader, or else the one that leads the fewest shards.
     fn successor(
         &self,
         group: &GroupReport,
@@ -200,7 +206,7 @@ impl Planner<'_> {
         best.copied()
     }
 
-    /// A hand-over, unless one of both takes part in another.
+    /// Plans a leadership transfer, unless either node is involved in another.
     fn transfer(&mut self, group: &GroupReport, to: Member) -> Option<Step> {
         if self.handing.contains(&group.leader) || self.handing.contains(&to) {
             return None;
@@ -211,11 +217,13 @@ impl Planner<'_> {
 
     fn members(&mut self, group: &GroupReport, voters: BTreeSet<Member>) -> Option<Step> {
         let learners = self.learners(group, &voters);
-        // One that a deposed leader left half-way looks complete, and nobody but us completes it.
+        // A change that a deposed leader left unfinished looks complete, and only the planner
+        // completes it.
         if voters == group.voters && learners == group.learners && !group.changing {
             return None;
         }
-        // As when one leaves while another is down: it waits until that one is back.
+        // The new voters need a live quorum. If one node leaves while another is down, wait until
+        // the latter is back.
         let there = voters.iter().filter(|voter| self.view.up.contains_key(voter)).count();
         if voters != group.voters && there * 2 <= voters.len() {
             return None;

@@ -1,10 +1,10 @@
-//! Who sees whom: what members say of whom they reach, and whom to ask about one that is not reached
-//! from here. Pure.
+//! Reachability between members, and the choice of members for indirect probes. Pure.
 //!
-//! A node that one peer does not reach may be well: the line between these two is cut, perhaps in one
-//! direction. So no node takes another one for dead by itself. Members say to the leader of shard 0
-//! whom they reach, again and again; and of one that it does not reach itself, it asks some of them
-//! expressly to get an answer from it. As long as any of those has one, nobody takes its replicas.
+//! A node that one peer cannot reach may still be healthy: the link between the two may be broken,
+//! possibly in only one direction. No node therefore declares another dead on its own. Members
+//! periodically report the peers that they can reach to the leader of shard 0. If the leader cannot
+//! reach a member, it also asks some others to probe it. As long as any of them gets a response,
+//! the member's replicas are not reassigned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,32 +17,33 @@ use crate::cluster::model::{
     view::View,
 };
 
-/// As many members are asked at a time about one that is not reached: SWIM's default (Das, Gupta,
-/// Motivala, 2002) as most implementations have it. In turn, so all are asked within some seconds.
+/// The number of members asked per round to probe an unreachable member. This is the default in
+/// most implementations of SWIM (Das, Gupta and Motivala, 2002). Members are asked round-robin, so
+/// all are asked within a few seconds.
 pub(crate) const ASKED: usize = 3;
 
-/// What members see of one.
+/// The health of one member, as observed by the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Sight {
-    /// Whom it is about, as `2.1`.
+    /// The member, such as `2.1`.
     pub member: String,
-    /// The members that reach it, of those that are heard.
+    /// The reporting members that can reach it.
     pub reached_by: Vec<String>,
-    /// Those that do not.
+    /// The reporting members that cannot reach it.
     pub missed_by: Vec<String>,
-    /// How long its log takes, in milliseconds, as it says.
+    /// The log latency that the member reports, in milliseconds.
     pub log_delay_ms: u64,
-    /// Why it leads nothing, where it is sick.
+    /// The reason why the member is barred from leading, if it is unhealthy.
     pub sick: Option<String>,
 }
 
-/// Everybody whom anybody reaches that is heard.
+/// Returns all members that any reporting member can reach.
 pub(crate) fn reached(about: &BTreeMap<Member, About>) -> BTreeSet<Member> {
     about.values().flat_map(|about| about.reaches.iter().copied()).collect()
 }
 
-/// The members, of those that are heard, that reach one, and those that do not.
+/// Partitions the other reporting members into those that can reach a member and those that cannot.
 pub(crate) fn seen(view: &View, member: Member) -> (Vec<Member>, Vec<Member>) {
     let others = view.about.iter().filter(|(other, _)| **other != member);
     let (reach, miss): (Vec<_>, Vec<_>) =
@@ -51,7 +52,7 @@ pub(crate) fn seen(view: &View, member: Member) -> (Vec<Member>, Vec<Member>) {
     (names(reach), names(miss))
 }
 
-/// What all see of all.
+/// Returns the health of every joined member.
 pub(crate) fn sights(state: &ClusterState, view: &View) -> Vec<Sight> {
     let text = |some: Vec<Member>| some.iter().map(ToString::to_string).collect();
     let sight = |member: Member| {
@@ -67,8 +68,8 @@ pub(crate) fn sights(state: &ClusterState, view: &View) -> Vec<Sight> {
     state.in_phase(&[Phase::Joined]).map(sight).collect()
 }
 
-/// Whom to ask, for the `round`-th time, about a member that `me` does not reach: of those that are
-/// reached and understand the question, in turn.
+/// Selects the members to ask, in the given round, to probe a member that `me` cannot reach. They
+/// are chosen round-robin among the reachable members that support probes.
 pub(crate) fn helpers(view: &View, me: Member, about: Member, round: usize) -> Vec<Member> {
     let able = |member: &Member| view.about.get(member).is_some_and(|about| about.probes);
     let fit = view.up.keys().copied().filter(|member| *member != me && *member != about);
@@ -96,22 +97,22 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_single_peer_does_not_reach_is_reached() {
+    fn member_missed_by_one_peer_is_still_reachable() {
         let view = view(&[(1, &[2]), (2, &[1, 3])]);
         assert_eq!(reached(&view.about), [m(1), m(2), m(3)].into());
         assert_eq!(seen(&view, m(3)), (vec![m(2)], vec![m(1)]));
-        assert_eq!(seen(&view, m(1)), (vec![m(2)], vec![]), "of itself it says nothing");
+        assert_eq!(seen(&view, m(1)), (vec![m(2)], vec![]), "a member does not report on itself");
     }
 
     #[test]
-    fn all_are_asked_in_turn() {
+    fn probe_helpers_are_chosen_round_robin() {
         let mut view = view(&[(1, &[]), (2, &[]), (3, &[]), (4, &[]), (5, &[]), (6, &[])]);
         let ask = |view: &View, round| helpers(view, m(1), m(6), round);
         assert_eq!(ask(&view, 0), [m(2), m(3), m(4)]);
         assert_eq!(ask(&view, 1), [m(5), m(2), m(3)]);
         let both: BTreeSet<_> = ask(&view, 0).into_iter().chain(ask(&view, 1)).collect();
-        assert_eq!(both.len(), 4, "all but the asking one and the one in question");
-        // Those of an older release do not understand it.
+        assert_eq!(both.len(), 4, "all members except the prober and the target");
+        // Older releases do not support probes.
         for about in view.about.values_mut() {
             about.probes = false;
         }

@@ -1,4 +1,4 @@
-//! Whether a member can be taken out, drained or stopped. Pure.
+//! Safety checks for removing, draining or stopping a member. Pure.
 
 use duractor_journal::{Member, ShardId};
 use serde::{Deserialize, Serialize};
@@ -10,10 +10,11 @@ use crate::cluster::model::{
     view::{GroupReport, View},
 };
 
-/// Whether a member can be taken out of all groups without any of them losing its quorum.
+/// Checks that a member can be removed from all groups without any group losing its quorum.
 ///
 /// # Errors
-/// [`Refusal`] says what stands against it.
+///
+/// Returns a [`Refusal`] that explains why the member cannot be removed.
 pub fn check_removal(
     state: &ClusterState,
     view: &View,
@@ -27,18 +28,19 @@ pub fn check_removal(
     check_rest(state, view, member)
 }
 
-/// As [`check_removal`], for a member that is up and gives everything away itself. Then no shard may lose its
-/// quorum either when the members are stopped that are drained.
+/// Checks removal like [`check_removal`], but allows a member that is up and hands off its own
+/// shards. In that case, every shard must also keep its quorum if the drained members are stopped.
 ///
 /// # Errors
-/// [`Refusal`] says what stands against it.
+///
+/// Returns a [`Refusal`] that explains why the member cannot leave.
 pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(), Refusal> {
     let node = member.node;
     if !state.in_phase(&[Phase::Joined]).any(|other| other != member) {
-        // One that joins has nothing yet, and one that leaves gives away what it has.
+        // A joining member has no data yet, and a leaving member is giving its data away.
         if state.present().keys().any(|other| *other != member) {
             let reason = format!(
-                "no other node has what node {node} has: wait until another one has joined"
+                "no other node has the data of node {node}; wait until another node has joined"
             );
             return Err(Refusal::NotNow { reason });
         }
@@ -52,8 +54,8 @@ pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(
     if shards.is_empty() { Ok(()) } else { Err(Refusal::WouldBreakQuorum { node, shards }) }
 }
 
-/// Whether those who are left when a member has given everything away are a quorum without those of them that
-/// are drained, and so may be stopped.
+/// Returns whether, once `member` has left, the remaining members form a quorum without the drained
+/// ones, which may be stopped.
 fn can_spare(state: &ClusterState, member: Member) -> bool {
     let others = state.in_phase(&[Phase::Joined]).filter(|other| *other != member);
     let keep: Vec<Member> = others.filter(|other| state.keeps(*other)).collect();
@@ -62,7 +64,7 @@ fn can_spare(state: &ClusterState, member: Member) -> bool {
     copies.saturating_sub(rested) * 2 > copies
 }
 
-/// The shards that would have no quorum without a member, or have none now.
+/// Returns the shards that would have no quorum without a member, or have none now.
 pub(crate) fn lost_without(state: &ClusterState, view: &View, member: Member) -> Vec<ShardId> {
     let breaks = |shard: &ShardId| match view.groups.get(shard) {
         None => true,
@@ -70,7 +72,7 @@ pub(crate) fn lost_without(state: &ClusterState, view: &View, member: Member) ->
         Some(group) => {
             let left = group.voters.iter().filter(|v| **v != member && view.up.contains_key(v));
             let others = group.voters.len() > 1;
-            // A member that is up takes part in the change that takes it out.
+            // A member that is up takes part in the change that removes it.
             let counted = left.count() + usize::from(view.up.contains_key(&member));
             others && counted * 2 <= group.voters.len() || !others && !view.up.contains_key(&member)
         }
@@ -78,11 +80,12 @@ pub(crate) fn lost_without(state: &ClusterState, view: &View, member: Member) ->
     (0..state.shards).map(ShardId).filter(breaks).collect()
 }
 
-/// Whether a member can be drained: so that it may be stopped then, together with all others that are
-/// drained.
+/// Checks that a member can be drained, so that it can then be stopped together with all other
+/// drained members.
 ///
 /// # Errors
-/// [`Refusal`] says what stands against it.
+///
+/// Returns a [`Refusal`] that explains why the member cannot be drained.
 pub fn check_drain(
     state: &ClusterState,
     view: &View,
@@ -115,32 +118,32 @@ fn has_quorum(group: &GroupReport, counts: impl Fn(&Member) -> bool) -> bool {
     group.voters.iter().filter(|voter| counts(voter)).count() * 2 > group.voters.len()
 }
 
-/// How far the draining of a node is, and whether the node may be stopped.
+/// The progress of a node's drain, and whether the node can be stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DrainStatus {
     /// The node.
     pub node: u32,
-    /// Of what it is drained.
+    /// What the drain moves off the node.
     pub mode: DrainMode,
-    /// Why.
+    /// The reason given for the drain.
     pub reason: String,
-    /// The shards that it leads still.
+    /// The shards that the node still leads.
     pub leads: Vec<ShardId>,
-    /// The shards that it votes in, or takes part in otherwise. One that is drained of leaderships keeps
-    /// them; of one that is decommissioned, they are what is left. Following shard 0 without a vote,
-    /// as every member does, is not counted.
+    /// The shards in which the node is a voter or otherwise takes part. A node drained of
+    /// leaderships keeps them; for a decommissioned node, they are the shards still to be moved.
+    /// Replicating shard 0 as a learner, as every member does, is not counted.
     pub keeps: Vec<ShardId>,
-    /// Whether everything is given away that is to be.
+    /// Whether the drain has moved everything that it should.
     pub done: bool,
-    /// Whether the node may be stopped now, together with all others that are drained: no shard loses
-    /// its leader or its quorum with it.
+    /// Whether the node can be stopped now, together with all other drained nodes, without any
+    /// shard losing its leader or its quorum.
     pub safe_to_stop: bool,
-    /// Why it may not; empty where it may.
+    /// The reason why the node cannot be stopped, or empty if it can.
     pub why: String,
 }
 
-/// How far the draining of a member is; `None` where it is not drained.
+/// Returns the progress of a member's drain, or `None` if it is not drained.
 #[must_use]
 pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option<DrainStatus> {
     let drain = state.members.get(&member)?.drain.as_ref()?;
@@ -154,7 +157,7 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     let keeps = of(&|group| group.has(member) && !follows(group));
     let unknown: Vec<ShardId> =
         (0..state.shards).map(ShardId).filter(|s| !view.groups.contains_key(s)).collect();
-    // A member that is up and drained may be stopped at any time.
+    // Do not count drained members, which may be stopped at any time even if they are up.
     let counts = |group: &GroupReport, other: &Member| {
         *other != member
             && view.up.contains_key(other)
@@ -166,22 +169,23 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     let breaks = of(&|group| {
         group.voters.contains(&member) && !has_quorum(group, |other| counts(group, other))
     });
-    // Who knows of it hands nothing over to the node any more, and nobody does so without knowing.
+    // A leader that knows of the drain no longer transfers leadership to the node, so check that
+    // every leader knows.
     let ignorant = of(&|group| {
         let about = view.about.get(&group.leader);
         group.executing || about.is_none_or(|about| about.revision < drain.revision)
     });
     let changing = of(&|group| group.has(member) && group.changing);
     let why = if !unknown.is_empty() {
-        format!("nobody reports to lead {}", list(&unknown))
+        format!("no node reports leading {}", list(&unknown))
     } else if !leads.is_empty() {
-        format!("it leads {}", list(&leads))
+        format!("the node still leads {}", list(&leads))
     } else if !ignorant.is_empty() {
-        format!("{} may still be handed over to it", list(&ignorant))
+        format!("leadership of {} may still be transferred to the node", list(&ignorant))
     } else if !changing.is_empty() {
-        format!("the members of {} are being changed", list(&changing))
+        format!("the membership of {} is changing", list(&changing))
     } else if !breaks.is_empty() {
-        format!("without it, {} would have no quorum that is up and complete", list(&breaks))
+        format!("without the node, {} would have no quorum that is up and caught up", list(&breaks))
     } else {
         String::new()
     };

@@ -1,35 +1,38 @@
-//! How replicas are divided among zones, racks or nodes: as evenly as possible within each shard, and
-//! by weight over all of them. Pure.
+//! The division of replicas among zones, racks or nodes: as evenly as possible within each shard,
+//! and by weight across all shards. Pure.
 //!
-//! Each of these has a *size*: how many nodes are in it. A shard that wants three replicas in zones of
-//! sizes 3, 3 and 1 gets one in each; of five, one is in the small zone and two are in each other one.
-//! What is left over within a shard goes to some of the zones that have room: to which of them, the
-//! hash of shard and zone decides, and no zone gets more than its share of all that is left over.
+//! Each part has a *size*, which is its number of nodes. With zones of sizes 3, 3 and 1, a shard
+//! with three replicas gets one in each zone. A shard with five gets one in the small zone and two
+//! in each of the others.
+//!
+//! A shard's remaining replicas go to some of the zones with spare capacity. The hash of shard and
+//! zone selects them, and no zone gets more than its share of the total remainder.
 
 use std::cmp::Reverse;
 
 use duractor_journal::ShardId;
 
-/// One of those that something is divided among.
+/// A zone, rack or node among which replicas are divided.
 pub(crate) struct Part {
-    /// How much it carries beside the others.
+    /// The part's capacity relative to the others.
     pub(crate) weight: u64,
-    /// How much it can take of one shard.
+    /// The maximum number of replicas of one shard.
     pub(crate) size: usize,
-    /// How much it has already, of other shards.
+    /// The number of replicas of other shards that it already has.
     pub(crate) given: usize,
 }
 
-/// What one shard wants, and how that is divided so far.
+/// The division of one shard's replicas so far.
 struct Row {
     shard: ShardId,
     counts: Vec<usize>,
-    /// What is left over, and which parts have room for it.
+    /// The number of remaining replicas, and which parts have capacity for them.
     over: usize,
     open: Vec<bool>,
 }
 
-/// Divides what each shard wants among the parts. Returns the counts of each shard, in the same order.
+/// Divides each shard's replicas among the parts. Returns the counts per part for each shard, in
+/// input order.
 pub(crate) fn divide(
     wants: &[(ShardId, usize)],
     parts: &[Part],
@@ -38,7 +41,7 @@ pub(crate) fn divide(
     let mut rows: Vec<Row> =
         wants.iter().map(|(shard, want)| level(*shard, *want, parts)).collect();
     let mut wanted = quotas(&rows, parts, &hash);
-    // In how many shards each part can still get something.
+    // The number of remaining shards in which each part can still get a replica.
     let mut left: Vec<i64> = (0..parts.len())
         .map(|n| rows.iter().filter(|row| row.over > 0 && row.open[n]).count() as i64)
         .collect();
@@ -50,9 +53,9 @@ pub(crate) fn divide(
             (score, Reverse(hash), n)
         };
         let mut ranked: Vec<usize> = (0..parts.len()).filter(|n| row.open[*n]).collect();
-        // First those that must be in every shard that is left to get their share, then by hash those
-        // that have not got theirs. There are enough of them where all shards want as much; else the
-        // rest goes to those that are least above theirs.
+        // Rank first the parts that need a replica of every remaining shard to reach their share,
+        // then by hash the parts that are below their share. That suffices if all shards have the
+        // same replica count; otherwise the rest goes to the parts that exceed their share least.
         ranked.sort_by_cached_key(|n| {
             let above = if wanted[*n] > 0 { 0 } else { 1 - wanted[*n] };
             (above, wanted[*n] < left[*n], score(*n))
@@ -68,7 +71,7 @@ pub(crate) fn divide(
     rows.into_iter().map(|row| row.counts).collect()
 }
 
-/// What every part gets of one shard, and what is left over.
+/// Computes the even share of one shard that every part gets, and the remainder.
 fn level(shard: ShardId, want: usize, parts: &[Part]) -> Row {
     let upto = |level: usize| parts.iter().map(|part| part.size.min(level)).sum::<usize>();
     let most = parts.iter().map(|part| part.size).max().unwrap_or(0);
@@ -81,7 +84,7 @@ fn level(shard: ShardId, want: usize, parts: &[Part]) -> Row {
     }
 }
 
-/// How much of what is left over each part gets.
+/// Returns how many of the remaining replicas each part gets.
 fn quotas(rows: &[Row], parts: &[Part], hash: &impl Fn(ShardId, usize) -> u64) -> Vec<i64> {
     let least: Vec<usize> = (0..parts.len())
         .map(|n| parts[n].given + rows.iter().map(|row| row.counts[n]).sum::<usize>())
@@ -97,8 +100,8 @@ fn quotas(rows: &[Row], parts: &[Part], hash: &impl Fn(ShardId, usize) -> u64) -
     shares.iter().zip(&least).map(|(share, least)| *share as i64 - *least as i64).collect()
 }
 
-/// Divides a total by weight, each within its bounds: every share is its part of what is divided among
-/// those that are within bounds, rounded up or down. `ranked` says who is rounded up first.
+/// Divides a total by weight, keeping each share within its bounds. Every share that is not at a
+/// bound is proportional to its weight, rounded up or down. `ranked` breaks ties in rounding up.
 pub(crate) fn shares(
     total: usize,
     weights: &[u64],
@@ -122,7 +125,7 @@ pub(crate) fn shares(
         if too_much == 0 && too_little == 0 {
             return rounded(fixed, &free, rest, weight, weights, ranked);
         }
-        // The side that is further off is the one that stays at its bound in the end.
+        // The side that violates its bounds more is the one that ends up at its bounds.
         for n in free {
             if too_much >= too_little && above(n) {
                 fixed[n] = Some(most[n]);
@@ -148,7 +151,7 @@ fn rounded(
         shares[*n] = (exact(*n) / weight) as usize;
     }
     let given: usize = free.iter().map(|n| shares[*n]).sum();
-    // Sorting keeps the rank of those that are alike.
+    // The sort is stable, so ties keep their rank.
     up.sort_by_key(|n| Reverse(exact(*n) % weight));
     for n in up.iter().take((rest as usize).saturating_sub(given)) {
         shares[*n] += 1;
@@ -156,18 +159,19 @@ fn rounded(
     shares
 }
 
-/// How far a shard is from a part: the less, the greater the hash and the weight. With it, each is the
-/// nearest of as many shards as its weight says. In whole numbers: every node must find the same.
+/// Returns the distance between a shard and a part, which decreases as the hash and the weight
+/// grow. Each part is then the nearest for a number of shards proportional to its weight. Uses
+/// integer arithmetic, so that every node computes the same result.
 fn distance(hash: u64, weight: u64) -> u128 {
     (u128::from(minus_log2(hash)) << 32) / u128::from(weight.max(1))
 }
 
-/// `-log2(hash / 2^64)`, times 2^40.
+/// Returns `-log2(hash / 2^64)`, scaled by 2^40.
 fn minus_log2(hash: u64) -> u64 {
     const BITS: u32 = 40;
     let hash = hash.max(1);
     let zeros = hash.leading_zeros();
-    // Between 1 and 2, times 2^63.
+    // A value between 1 and 2, scaled by 2^63.
     let mut x = u128::from(hash << zeros);
     let mut log = 0_u64;
     for _ in 0..BITS {
@@ -186,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logarithms_are_right() {
+    fn fixed_point_log2_is_accurate() {
         for hash in [1, 2, 3, 1 << 20, u64::MAX / 3, u64::MAX / 2, 1 << 63, u64::MAX] {
             let exact = 64.0 - (hash as f64).log2();
             let found = minus_log2(hash) as f64 / (1_u64 << 40) as f64;
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_keep_to_weights_and_bounds() {
+    fn shares_respect_weights_and_bounds() {
         let ranked = [0, 1, 2];
         let of = |total, weights: [u64; 3], least: [usize; 3], most: [usize; 3]| {
             shares(total, &weights, &least, &most, &ranked)

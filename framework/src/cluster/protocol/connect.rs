@@ -1,4 +1,5 @@
-//! How a node gets its links and its journal: the two things that a simulation brings itself.
+//! The injectable dependencies of a cluster node, which simulations replace: its links and its
+//! journal.
 
 use std::sync::Arc;
 
@@ -11,35 +12,39 @@ use futures_util::future::BoxFuture;
 use super::groups::Groups;
 use crate::cluster::model::error::ClusterError;
 
-/// Makes the transport of a node. Asked with another incarnation when the node has got one: the
-/// former transport is closed then.
+/// A factory for a node's transport. It is called again once the node is assigned an incarnation,
+/// after the previous transport is closed.
 pub trait Connect: Send + Sync + 'static {
-    /// Links under this name. The incarnation is [`u32::MAX`] while the node has none yet.
+    /// Creates a transport that identifies itself as `me`. The incarnation is [`u32::MAX`] while
+    /// the node has none yet.
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>>;
 
-    /// Closes what [`connect`](Self::connect) gave last. Returns when its address is free again.
+    /// Closes the transport that [`connect`](Self::connect) last returned. Completes when its
+    /// address is free again.
     fn disconnect(&self) -> BoxFuture<'_, ()>;
 
-    /// The address that the links got, where the configured one left it open.
+    /// Returns the address that the links are bound to, if the configuration left it unspecified.
     fn address(&self) -> Option<String> {
         None
     }
 
-    /// See [`Links::valid_until`](crate::link::Links::valid_until).
+    /// Returns when the certificate expires. See
+    /// [`Links::valid_until`](crate::net::link::Links::valid_until).
     fn valid_until(&self) -> Option<Timestamp> {
         None
     }
 
-    /// See [`Links::unreached`](crate::link::Links::unreached).
+    /// Returns why the latest attempt to dial an address failed. See
+    /// [`Links::unreached`](crate::net::link::Links::unreached).
     fn unreached(&self, address: &str) -> Option<String> {
         let _ = address;
         None
     }
 }
 
-/// Opens a node's journal over its transport.
+/// A factory that opens a node's journal over its transport.
 pub trait OpenGroups: Send + Sync + 'static {
-    /// As [`LogJournal::open_replicated`].
+    /// Opens the journal, like [`LogJournal::open_replicated`].
     fn open(
         &self,
         config: LogConfig,
@@ -47,7 +52,7 @@ pub trait OpenGroups: Send + Sync + 'static {
         replication: Replication,
     ) -> BoxFuture<'static, Result<Arc<dyn Groups>, JournalError>>;
 
-    /// As [`LogJournal::force_single_voter`].
+    /// Makes this node the only voter, like [`LogJournal::force_single_voter`].
     fn force_single_voter(
         &self,
         config: LogConfig,
@@ -55,7 +60,8 @@ pub trait OpenGroups: Send + Sync + 'static {
         me: Member,
     ) -> BoxFuture<'static, Result<Vec<ShardId>, JournalError>>;
 
-    /// As [`LogJournal::left`].
+    /// Returns the shards in which `me` is not a voter, whose local data is outdated or incomplete.
+    /// See [`LogJournal::left`].
     fn left(
         &self,
         config: LogConfig,
@@ -67,7 +73,7 @@ pub trait OpenGroups: Send + Sync + 'static {
     }
 }
 
-/// The journal in files.
+/// Opens the file-based journal.
 pub struct OpenLog;
 
 impl OpenGroups for OpenLog {
@@ -102,7 +108,7 @@ impl OpenGroups for OpenLog {
     }
 }
 
-/// No links: for a cluster of one node.
+/// A transport factory without any links, for a single-node cluster.
 pub struct Alone;
 
 impl Connect for Alone {

@@ -1,4 +1,4 @@
-//! Finding other nodes: a list, a DNS name.
+//! Node discovery, from a fixed list or a DNS name.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,23 +8,23 @@ use futures_util::future::BoxFuture;
 use super::peer_filter::Gate;
 use crate::config::Config;
 
-/// Why no nodes were found. Tried again later.
+/// An error from a discovery source. The lookup is retried later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{source_name}: {reason}")]
 pub struct DiscoveryError {
-    /// Where they were looked for.
+    /// The discovery source that failed.
     pub source_name: String,
-    /// What went wrong.
+    /// The cause of the failure.
     pub reason: String,
 }
 
-/// A way to find addresses of other nodes. Asked again and again, so it may change its mind.
+/// A source of other nodes' addresses. It is polled repeatedly, so its results can change.
 pub trait Discovery: Send + Sync + 'static {
-    /// Addresses as `HOST:PORT`, this node's own possibly among them.
+    /// Returns addresses in the form `HOST:PORT`, which may include this node's own.
     fn find(&self) -> BoxFuture<'static, Result<Vec<String>, DiscoveryError>>;
 }
 
-/// Always the same addresses.
+/// A fixed list of addresses.
 pub struct Fixed(pub Vec<String>);
 
 impl Discovery for Fixed {
@@ -34,23 +34,24 @@ impl Discovery for Fixed {
     }
 }
 
-/// Looks names up. The seam between [`Dns`] and a resolver.
+/// A DNS resolver, injected into [`Dns`].
 pub trait Resolve: Send + Sync + 'static {
-    /// The addresses of a host, A and AAAA, as texts.
+    /// Returns the IP addresses of a host, from its A and AAAA records, as strings.
     fn addresses(&self, host: String) -> BoxFuture<'static, Result<Vec<String>, String>>;
 
-    /// The targets of an SRV record: host and port, best first.
+    /// Returns the host and port of each target of an SRV record, in priority order.
     fn services(&self, name: String) -> BoxFuture<'static, Result<Vec<(String, u16)>, String>>;
 }
 
-/// A DNS name: `HOST:PORT`, all of whose addresses are nodes, or the name of an SRV record.
+/// DNS-based discovery. The name is either `HOST:PORT`, where every address of the host is a node,
+/// or the name of an SRV record.
 pub struct Dns {
     name: String,
     resolver: Arc<dyn Resolve>,
 }
 
 impl Dns {
-    /// Nodes under this name.
+    /// Creates a source that looks up this name.
     #[must_use]
     pub fn new(name: impl Into<String>, resolver: Arc<dyn Resolve>) -> Self {
         Self { name: name.into(), resolver }
@@ -92,8 +93,8 @@ mod hickory {
 
     use super::Resolve;
 
-    /// The resolver that the operating system is configured with. Keeps nothing: a name is looked
-    /// up anew each time.
+    /// A resolver that uses the operating system's DNS configuration. It does not cache: every call
+    /// is a new lookup.
     pub struct SystemResolver;
 
     fn resolver() -> Result<TokioResolver, String> {
@@ -129,7 +130,7 @@ mod hickory {
 #[cfg(feature = "dns")]
 pub use hickory::SystemResolver;
 
-/// The ways that a configuration names.
+/// Returns the discovery sources that a configuration specifies.
 #[must_use]
 pub fn configured(config: &Config) -> Vec<Arc<dyn Discovery>> {
     let discovery = &config.discovery;
@@ -141,7 +142,7 @@ pub fn configured(config: &Config) -> Vec<Arc<dyn Discovery>> {
     vec![seeds]
 }
 
-/// Asks all ways. What one of them cannot find does not keep the others from it.
+/// Queries all sources. A failing source does not affect the others.
 pub(crate) async fn find_all(
     ways: &[Arc<dyn Discovery>],
 ) -> (BTreeSet<String>, Vec<DiscoveryError>) {
@@ -155,14 +156,16 @@ pub(crate) async fn find_all(
     (found, errors)
 }
 
-/// Addresses that were found, and are dialled for that.
+/// The discovered addresses that are being dialled.
 #[derive(Default)]
 pub(crate) struct Dialled(pub(crate) BTreeSet<String>);
 
 impl Dialled {
-    /// Dials who is found now. Who is not any more is given up where nobody is there: behind a DNS name,
-    /// nodes come with new addresses, and the old ones would be dialled for ever. Members are dialled in any
-    /// case.
+    /// Dials the discovered addresses, and stops dialling those that are no longer discovered and
+    /// are unreachable.
+    ///
+    /// Nodes behind a DNS name return with new addresses, and the old ones would otherwise be
+    /// dialled forever. Members' addresses are always dialled.
     pub(crate) fn follow(
         &mut self,
         found: BTreeSet<String>,
@@ -177,7 +180,8 @@ impl Dialled {
             let keep = found.contains(address) || is_member(address) || !is_away(address);
             if !keep {
                 gate.forget(address);
-                // It may have become a member's just now, and whoever saw that found it dialled.
+                // It may have just become a member's address, in which case that code saw it as
+                // already dialled.
                 if is_member(address) {
                     gate.reach(address);
                 }
@@ -195,7 +199,7 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::{StandIn, Wire};
 
-    /// Who is dialled.
+    /// The addresses being dialled.
     #[derive(Default)]
     struct Dials(Mutex<BTreeSet<String>>);
 
@@ -209,10 +213,11 @@ mod tests {
         }
     }
 
-    /// Cause: what a DNS name had once named was dialled for as long as the process ran. Consequence: where
-    /// nodes come back with new addresses, each of them left one at which nobody is. Fix: it is given up.
+    /// Cause: any address that a DNS name had once returned was dialled for the life of the
+    /// process. Consequence: each node that came back with a new address left a dead one behind.
+    /// Fix: such addresses are dropped.
     #[test]
-    fn who_is_gone_for_good_is_dialled_no_more() {
+    fn vanished_addresses_are_no_longer_dialled() {
         let (dials, mut dialled) = (Wire::new(Dials::default()), Dialled::default());
         let gate = Gate::new(dials.clone());
         let of = |names: &str| names.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_give_all_their_addresses() {
+    async fn dns_discovery_returns_all_addresses() {
         let find = |name: &str| Dns::new(name, Arc::new(Names)).find();
         assert_eq!(find("nodes.test:7").await.expect("known"), ["10.0.0.1:7", "[fd00::2]:7"]);
         assert_eq!(find("_raft._tcp.test").await.expect("known"), ["a.test:1", "b.test:2"]);
@@ -255,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_way_that_fails_leaves_the_others() {
+    async fn failing_source_does_not_affect_others() {
         let ways: Vec<Arc<dyn Discovery>> = vec![
             Arc::new(Dns::new("other.test:7", Arc::new(Names))),
             Arc::new(Fixed(vec!["a:1".into(), "b:2".into()])),

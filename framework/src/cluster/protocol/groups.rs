@@ -1,13 +1,14 @@
-//! What the cluster asks of a replicated journal, beside the port: its groups.
+//! The Raft group operations that the cluster needs from a replicated journal, beyond the `Journal`
+//! trait.
 //!
-//! [`LogJournal`] is the one in production; tests bring another.
+//! [`LogJournal`] is the production implementation; tests supply others.
 
 use std::collections::BTreeSet;
 
 use duractor_journal::{GroupStatus, Journal, JournalError, LogJournal, Member, ShardId};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
-/// A journal that consists of groups. The methods are those of [`LogJournal`].
+/// A journal made of Raft groups. The methods mirror those of [`LogJournal`].
 pub trait Groups: Journal {
     /// See [`LogJournal::initialize`].
     fn initialize(
@@ -44,17 +45,17 @@ pub trait Groups: Journal {
         replicas: BTreeSet<Member>,
     ) -> BoxFuture<'_, Result<(), JournalError>>;
 
-    /// See [`LogJournal::log_id`]. `None` where there is nothing to remember.
+    /// See [`LogJournal::log_id`]. Returns `None` if the journal has no id to record.
     fn log_id(&self) -> Option<u64> {
         None
     }
 
-    /// See [`LogJournal::delay_ms`]. 0 where nothing is measured.
+    /// See [`LogJournal::delay_ms`]. Returns 0 if the journal does not measure it.
     fn delay_ms(&self) -> u64 {
         0
     }
 
-    /// See [`LogJournal::limit_lease`]. Nothing where leaders have no lease.
+    /// See [`LogJournal::limit_lease`]. Does nothing if leaders have no lease.
     fn limit_lease(&self, election_max_ms: u64) {
         let _ = election_max_ms;
     }

@@ -1,4 +1,4 @@
-//! Before a node is a member: asking whether a cluster is there, and asking to be let in.
+//! The protocol before membership: checking whether a cluster exists, and requesting to join it.
 
 use std::{
     collections::BTreeSet,
@@ -32,12 +32,12 @@ use crate::{
     net::link::ASKING,
 };
 
-/// How long an answer may take.
+/// The timeout for one request.
 const ANSWER: Duration = Duration::from_secs(3);
-/// How often it is looked whether somebody is there.
+/// The polling interval while waiting for peers.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// A node that asks, and has no part in anything yet.
+/// A node that is not yet a member of any cluster.
 pub(crate) struct Asker {
     config: Config,
     env: Env,
@@ -67,7 +67,7 @@ impl Receiver for Answers {
 }
 
 impl Asker {
-    /// `extra` are addresses that are known beside those that are found.
+    /// Creates a joining node. `extra` holds known addresses in addition to the discovered ones.
     pub(crate) fn new(
         (config, env): (&Config, &Env),
         address: String,
@@ -82,11 +82,11 @@ impl Asker {
         Self { config, env, address, transport, calls, ways, extra, reached }
     }
 
-    /// Looks for other nodes and links to those that are new.
+    /// Runs discovery, dials any new addresses, and returns the number of addresses found.
     async fn look(&mut self) -> usize {
         let (mut found, errors) = find_all(&self.ways).await;
         for error in errors {
-            tracing::warn!(%error, "looking for other nodes");
+            tracing::warn!(%error, "node discovery failed");
         }
         found.extend(self.extra.iter().cloned());
         found.remove(&self.address);
@@ -99,18 +99,19 @@ impl Asker {
         found.len()
     }
 
-    /// Those who may be in a cluster: others that ask as well have nothing to say.
+    /// Returns the peers that may be cluster members, excluding others that are also trying to
+    /// join.
     fn members(&self) -> impl Iterator<Item = Member> + use<> {
         self.transport.peers().into_iter().filter(|peer| peer.incarnation != ASKING)
     }
 
-    /// Fails where a node that can be reached within a moment knows a cluster. Nodes that cannot be
-    /// reached say nothing.
+    /// Fails if a node that can be reached within a short time belongs to a cluster. Unreachable
+    /// nodes are ignored.
     pub(crate) async fn expect_no_cluster(&mut self) -> Result<(), ClusterError> {
         if self.look().await == 0 {
             return Ok(());
         }
-        // Counted from here: looking names up may take longer.
+        // Start the deadline only now, because DNS lookups can take longer.
         let until = Instant::now() + Duration::from_millis(2 * self.config.timing.peer_timeout_ms);
         let (mut asked, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
         while Instant::now() < until || !answers.is_empty() {
@@ -130,12 +131,12 @@ impl Asker {
         Ok(())
     }
 
-    /// Asks until it is let in. Gives the identity that the data directory is to get.
+    /// Requests to join until the node is admitted. Returns the identity for the data directory.
     pub(crate) async fn join(&mut self, connect: &dyn Connect) -> Result<Identity, ClusterError> {
         let token = self.env.entropy.next_u64().max(1);
         let timing = &self.config.timing;
         let limit_ms = timing.join_timeout_ms;
-        // Its own former process may count as up for as long as nobody noticed its end.
+        // This node's previous process can count as up until its exit is detected.
         let patience = Duration::from_millis(5 * timing.peer_timeout_ms);
         let discovery = &self.config.discovery;
         let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
@@ -156,7 +157,7 @@ impl Asker {
                         if self.reached.insert(address.clone()) {
                             self.transport.reach(&address);
                         }
-                        last = format!("{address} leads the cluster and does not answer");
+                        last = format!("the cluster leader at {address} does not respond");
                     }
                     Err(refusal @ Refusal::OtherCluster { .. }) => return Err(refusal.into()),
                     Err(refusal @ Refusal::StillUp { .. }) if began.elapsed() > patience => {
@@ -165,7 +166,7 @@ impl Asker {
                     Err(refusal) => {
                         last = refusal.to_string();
                         if told.insert(last.clone()) {
-                            tracing::info!(%peer, why = last, "this node is not let in yet");
+                            tracing::info!(%peer, why = last, "this node has not been admitted to the cluster yet");
                         }
                     }
                 }
@@ -178,14 +179,14 @@ impl Asker {
         Err(ClusterError::TimedOut { what: "joining the cluster", after_ms: limit_ms, last })
     }
 
-    /// Why it was not let in, where no member has answered.
+    /// Explains why joining failed when no member has responded.
     fn nobody(&self, connect: &dyn Connect) -> String {
         let what = if self.transport.peers().is_empty() {
             let why = |at: &String| Some(format!("; {at}: {}", connect.unreached(at)?));
             let why: String = self.reached.iter().filter_map(why).collect();
             format!("no other node can be reached{why}")
         } else {
-            "the nodes that can be reached wait to be let in, too".to_owned()
+            "all reachable nodes are also waiting to join".to_owned()
         };
         format!("{what}. If this cluster was never formed, start one node, once, with `bootstrap`")
     }
@@ -202,7 +203,7 @@ impl Asker {
                 identity.peers = members;
                 Ok(identity)
             }
-            _ => Err(Refusal::NotNow { reason: "the answer is not understood".into() }),
+            _ => Err(Refusal::NotNow { reason: "unexpected response to the join request".into() }),
         }
     }
 }

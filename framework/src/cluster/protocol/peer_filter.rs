@@ -1,12 +1,15 @@
-//! The gate: journal groups and entities hear only of peers that belong to this very cluster.
+//! The peer filter, which lets only peers of this exact cluster reach journal groups and entities.
 //!
-//! A link proves a cluster's name and a node's number. It does not prove that the node's disk is the
-//! one that the cluster knows: it may be of another cluster of that name, or of a member that was
-//! removed. So peers tell each other who they are on [`Channel::Cluster`], which the gate lets
-//! through, and everything else passes only in a session that was admitted. What comes before that is
-//! kept for a moment: a peer that has let this node in sends at once, and its frames may overtake the word
-//! on [`Channel::Cluster`] by which it is let in here. A client that is admitted gets through to entities
-//! alone, and is no peer.
+//! A link authenticates a cluster name and a node number. It does not prove that the node's disk is
+//! the one that the cluster knows: the disk could belong to another cluster with the same name, or
+//! to a removed member. Peers therefore identify themselves on [`Channel::Cluster`], which is never
+//! filtered, and all other channels require an admitted session.
+//!
+//! Frames that arrive before admission are buffered briefly. A peer starts sending as soon as it
+//! has admitted this node, and its frames can overtake the hello on [`Channel::Cluster`] that
+//! admits it here.
+//!
+//! An admitted client can reach only entities, and does not count as a peer.
 
 use std::{
     collections::BTreeMap,
@@ -21,33 +24,33 @@ use duractor_journal::{
 
 use crate::net::link::is_client;
 
-/// So much is kept of what a peer sends on a channel before it is admitted, in bytes and in frames.
+/// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
 const EARLY: (usize, usize) = (1 << 20, 1_024);
 
-/// A transport that is closed to peers that were not admitted.
+/// A transport that blocks peers that have not been admitted.
 pub(crate) struct Gate {
     inner: Arc<dyn Transport>,
-    /// The session in which a peer was admitted.
+    /// The session in which each peer was admitted.
     admitted: RwLock<BTreeMap<Member, u64>>,
     filters: Mutex<BTreeMap<Channel, Arc<Filter>>>,
     me: Weak<Gate>,
 }
 
-/// Stands before a channel's receiver.
+/// A filter in front of one channel's receiver.
 struct Filter {
     channel: Channel,
     gate: Weak<Gate>,
     receiver: Arc<dyn Receiver>,
-    /// Sessions that are up below. Locked while the receiver is told of `Up` and `Down`, and of what came
-    /// before, so that nothing overtakes anything.
+    /// The sessions that are up on the inner transport. Locked while the receiver is passed `Up`,
+    /// `Down` and buffered frames, to preserve their order.
     sessions: RwLock<BTreeMap<Member, (u64, Standing)>>,
 }
 
-/// How a session that is up stands with a receiver.
+/// The admission state of a live session on one channel.
 enum Standing {
-    /// Not admitted yet. With what came already.
+    /// Not yet admitted. Holds the buffered frames.
     Early(Vec<Event>),
-    /// The receiver knows it.
+    /// Admitted and reported to the receiver.
     In,
     /// Expelled.
     Out,
@@ -63,7 +66,7 @@ impl Gate {
         })
     }
 
-    /// Lets a peer's session through.
+    /// Admits a peer's session.
     pub(crate) fn admit(&self, peer: Member, session: u64) {
         self.admitted.write().unwrap_or_else(PoisonError::into_inner).insert(peer, session);
         for filter in self.filters().iter().filter(|filter| may_use(peer, filter.channel)) {
@@ -71,7 +74,7 @@ impl Gate {
         }
     }
 
-    /// Lets a peer through no more.
+    /// Revokes a peer's admission.
     pub(crate) fn expel(&self, peer: Member) {
         self.admitted.write().unwrap_or_else(PoisonError::into_inner).remove(&peer);
         for filter in self.filters() {
@@ -79,7 +82,7 @@ impl Gate {
         }
     }
 
-    /// Whether a peer's session is let through.
+    /// Returns whether a peer's session is admitted.
     pub(crate) fn is_admitted(&self, peer: Member) -> bool {
         self.admitted.read().unwrap_or_else(PoisonError::into_inner).contains_key(&peer)
     }
@@ -98,7 +101,7 @@ impl Gate {
     }
 }
 
-/// What a peer that is admitted gets through to.
+/// Returns whether an admitted peer may use a channel.
 fn may_use(peer: Member, channel: Channel) -> bool {
     !is_client(peer) || channel == Channel::Entities
 }
@@ -175,7 +178,8 @@ impl Filter {
         }
     }
 
-    /// Whether a frame is to be passed on now. If not, it is kept where its sender may be admitted yet.
+    /// Returns whether to deliver a frame now. Otherwise buffers it, if its sender may still be
+    /// admitted.
     fn passes(&self, from: Member, session: u64, frame: &[u8]) -> bool {
         let is_in = |entry: Option<&(u64, Standing)>| {
             entry.is_some_and(|(up, standing)| *up == session && matches!(standing, Standing::In))
@@ -189,7 +193,7 @@ impl Filter {
         {
             let bytes = frame.len() + frames.iter().map(bytes_of).sum::<usize>();
             if bytes <= EARLY.0 && frames.len() < EARLY.1 && may_use(from, self.channel) {
-                // A copy: the frame is a piece of a buffer that may be much larger.
+                // Copy the frame, because it is a slice of a buffer that may be much larger.
                 let frame = Bytes::copy_from_slice(frame);
                 frames.push(Event::Frame { from, session, frame });
             }
@@ -239,14 +243,14 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::{PEER, StandIn, Wire};
 
-    /// Hands events on as it is told to.
+    /// A mock inner transport that delivers events on demand.
     #[derive(Default)]
     struct Below(Mutex<Option<Arc<dyn Receiver>>>);
 
     impl Below {
         fn event(&self, event: Event) {
             let receiver = self.0.lock().unwrap().clone();
-            receiver.expect("somebody listens").event(event);
+            receiver.expect("a receiver is registered").event(event);
         }
     }
 
@@ -300,9 +304,9 @@ mod tests {
         assert_eq!(heard.take(), []);
         assert_eq!(gate.peers(), []);
         assert_eq!(send(Channel::Journal), Err(SendError::NotConnected));
-        assert_eq!(send(Channel::Cluster), Ok(()), "how else should it be admitted");
+        assert_eq!(send(Channel::Cluster), Ok(()), "admission needs the cluster channel");
         gate.admit(PEER, 7);
-        assert_eq!(heard.take(), [up(7), frame(7)], "what came early is not lost");
+        assert_eq!(heard.take(), [up(7), frame(7)], "early frames are not lost");
         gate.admit(PEER, 7);
         below.event(frame(7));
         assert_eq!(heard.take(), [frame(7)]);
@@ -311,12 +315,12 @@ mod tests {
         assert_eq!(heard.take(), [down(7)]);
     }
 
-    /// Cause: a peer that has let this node in sends at once, on another connection than the word by which
-    /// it is let in here, and the gate dropped what came first. Consequence: commands that were sent in
-    /// the first moment of a link were lost, and their callers waited for their whole time. Fix: it is
-    /// kept until the peer is admitted; so much of it as a stranger may send, too.
+    /// Cause: a peer sends as soon as it has admitted this node, on a different connection from its
+    /// hello, and the filter dropped frames that arrived first. Consequence: commands sent right
+    /// after a link came up were lost, and their callers timed out. Fix: frames are buffered until
+    /// the peer is admitted, within limits that are safe for an unknown peer.
     #[test]
-    fn what_comes_before_the_admission_is_kept_within_bounds() {
+    fn early_frames_are_buffered_within_limits() {
         let (below, gate, heard) = setup();
         let sized = |bytes| {
             let frame = Bytes::from(vec![0; bytes]);
@@ -331,7 +335,7 @@ mod tests {
         (0..=EARLY.1).for_each(|_| below.event(frame(8)));
         gate.admit(PEER, 8);
         assert_eq!(heard.take().len(), 2 + EARLY.1, "down, up, and frames");
-        // Nothing of a session that was over before it was admitted, nor of one that was expelled.
+        // Nothing is delivered from a session that ended before admission, or that was expelled.
         below.event(up(9));
         below.event(frame(9));
         below.event(down(9));
@@ -344,33 +348,33 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_admitted_not_a_peer() {
+    fn admission_applies_to_one_session() {
         let (below, gate, heard) = setup();
         below.event(up(7));
         gate.admit(PEER, 7);
         below.event(down(7));
-        // The cluster's channel has not heard of the end yet.
+        // The cluster channel has not yet seen the session end.
         below.event(up(8));
         below.event(frame(8));
         assert_eq!(heard.take(), [up(7), down(7)]);
         gate.admit(PEER, 8);
         assert_eq!(heard.take(), [up(8), frame(8)]);
-        // One that is late is of no account.
+        // A late `Down` for an old session is ignored.
         below.event(down(7));
         assert_eq!(heard.take(), []);
     }
 
     #[test]
-    fn admission_may_come_before_the_channel_hears_of_the_session() {
+    fn admission_can_precede_session_up() {
         let (below, gate, heard) = setup();
         gate.admit(PEER, 7);
         below.event(up(7));
         assert_eq!(heard.take(), [up(7)]);
     }
 
-    /// The planted bug of this module: to let a client through like a member. It could vote.
+    /// Guards against admitting a client like a member, which would let it vote.
     #[test]
-    fn a_client_gets_through_to_entities_alone() {
+    fn client_reaches_only_entities() {
         let client = Member::new(crate::net::link::FIRST_CLIENT + 1, 1);
         for (channel, passes) in [
             (Channel::Journal, false),
@@ -388,7 +392,7 @@ mod tests {
             below.event(Event::Frame { from: client, session: 7, frame });
             assert_eq!(!heard.take().is_empty(), passes, "{channel:?}");
             assert_eq!(gate.send(client, channel, Class::Data, Bytes::new()).is_ok(), passes);
-            // Admitted before the channel hears of it, too.
+            // The same holds if admission precedes the channel's `Up` event.
             below.event(Event::Down { peer: client, session: 7 });
             heard.take();
             gate.admit(client, 8);
@@ -398,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_expelled_is_down() {
+    fn expelled_peer_is_reported_down() {
         let (below, gate, heard) = setup();
         below.event(up(7));
         gate.admit(PEER, 7);

@@ -1,4 +1,4 @@
-//! Questions to other nodes, and the answers to them.
+//! RPCs to other nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,28 +11,30 @@ use tokio::time::timeout;
 use super::wire::{Message, Reply, Request, encode};
 use crate::{cluster::model::error::Refusal, net::pending_requests::Pending};
 
-/// The questions of one node that wait for an answer.
+/// A node's RPC client, with its pending requests.
 pub(crate) struct Calls {
     transport: Arc<dyn Transport>,
     pending: Pending<Reply>,
 }
 
 impl Calls {
-    /// `first` is drawn at random: an answer to a question of a former start must not be taken.
+    /// Creates the client. `first` should be random, so that a response to an earlier run of this
+    /// node is not accepted.
     pub(crate) fn new(transport: Arc<dyn Transport>, first: u64) -> Self {
         Self { transport, pending: Pending::new(first) }
     }
 
-    /// Says something to a peer. False where it cannot be sent now.
+    /// Sends a one-way message to a peer. Returns `false` if it cannot be sent now.
     pub(crate) fn tell(&self, to: Member, message: &Message) -> bool {
         self.transport.send(to, Channel::Cluster, Class::Control, encode(message)).is_ok()
     }
 
-    /// Asks a peer.
+    /// Sends a request to a peer and waits for the response.
     ///
     /// # Errors
-    /// What the peer refuses with; [`Refusal::NotNow`] where it is not linked, and
-    /// [`Refusal::Unfinished`] where no answer came in time.
+    ///
+    /// Returns the peer's rejection, [`Refusal::NotNow`] if there is no link to the peer, or
+    /// [`Refusal::Unfinished`] on timeout.
     pub(crate) async fn ask(
         &self,
         to: Member,
@@ -47,18 +49,18 @@ impl Calls {
             Some(Ok(Reply::Refused { refusal })) => Err(refusal),
             Some(Ok(reply)) => Ok(reply),
             Some(Err(_)) | None if asked => {
-                Err(Refusal::Unfinished { reason: format!("{to} did not answer in time") })
+                Err(Refusal::Unfinished { reason: format!("{to} did not respond in time") })
             }
             _ => Err(no_link()),
         }
     }
 
-    /// An answer came.
+    /// Completes a request with a received response.
     pub(crate) fn answered(&self, from: Member, id: u64, reply: Reply) {
         self.pending.answered(from, id, reply);
     }
 
-    /// A peer is gone: it will not answer.
+    /// Fails all requests to a peer whose link was lost.
     pub(crate) fn gone(&self, peer: Member) {
         self.pending.lost(peer);
     }

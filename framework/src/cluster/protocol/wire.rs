@@ -1,7 +1,7 @@
-//! What nodes say to each other on [`Channel::Cluster`](duractor_journal::transport::Channel).
+//! Messages between nodes on [`Channel::Cluster`](duractor_journal::transport::Channel).
 //!
-//! A frame is one byte, the version of this protocol, and a message as JSON. Messages are few and
-//! small, and JSON lets a release add fields that an older one does not know.
+//! A frame is one byte with the protocol version, followed by a message in JSON. Messages are few
+//! and small, and JSON lets a release add fields that older releases ignore.
 
 use std::collections::BTreeSet;
 
@@ -23,182 +23,185 @@ use crate::cluster::{
     },
 };
 
-/// The version of the protocol.
+/// The protocol version.
 pub(crate) const VERSION: u8 = 1;
 
-/// A message.
+/// A cluster protocol message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub(crate) enum Message {
-    /// Who somebody is: said to every peer, until it is admitted.
+    /// Identifies the sender. Sent to each peer until that peer is admitted.
     Hello {
-        /// The cluster's id, as the data directory has it.
+        /// The cluster id stored in the sender's data directory.
         cluster_id: u64,
-        /// Its name.
+        /// The cluster name.
         cluster: String,
-        /// Whether the sender has let the peer in. Otherwise it wants to hear who the peer is.
+        /// Whether the sender has admitted the peer. If not, the peer should identify itself.
         #[serde(default)]
         known: bool,
-        /// How long it waits for others; nothing from a release that does not say.
+        /// The sender's timeouts. `None` from releases that do not send them.
         #[serde(default)]
         times: Option<Times>,
     },
-    /// The peer is not let in. One of both is wrong here: see the ids.
+    /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
     Refused {
         /// The id of the sender's cluster.
         cluster_id: u64,
-        /// What to do.
+        /// The reason, with the remedy.
         refusal: Refusal,
     },
-    /// A question.
+    /// A request.
     Ask {
-        /// Which; the answer has the same.
+        /// The request id, which the response echoes.
         id: u64,
-        /// What is asked.
+        /// The request body.
         request: Request,
     },
-    /// An answer.
+    /// A response.
     Answer {
-        /// To which question.
+        /// The id of the request.
         id: u64,
-        /// What is answered.
+        /// The response body.
         reply: Reply,
     },
-    /// The groups that a node leads: to the leader of shard 0, again and again.
+    /// The groups that a node leads. Sent periodically to the leader of shard 0.
     Report(Report),
-    /// How the cluster is balanced: from the leader of shard 0 to all who understand it, again and again.
+    /// The rebalancing status. Sent periodically by the leader of shard 0 to all members that
+    /// understand it.
     Overview(Overview),
-    /// Who the members are: to a client, when it comes and whenever that changes. Clients say nothing
-    /// on this channel.
+    /// The member list. Sent to a client when it connects and whenever the list changes. Clients
+    /// send nothing on this channel.
     Members {
         /// The cluster's id.
         cluster_id: u64,
-        /// How many shards it has.
+        /// The number of shards.
         shards: u16,
-        /// The revision of the cluster's state that this follows from.
+        /// The revision of the cluster state from which the list was taken.
         revision: u64,
         /// The members, with their addresses.
         members: Vec<(Member, String)>,
     },
 }
 
-/// What a node says of the groups that it leads, and of itself.
+/// A node's report on itself and on the groups that it leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// All of them.
+    /// All groups that the node leads.
     pub(crate) groups: Vec<GroupReport>,
-    /// What the node says of itself; nothing from a release that has nothing to say.
+    /// The node's report about itself. `None` from releases that do not send one.
     #[serde(default)]
     pub(crate) about: Option<About>,
-    /// How much is asked of the shards that it leads.
+    /// The load on the shards that the node leads.
     #[serde(default)]
     pub(crate) loads: Vec<ShardLoad>,
 }
 
-/// What the leader of shard 0 says of the balance.
+/// The rebalancing status, as published by the leader of shard 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Overview {
     /// The leader's term.
     pub(crate) term: Term,
-    /// How it is.
+    /// The status.
     pub(crate) status: Box<BalanceStatus>,
 }
 
-/// What one node asks of another.
+/// A request from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub(crate) enum Request {
-    /// Which cluster do you belong to?
+    /// Asks which cluster the receiver belongs to.
     Which,
-    /// Let this node in.
+    /// Asks to join the cluster.
     Join {
-        /// Its number.
+        /// The joining node's number.
         node: NodeId,
-        /// Where it is.
+        /// The joining node's address.
         address: String,
-        /// Drawn for this attempt, so that a repeat gets the same answer.
+        /// A random token for this attempt, so that a retry gets the same response.
         token: u64,
-        /// What it says of itself; nothing from a release that has nothing to say.
+        /// The node's report about itself. `None` from releases that do not send one.
         #[serde(default)]
         about: Option<About>,
     },
-    /// The asking member is at this address.
+    /// Reports the sender's current address.
     Moved {
-        /// Where it is.
+        /// The new address.
         address: String,
     },
-    /// The asking member wants to leave.
+    /// Asks to leave the cluster.
     Leave,
-    /// Take a dead node out.
+    /// Removes a dead node.
     Remove {
-        /// Which.
+        /// The node to remove.
         node: NodeId,
-        /// Also where it is up.
+        /// Whether to remove the node even if it is up.
         force: bool,
-        /// Why, for those who look later.
+        /// The reason, recorded for later reference.
         reason: String,
     },
-    /// How does this member stand?
+    /// Asks whether a member still belongs to the cluster.
     Standing {
-        /// Which.
+        /// The member to look up.
         member: Member,
     },
-    /// Change the group that you lead.
+    /// Instructs a group's leader to change the group.
     Order {
-        /// The revision of the cluster's state that this follows from.
+        /// The revision of the cluster state on which the order is based.
         revision: u64,
         /// The group.
         shard: ShardId,
-        /// What to do.
+        /// The change to make.
         order: Order,
-        /// The group as it was when this was decided; nothing from a release that does not say.
+        /// The group's state when the order was decided. `None` from releases that do not send it.
         #[serde(default)]
         basis: Option<Basis>,
-        /// An operator wants this hand-over, and no plan does: whoever leads the group looks first whether
-        /// the other is fit. So many nodes may pass it on until it is there. An older release does not look.
+        /// Set for a leadership transfer requested by an operator instead of the planner: the
+        /// number of nodes that may still forward the request. The group's leader first checks that
+        /// the target is fit to lead. Older releases skip this check.
         #[serde(default)]
         hops: Option<u8>,
     },
-    /// Call off the change of a group that you lead, where nothing of it counts yet.
+    /// Instructs a group's leader to cancel a change, if no part of it has taken effect yet.
     CallOff {
         /// The group.
         shard: ShardId,
-        /// Whether the replicas stay that were begun for it. A release that does not say drops them itself.
+        /// Whether to keep the replicas that were started for the change. A release that omits this
+        /// field drops them itself.
         #[serde(default)]
         keep: bool,
     },
-    /// Do what an operator asks for.
+    /// Performs an operator's request.
     Operate {
-        /// What.
+        /// The operation.
         operation: Operation,
-        /// Why, for those who look later.
+        /// The reason, recorded for later reference.
         reason: String,
     },
-    /// What would be moved?
+    /// Asks for a dry run of rebalancing.
     Forecast {
-        /// After which change.
+        /// The hypothetical change.
         what_if: WhatIf,
     },
-    /// Do you get an answer from this member?
+    /// Asks the receiver whether a member responds to it.
     Probe {
-        /// Which.
+        /// The member to probe.
         member: Member,
     },
-    /// How far is the draining of a node?
+    /// Asks for the progress of a node's drain.
     Draining {
-        /// Which.
+        /// The node being drained.
         node: NodeId,
     },
 }
 
-/// What a step was decided on.
+/// The state of a group on which a step was decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Basis {
     /// The group's term.
     pub(crate) term: Term,
-    /// Who voted.
+    /// The voters.
     pub(crate) voters: BTreeSet<Member>,
-    /// Who followed.
+    /// The learners.
     pub(crate) learners: BTreeSet<Member>,
 }
 
@@ -208,12 +211,15 @@ impl Basis {
         Self { term: group.term, voters, learners }
     }
 
-    /// Whether a group is as it was.
+    /// Checks that the group's term and members are unchanged.
     pub(crate) fn check(&self, group: &GroupStatus) -> Result<(), Refusal> {
         let reason = if group.term != self.term {
-            format!("it is in term {}, and was in {}", group.term, self.term)
+            format!(
+                "the group is in term {}, but the step was planned in {}",
+                group.term, self.term
+            )
         } else if group.voters != self.voters || group.learners != self.learners {
-            format!("its members are {:?} and {:?}", group.voters, group.learners)
+            format!("the group now has voters {:?} and learners {:?}", group.voters, group.learners)
         } else {
             return Ok(());
         };
@@ -221,146 +227,148 @@ impl Basis {
     }
 }
 
-/// What an operator asks for.
+/// An operator's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 pub(crate) enum Operation {
-    /// Drain a node.
+    /// Drains a node.
     Drain {
-        /// Which.
+        /// The node to drain.
         node: NodeId,
-        /// Of what.
+        /// What to move off the node.
         mode: DrainMode,
     },
-    /// Use it again.
+    /// Returns a drained node to service.
     Resume {
-        /// Which.
+        /// The node to resume.
         node: NodeId,
     },
-    /// Move nothing for balance.
+    /// Pauses rebalancing.
     Pause,
-    /// The same, and call off what is under way.
+    /// Pauses rebalancing and cancels the moves in progress.
     Cancel,
-    /// Move again what is out of balance.
+    /// Resumes rebalancing.
     Unpause,
-    /// Place shards in turn, or by hash.
+    /// Selects round-robin or hash-based shard placement.
     Modulo {
-        /// Whether in turn.
+        /// Whether to use round-robin placement.
         on: bool,
     },
-    /// Prefer the newest version for leading.
+    /// Sets whether nodes with the newest version are preferred as leaders.
     PreferNewest {
-        /// Whether to.
+        /// Whether to prefer them.
         on: bool,
     },
-    /// Say where a shard had better be.
+    /// Sets a shard's placement affinity.
     Bind {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// Where; anywhere where it is `None`.
+        /// The preferred nodes, or `None` for no preference.
         affinity: Option<Affinity>,
     },
-    /// Say who had better lead a shard.
+    /// Sets a shard's preferred leader.
     PreferLeader {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// Who; anybody where it is `None`.
+        /// The preferred leader, or `None` for no preference.
         node: Option<NodeId>,
     },
 }
 
-/// What the leader of shard 0 tells the leader of a group.
+/// An instruction from the leader of shard 0 to the leader of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 pub(crate) enum Order {
-    /// Have these members.
+    /// Changes the group's membership.
     Members {
-        /// Who votes.
+        /// The new voters.
         voters: Vec<Member>,
-        /// Who follows.
+        /// The new learners.
         learners: Vec<Member>,
     },
-    /// Hand over.
+    /// Transfers leadership.
     Transfer {
-        /// To whom.
+        /// The new leader.
         to: Member,
     },
 }
 
-/// An answer.
+/// A response to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "kebab-case")]
 pub(crate) enum Reply {
-    /// To `Which`.
+    /// The response to `Which`.
     Cluster {
-        /// Its id.
+        /// The cluster's id.
         cluster_id: u64,
-        /// Its name.
+        /// The cluster's name.
         cluster: String,
     },
-    /// To `Join`: welcome.
+    /// The response to an accepted `Join`.
     Welcome {
         /// The cluster's id.
         cluster_id: u64,
-        /// The incarnation to take.
+        /// The incarnation that the joining node must use.
         incarnation: u32,
-        /// How many shards there are.
+        /// The number of shards.
         shards: u16,
         /// The members, with their addresses.
         members: Vec<(Member, String)>,
     },
-    /// To `Standing`: whether it is a member still.
+    /// The response to `Standing`.
     Standing {
-        /// Not removed.
+        /// Whether the member has not been removed.
         present: bool,
     },
-    /// To `Probe`.
+    /// The response to `Probe`.
     Probed {
-        /// Whether it answered.
+        /// Whether the probed member responded.
         answers: bool,
     },
-    /// To `Forecast`.
+    /// The response to `Forecast`.
     Forecast {
-        /// What would be moved.
+        /// The moves that would be made.
         forecast: Forecast,
     },
-    /// To `Draining`: how far it is, where the node is drained.
+    /// The response to `Draining`.
     Draining {
-        /// How far.
+        /// The progress, or `None` if the node is not being drained.
         status: Option<DrainStatus>,
     },
-    /// To the others: done, or begun.
+    /// The response to all other requests: the operation has completed or started.
     Done,
-    /// No.
+    /// The request was rejected.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
 }
 
-/// A message as a frame.
+/// Encodes a message as a frame.
 pub(crate) fn encode(message: &Message) -> Bytes {
     let mut frame = vec![VERSION];
-    // Of plain structs, so it cannot fail; an empty message is refused by whoever gets it.
+    // Serializing plain structs cannot fail. If it did, the receiver would reject the empty
+    // message.
     if serde_json::to_writer(&mut frame, message).is_err() {
         frame.truncate(1);
     }
     frame.into()
 }
 
-/// A frame as a message.
+/// Decodes a frame into a message.
 pub(crate) fn decode(frame: &[u8]) -> Result<Message, String> {
     match frame.split_first() {
         Some((&VERSION, json)) => read(json).map_err(|error| error.to_string()),
         Some((version, _)) => Err(format!(
-            "it speaks version {version} of the cluster's protocol, and this node version {VERSION}"
+            "the peer uses cluster protocol version {version}, but this node uses version \
+             {VERSION}"
         )),
-        None => Err("it is empty".into()),
+        None => Err("empty frame".into()),
     }
 }
 
-/// Nearly all messages are reports and overviews, and they are large. An enum with a tag is read into a tree
-/// first: these are not.
+/// Parses a message. Nearly all messages are reports and overviews, which are large. They are
+/// parsed directly, because serde first buffers an internally tagged enum in a tree.
 fn read(json: &[u8]) -> serde_json::Result<Message> {
     if json.starts_with(br#"{"type":"report","#) {
         serde_json::from_slice(json).map(Message::Report)
@@ -371,7 +379,7 @@ fn read(json: &[u8]) -> serde_json::Result<Message> {
     }
 }
 
-/// Any bytes, from a fuzzer: a message that can be read comes back as it was.
+/// Fuzz target: any message that decodes must survive a round trip.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn any_bytes(data: &[u8]) {
     if let Ok(message) = decode(data) {
@@ -384,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_back() {
+    fn messages_round_trip() {
         let member = Member::new(2, 3);
         let group = GroupReport {
             shard: ShardId(4),
@@ -438,11 +446,11 @@ mod tests {
         }
     }
 
-    /// Cause: a step was carried out though the group was not as it was when that was decided.
-    /// Consequence: it would undo what was done since, as give a drained node its leadership back. Fix: a
-    /// step says what it was decided on.
+    /// Cause: a step was executed although the group had changed since the step was decided.
+    /// Consequence: it could undo later changes, for example by returning leadership to a drained
+    /// node. Fix: a step carries the group state on which it was decided.
     #[test]
-    fn a_step_that_follows_from_another_group_is_refused() {
+    fn step_based_on_stale_group_state_is_rejected() {
         let mut group = GroupStatus::outside(ShardId(4));
         group.term = Term(7);
         group.voters = [Member::new(1, 1), Member::new(2, 1)].into();
@@ -470,19 +478,19 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_and_rubbish_are_refused() {
+    fn unknown_versions_and_malformed_frames_are_rejected() {
         assert!(decode(b"").is_err());
         assert!(decode(b"\x02{}").expect_err("version 2").contains("version 2"));
         assert!(decode(b"\x01{\"type\":\"nonsense\"}").is_err());
         let newer = b"\x01{\"type\":\"hello\",\"cluster_id\":1,\"cluster\":\"c\",\"more\":1}";
-        assert!(decode(newer).is_ok(), "a newer release may say more");
+        assert!(decode(newer).is_ok(), "a newer release may add fields");
         let older = b"\x01{\"type\":\"report\",\"groups\":[]}";
         let less = Message::Report(Report { groups: Vec::new(), about: None, loads: Vec::new() });
-        assert_eq!(decode(older).as_ref(), Ok(&less), "an older release says less");
+        assert_eq!(decode(older).as_ref(), Ok(&less), "an older release may omit fields");
         let turned = b"\x01{\"groups\":[],\"type\":\"report\"}";
         assert_eq!(decode(turned), Ok(less), "the type need not come first");
         let older = b"\x01{\"type\":\"ask\",\"id\":1,\"request\":{\"ask\":\"join\",\"node\":2,\
             \"address\":\"a:1\",\"token\":3}}";
-        assert!(decode(older).is_ok(), "so does one that wants to join");
+        assert!(decode(older).is_ok(), "an older release may omit fields from a join request");
     }
 }

@@ -1,12 +1,12 @@
-//! What a snapshot of an entity holds: the state, and beside it the dedup window and what the framework
-//! keeps of the entity.
+//! The format of an entity snapshot: the state, the deduplication window and the system state.
 //!
 //! ```text
-//! format (1)   window (postcard: sequence of request id, seq, time, reply)          state (postcard)
-//! format (2)   window   meta (postcard: sequence of section's name, version, fields)   state
+//! format (1)   window (postcard: sequence of request id, seq, time, reply)   state (postcard)
+//! format (2)   window   system state (postcard: sequence of section name, version, fields)   state
 //! ```
-//! The second one is written only where there is a meta.
-//! The version of the state's schema is in the snapshot's own header.
+//!
+//! Format 2 is written only if the system state is not empty. The version of the state's schema is
+//! stored in the snapshot's own header.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The first byte.
+/// The format, stored in the first byte.
 const PLAIN: u8 = 1;
 const WITH_META: u8 = 2;
 
@@ -42,8 +42,8 @@ pub(crate) fn encode<S: Serialize>(
     write_state(state, out)
 }
 
-/// Decodes a snapshot that was written with `version` of the state's schema. `Err` says why it
-/// cannot be used; then the events must do.
+/// Decodes a snapshot that was written with `version` of the state's schema. `Err` explains why the
+/// snapshot is unusable, in which case the entity must recover from its events.
 pub(crate) fn decode<E: EventSourced>(
     entity: &E,
     settings: &EntitySettings,
@@ -53,7 +53,8 @@ pub(crate) fn decode<E: EventSourced>(
     read(entity, settings, (version, bytes), false)
 }
 
-/// Whether a snapshot that is about to be saved will decode, with stack to spare for later releases.
+/// Checks that a snapshot about to be saved will decode, leaving a margin of stack for later
+/// releases.
 pub(crate) fn check<E: EventSourced>(
     entity: &E,
     settings: &EntitySettings,
@@ -70,20 +71,20 @@ fn read<E: EventSourced>(
     is_new: bool,
 ) -> Result<(E::State, Window, Meta), String> {
     let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
-        return Err("its format is not known".to_owned());
+        return Err("unknown snapshot format".to_owned());
     };
-    let (answered, rest): (Vec<Answered>, &[u8]) =
-        postcard::take_from_bytes(rest).map_err(|e| format!("its dedup window: {e}"))?;
+    let (answered, rest): (Vec<Answered>, &[u8]) = postcard::take_from_bytes(rest)
+        .map_err(|e| format!("cannot decode the deduplication window: {e}"))?;
     let (meta, state) = if format == WITH_META {
         let taken = postcard::take_from_bytes::<Vec<Packed>>(rest);
-        let (packed, state) = taken.map_err(|e| format!("its meta: {e}"))?;
-        (Meta::unpack(packed).map_err(|e| format!("its meta: {e}"))?, state)
+        let (packed, state) = taken.map_err(|e| format!("cannot decode the system state: {e}"))?;
+        (Meta::unpack(packed).map_err(|e| format!("cannot decode the system state: {e}"))?, state)
     } else {
         (Meta::default(), rest)
     };
     if version > settings.state_version {
-        // As an older version it might decode, to something else.
-        return Err(format!("its state is of a newer release: it has version {version}"));
+        // Decoding it as an older version might succeed and produce the wrong state.
+        return Err(format!("the state has version {version} and was written by a newer release"));
     }
     let state = if version == settings.state_version {
         let taken: Result<(E::State, &[u8]), String> = match is_new {
@@ -92,12 +93,12 @@ fn read<E: EventSourced>(
         };
         match taken {
             Ok((state, [])) => state,
-            Ok((_, rest)) => return Err(format!("{} bytes are left over", rest.len())),
-            Err(error) => return Err(format!("its state: {error}")),
+            Ok((_, rest)) => return Err(format!("{} trailing bytes after the state", rest.len())),
+            Err(error) => return Err(format!("cannot decode the state: {error}")),
         }
     } else {
         let upgraded = entity.upgrade_state(version, state);
-        upgraded.ok_or_else(|| format!("`upgrade_state` does not take version {version}"))?
+        upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
     let mut window = Window::default();
     answered.into_iter().for_each(|answered| window.insert(answered, settings));

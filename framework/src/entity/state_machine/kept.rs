@@ -1,4 +1,4 @@
-//! What the framework keeps of an entity, where a command is decided.
+//! Handling of an entity's system state while a command is decided.
 
 use duractor_journal::{JournalError, NewEvent, Request, Timestamp, check::bytes_of};
 
@@ -14,11 +14,11 @@ use crate::{
     },
 };
 
-/// An event of the framework, and what is written of it.
+/// A system event and its encoded form.
 pub(super) type Written = (Reserved, NewEvent);
 
 impl<E: EventSourced> Core<E> {
-    /// Answers a command of the framework's that was carried out before, or cannot be.
+    /// Replies to a delivery or reminder that was already executed or cannot be executed.
     pub(super) fn answer_known(
         &self,
         rules: &Rules<E>,
@@ -27,7 +27,7 @@ impl<E: EventSourced> Core<E> {
     ) -> Option<What> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
-        // Its sender asks again while the first one waits in the stash: that one is enough.
+        // The sender retried while the first attempt is stashed, and that attempt suffices.
         if self.stash.iter().any(|stashed| stashed.options().origin == options.origin) {
             let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
             envelope.refuse(AskError::Busy { entity, waiting });
@@ -44,10 +44,12 @@ impl<E: EventSourced> Core<E> {
                 envelope.refuse(AskError::Forgotten { entity });
                 return Some(What::Read);
             }
-            // There will be room, by itself or by another setting: the sender is to try until then.
+            // Capacity will free up over time or with a higher setting. The sender retries until
+            // then.
             Judgement::Full => {
                 let (entity, senders) = (self.context.entity.clone(), rules.settings.senders);
-                tracing::warn!(%entity, senders, "a delivery waits: no more senders are told apart");
+                tracing::warn!(%entity, senders, "delivery delayed: the entity has reached its \
+                                                  limit of tracked senders");
                 envelope.refuse(AskError::Busy { entity, waiting: self.stash.len() });
                 return Some(What::Read);
             }
@@ -55,7 +57,7 @@ impl<E: EventSourced> Core<E> {
         None
     }
 
-    /// The framework's events that come of the wishes.
+    /// Returns the system events for the deliveries and reminder changes that an effect requests.
     pub(super) fn grant(
         &self,
         rules: &Rules<E>,
@@ -67,10 +69,12 @@ impl<E: EventSourced> Core<E> {
             return Ok(Vec::new());
         }
         self.meta.grant(wishes, origin, now, &rules.settings).map_err(|denied| match denied {
-            // There will be room, by itself or by another setting: what comes by itself is tried until then.
+            // Capacity will free up over time or with a higher setting. Deliveries and reminders
+            // are retried until then.
             Denied::Full(what, limit) if self.context.origin.is_some() => {
                 let entity = self.context.entity.clone();
-                tracing::warn!(%entity, what, limit, "a delivery or reminder waits for room");
+                tracing::warn!(%entity, what, limit, "delivery or reminder delayed: the entity \
+                                                      has reached a limit on pending work");
                 Halt::Refuse(AskError::Busy { entity, waiting: self.stash.len() })
             }
             Denied::Full(what, limit) | Denied::Limit(what, limit) => self.limit(what, limit),
@@ -78,7 +82,7 @@ impl<E: EventSourced> Core<E> {
         })
     }
 
-    /// Encodes one event of the framework, where it fits into the journal. Changes nothing.
+    /// Encodes one system event if it fits within the journal's limits. Changes nothing.
     pub(super) fn write_down(&self, rules: &Rules<E>, event: Reserved) -> Result<Written, Halt> {
         let payload = event.encode().map_err(|error| Halt::Refuse(AskError::Codec(error)))?;
         let (bytes, limit) = (payload.len(), rules.limits.max_payload_bytes);
@@ -90,8 +94,8 @@ impl<E: EventSourced> Core<E> {
         Ok((event, NewEvent::new(schema.name, schema.version, payload)))
     }
 
-    /// Refuses a batch that is too large for the journal, whose own refusal would end the incarnation, and others'
-    /// commands with it. Returns its bytes.
+    /// Returns the size of a batch in bytes, or rejects it if it is too large. A rejection by the
+    /// journal itself would end the incarnation and abort other commands too.
     pub(super) fn check_size<'a>(
         &self,
         rules: &Rules<E>,
@@ -107,7 +111,8 @@ impl<E: EventSourced> Core<E> {
         Ok(bytes)
     }
 
-    /// As [`check_size`](Self::check_size), before anything is changed: refuses also what there is no room for now.
+    /// Like [`check_size`](Self::check_size), but also rejects a batch that the journal currently
+    /// has no space for. Must be called before any state is changed.
     pub(super) fn check_room<'a>(
         &self,
         rules: &Rules<E>,
@@ -115,7 +120,8 @@ impl<E: EventSourced> Core<E> {
     ) -> Result<usize, Halt> {
         let bytes = self.check_size(rules, None, events)?;
         match &self.shortage {
-            // Entities that are held for a transaction wait for what its coordinator writes.
+            // The coordinator is exempt, because entities locked by a transaction wait for its
+            // writes.
             Some(short) if bytes > short.bytes && E::KIND != COORDINATOR => {
                 Err(refuse(short.error.clone()))
             }
@@ -123,9 +129,9 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// Adds the reply to what is written of a command from elsewhere, where its sender wants it and it fits into
-    /// the batch, which has so many bytes without. One that does not fit is given and not kept: a repeat hears
-    /// that the command was carried out, and no more.
+    /// Adds the reply to the completion event of a delivery, if the sender wants it and it fits in
+    /// the batch. `bytes` is the batch's size without the reply. A reply that does not fit is sent
+    /// but not stored, so a duplicate learns only that the command was executed.
     pub(super) fn add_reply(
         &self,
         rules: &Rules<E>,
@@ -144,7 +150,7 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// Takes in one event of the framework and adds it to the batch. Returns its bytes.
+    /// Applies one system event and appends it to the batch. Returns its size in bytes.
     pub(super) fn keep(
         &mut self,
         rules: &Rules<E>,

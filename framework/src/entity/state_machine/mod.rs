@@ -1,9 +1,9 @@
-//! An entity's decisions, without actors, clocks or journals: a command goes in, what to do comes
-//! out, and the lifecycle does it.
+//! An entity's state machine, free of actors, clocks and journals. It takes a command and returns a
+//! decision, which the entity's actor carries out.
 //!
-//! The state is *speculative*: it includes events that are submitted and not yet committed. So the
-//! next command is handled at once, and every answer waits in the [`Pipeline`] until the events that
-//! it may depend on are committed.
+//! The state is *speculative*: it includes events that have been submitted but not yet committed.
+//! The next command can therefore be handled immediately, while each reply waits in the
+//! [`Pipeline`] until the events that it may depend on are committed.
 
 pub(crate) mod image;
 mod kept;
@@ -45,12 +45,12 @@ use crate::{
     },
 };
 
-/// What all entities of a kind decide by.
+/// The behavior, settings and limits shared by all entities of a kind.
 pub(crate) struct Rules<E: EventSourced> {
     pub(crate) entity: Arc<E>,
     pub(crate) settings: EntitySettings,
     pub(crate) limits: Limits,
-    /// The events' names, made once.
+    /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
 }
 
@@ -67,56 +67,57 @@ impl<E: EventSourced> Rules<E> {
     }
 }
 
-/// One incarnation of an entity.
+/// The state machine of one incarnation of an entity.
 pub(crate) struct Core<E: EventSourced> {
     state: E::State,
-    /// What handlers are told; its revision is that of the state.
+    /// The context passed to handlers. Its revision is that of the state.
     context: Context,
     window: Window,
-    /// Requests that wrote nothing and had side effects or timers. They are in no snapshot, as no replay
-    /// would find them, and take no place from those that were written.
+    /// Requests that wrote nothing but had side effects or timers. They are kept out of snapshots,
+    /// because a replay would not find them, and they do not displace written requests.
     unwritten: Window,
     meta: Meta,
-    /// What was considered for a transaction.
+    /// The command tentatively evaluated for a single-shard transaction.
     considering: Option<Considering<E>>,
     pipeline: Pipeline<E>,
     stash: VecDeque<BoxEnvelope<E>>,
-    /// Of the newest snapshot that was taken or loaded.
+    /// The sequence number of the newest snapshot taken or loaded.
     snapshot_at: Seq,
-    /// Whether one is being saved: then no other is taken.
+    /// Whether a snapshot is being saved. No other is taken until it finishes.
     saving: bool,
-    /// Whether the entity wanted one meanwhile: it is taken after that.
+    /// Whether the entity requested a snapshot during that save. It is taken afterwards.
     owed: bool,
-    /// The timers that there will be once everything is committed.
+    /// The timers that will exist once everything is committed.
     timers: BTreeSet<String>,
-    /// What the journal is short of.
+    /// The journal's current backpressure, if any.
     shortage: Option<Box<Shortage>>,
 }
 
-/// A batch for the journal.
+/// A batch to submit to the journal.
 pub(crate) struct Draft {
     pub(crate) expected: Seq,
     pub(crate) last: Seq,
     pub(crate) timestamp: Timestamp,
     pub(crate) request: Option<Request>,
     pub(crate) events: Vec<NewEvent>,
-    /// From when on the entity has something to do without being called, after this batch.
+    /// When the entity next has background work due, as of this batch.
     pub(crate) due: Option<Timestamp>,
 }
 
-/// What came of a command.
+/// The result of handling a command.
 pub(crate) enum Decision<E: EventSourced> {
-    /// Its answer is in the pipeline.
+    /// The reply is in the pipeline.
     Held,
-    /// So it is, and this is to be submitted.
+    /// The reply is in the pipeline, and this batch must be submitted.
     Submit(Draft),
-    /// This is to be written with what other entities would write; the entity is held until then.
+    /// This must be written atomically with other entities' batches. The entity is locked until
+    /// then.
     Considered(Offer),
-    /// The state may be half-changed: this incarnation must end. Nothing was submitted.
+    /// The state may be partially changed, so this incarnation must end. Nothing was submitted.
     Crashed(BoxEnvelope<E>, String),
 }
 
-/// What a handled command comes to, when nothing went wrong.
+/// The result of a successfully handled command.
 struct Outcome<E: EventSourced> {
     draft: Option<(Draft, usize)>,
     intent: Intent<E>,
@@ -149,18 +150,18 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// The sequence number that the state includes.
+    /// Returns the sequence number of the last event included in the state.
     pub(crate) fn seq(&self) -> Seq {
         self.context.revision
     }
 
-    /// Takes in one stored event, while recovering.
+    /// Applies one stored event during recovery.
     pub(crate) fn replay(&mut self, events: &[E::Event], seq: Seq) {
         events.iter().for_each(|event| E::apply(&mut self.state, event));
         self.context.revision = seq;
     }
 
-    /// Takes in one stored event of the framework, while recovering.
+    /// Applies one stored system event during recovery.
     pub(crate) fn replay_reserved(
         &mut self,
         events: Vec<Reserved>,
@@ -172,12 +173,12 @@ impl<E: EventSourced> Core<E> {
         self.context.revision = seq;
     }
 
-    /// What the framework keeps of the entity, committed or not.
+    /// Returns the entity's system state, including uncommitted changes.
     pub(crate) fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// Takes in the request of a stored batch, while recovering.
+    /// Restores the request of a stored batch to the deduplication window during recovery.
     pub(crate) fn replay_request(&mut self, answered: Answered, settings: &EntitySettings) {
         self.window.insert(answered, settings);
     }
@@ -186,22 +187,22 @@ impl<E: EventSourced> Core<E> {
         &mut self.pipeline
     }
 
-    /// Whether a command may be handled now.
+    /// Returns whether the pipeline has capacity for another command.
     pub(crate) fn has_room(&self, settings: &EntitySettings) -> bool {
         self.pipeline.has_room(settings.max_in_flight, settings.max_in_flight_bytes)
     }
 
-    /// Nothing waits in it, neither for commits nor for an unstash.
+    /// Returns whether no command is awaiting a commit, is stashed, or holds a transaction lock.
     pub(crate) fn is_idle(&self) -> bool {
         self.pipeline.is_empty() && self.stash.is_empty() && !self.is_held()
     }
 
-    /// Takes in what became of a batch.
+    /// Records the outcome of a batch.
     pub(crate) fn resolve(&mut self, last: Seq, result: Result<(), JournalError>) {
         self.pipeline.resolve(last, result);
     }
 
-    /// The next answer that is due.
+    /// Returns the next reply that is ready to send.
     pub(crate) fn release(&mut self) -> Option<Released<E>> {
         let released = self.pipeline.pop()?;
         if released.error.is_some()
@@ -218,8 +219,8 @@ impl<E: EventSourced> Core<E> {
         mem::take(&mut self.stash)
     }
 
-    /// Takes out of the stash what nobody waits for any more: it would keep the entity in memory, and take the
-    /// room of those that somebody does wait for.
+    /// Removes and returns the expired stashed commands. They would otherwise keep the entity in
+    /// memory and take stash capacity from live commands.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<BoxEnvelope<E>> {
         let expired = |stashed: &BoxEnvelope<E>| stashed.options().is_expired(now);
         if !self.stash.iter().any(expired) {
@@ -238,7 +239,7 @@ impl<E: EventSourced> Core<E> {
         self.saving = saving;
     }
 
-    /// Takes the snapshot that is owed: there may be no event any more to take it after.
+    /// Takes the deferred snapshot, if any. There may be no further event to trigger it.
     pub(crate) fn take_owed(&mut self) {
         if mem::take(&mut self.owed)
             && let Some(image) = self.snapshot()
@@ -247,14 +248,14 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// What the journal is short of now: to be said before each command, which is refused where it would write
-    /// more.
+    /// Sets the journal's current backpressure. Must be called before each command; a command that
+    /// would write more than it allows is rejected.
     pub(crate) fn short_of(&mut self, shortage: Option<Shortage>) {
         self.shortage = shortage.map(Box::new);
     }
 
-    /// Lets a command look at the state. One that would change anything is refused. False where its
-    /// handler panicked.
+    /// Runs a read-only command against the state, and rejects it if it would change anything.
+    /// Returns false if its handler panicked.
     pub(crate) fn look(
         &mut self,
         rules: &Rules<E>,
@@ -282,7 +283,7 @@ impl<E: EventSourced> Core<E> {
         looked.is_ok()
     }
 
-    /// Handles one command. Gives back stashed commands too, where they are to be handled next.
+    /// Handles one command. Also returns any unstashed commands, which must be handled next.
     pub(crate) fn command(
         &mut self,
         rules: &Rules<E>,
@@ -324,7 +325,7 @@ impl<E: EventSourced> Core<E> {
         (decision, unstashed)
     }
 
-    /// Answers a command that its handler need not see.
+    /// Replies to a command that does not need to reach its handler.
     fn answer_unhandled(
         &self,
         rules: &Rules<E>,
@@ -353,7 +354,8 @@ impl<E: EventSourced> Core<E> {
         self.refuse_mismatch(envelope.as_mut()).then_some(What::Read)
     }
 
-    /// Refuses a command that expects another revision than there is. Returns whether it does.
+    /// Rejects a command whose expected revision differs from the current one. Returns whether it
+    /// was rejected.
     fn refuse_mismatch(
         &self,
         envelope: &mut dyn crate::entity::erased_effect::Envelope<E>,
@@ -365,8 +367,8 @@ impl<E: EventSourced> Core<E> {
         true
     }
 
-    /// Runs the user's code for one command. Where it fails or panics after the first `apply`, the
-    /// state is no longer to be trusted.
+    /// Runs the user's code for one command. If this fails or panics after the first `apply`, the
+    /// state can no longer be trusted.
     fn decide(
         &mut self,
         rules: &Rules<E>,
@@ -378,10 +380,11 @@ impl<E: EventSourced> Core<E> {
         self.context.origin.clone_from(&envelope.options().origin);
         envelope.look(&self.meta);
         let mut intent = envelope.handle(&rules.entity, &self.state, &self.context);
-        // Stashed commands are in the mailbox, and the one that ends their wait must get in, too.
+        // Stashed commands count against the mailbox, and the command that unstashes them must
+        // still fit.
         let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
         if intent.stash && self.stash.len() >= limit {
-            // There will be room: what comes by itself is tried until then.
+            // Capacity will free up, and deliveries and reminders are retried until it does.
             if limit > 0 && self.context.origin.is_some() {
                 let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
                 return Err(Halt::Refuse(AskError::Busy { entity, waiting }));
@@ -389,7 +392,7 @@ impl<E: EventSourced> Core<E> {
             return Err(self.limit("stashed commands", limit));
         }
         let timers = self.check_timers(&intent.after, &rules.settings)?;
-        // A command that is stashed is not carried out yet.
+        // A stashed command has not been executed yet.
         let origin = envelope.options().origin.clone().filter(|_| !intent.stash);
         let kept = self.grant(rules, now, mem::take(&mut intent.wishes), origin.as_deref())?;
         let kept = kept.into_iter().map(|event| self.write_down(rules, event));
@@ -402,7 +405,7 @@ impl<E: EventSourced> Core<E> {
             self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
             return Ok(Outcome { draft: None, intent, snapshot: None });
         }
-        // Without its reply, which is not known yet.
+        // The reply is not known yet and is added later.
         let done = origin.as_ref().map(|origin| self.write_down(rules, origin.carried_out(None)));
         let done = done.transpose()?;
         let events = mem::take(&mut intent.events);
@@ -423,7 +426,7 @@ impl<E: EventSourced> Core<E> {
             intent.after.kept = Some(self.meta.given());
         }
         let last = self.seq();
-        // One that is stashed has no reply yet.
+        // A stashed command has no reply yet.
         let request =
             if intent.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
         let snapshot = if wanted { self.snapshot() } else { None };
@@ -433,7 +436,7 @@ impl<E: EventSourced> Core<E> {
         Ok(Outcome { draft: Some((draft, bytes)), intent, snapshot })
     }
 
-    /// Encodes a batch and checks it against the journal's limits, before anything is changed.
+    /// Encodes a batch and checks it against the journal's limits before any state is changed.
     fn encode(
         &self,
         rules: &Rules<E>,
@@ -444,7 +447,8 @@ impl<E: EventSourced> Core<E> {
         let Limits { max_payload_bytes, max_batch_events, max_batch_bytes } = rules.limits;
         let count = events.len() + beside;
         if count > max_batch_events {
-            let reason = format!("{count} events, and at most {max_batch_events} fit");
+            let reason =
+                format!("the batch has {count} events, but the limit is {max_batch_events}");
             return Err(refuse(JournalError::InvalidBatch { entity: entity(), reason }));
         }
         let mut encoded = Vec::with_capacity(count);
@@ -465,7 +469,8 @@ impl<E: EventSourced> Core<E> {
             }
             let tags = rules.entity.tags(event);
             if let Some(tag) = tags.iter().find(|tag| tag.len() > MAX_NAME_BYTES) {
-                let reason = format!("a tag has {} bytes, at most {MAX_NAME_BYTES} fit", tag.len());
+                let reason =
+                    format!("a tag has {} bytes, but the limit is {MAX_NAME_BYTES}", tag.len());
                 return Err(refuse(JournalError::InvalidBatch { entity: entity(), reason }));
             }
             encoded.push(NewEvent {
@@ -479,7 +484,7 @@ impl<E: EventSourced> Core<E> {
         Ok((encoded, total))
     }
 
-    /// Applies the events. True where a snapshot should be taken.
+    /// Applies the events, and returns whether a snapshot should be taken.
     fn apply(&mut self, rules: &Rules<E>, events: &[E::Event]) -> bool {
         let mut wanted = false;
         for event in events {
@@ -490,19 +495,20 @@ impl<E: EventSourced> Core<E> {
         self.takes_snapshot(wanted, &rules.settings)
     }
 
-    /// Whether to take a snapshot now. One that the entity wants while another is being saved is owed.
+    /// Returns whether to take a snapshot now. One that the entity requests while another is being
+    /// saved is deferred.
     fn takes_snapshot(&mut self, wanted: bool, settings: &EntitySettings) -> bool {
         self.owed |= wanted;
         (!self.saving && mem::take(&mut self.owed)) || self.wants_snapshot(settings)
     }
 
-    /// Whether so many events came since the newest snapshot that it is time for another.
+    /// Returns whether enough events have accumulated since the last snapshot to take another.
     fn wants_snapshot(&self, settings: &EntitySettings) -> bool {
         let since = self.seq().0 - self.snapshot_at.0;
         !self.saving && settings.snapshot_every.is_some_and(|n| since >= n)
     }
 
-    /// Keeps the reply to a command with a request id, which is written with these events.
+    /// Records the reply to a command with a request id, to be written with these events.
     fn remember(
         &mut self,
         rules: &Rules<E>,
@@ -520,8 +526,8 @@ impl<E: EventSourced> Core<E> {
         Ok(Some(request))
     }
 
-    /// The same where there are no events, for as long as this incarnation lives: a repeat would have the
-    /// side effects again.
+    /// Records the reply to a command that wrote no events, for the life of this incarnation.
+    /// Otherwise a duplicate would repeat its side effects.
     fn remember_unwritten(
         &mut self,
         rules: &Rules<E>,
@@ -542,13 +548,14 @@ impl<E: EventSourced> Core<E> {
                 Some(image)
             }
             Err(error) => {
-                tracing::error!(entity = %self.context.entity, %error, "the state does not encode");
+                tracing::error!(entity = %self.context.entity, %error, "cannot encode the entity's state for a snapshot");
                 None
             }
         }
     }
 
-    /// The timers that there will be, where the command changes them; refuses too many.
+    /// Returns the resulting set of timers if the command changes it. Rejects the command if there
+    /// would be too many.
     fn check_timers(
         &self,
         after: &After<E>,
@@ -587,11 +594,11 @@ impl<E: EventSourced> Core<E> {
     }
 }
 
-/// Why a command came to nothing.
+/// The reason why a command failed.
 enum Halt {
-    /// Nothing was changed.
+    /// The command is rejected, and nothing was changed.
     Refuse(AskError),
-    /// The state was changed, and what changed it cannot be written.
+    /// The state was changed, but the events that changed it cannot be written.
     Crash(String),
 }
 
@@ -599,7 +606,7 @@ fn crash(error: impl ToString) -> Halt {
     Halt::Crash(error.to_string())
 }
 
-/// What is refused once the state was changed.
+/// Turns a rejection into a crash, for failures after the state was changed.
 fn late(halt: Halt) -> Halt {
     match halt {
         Halt::Refuse(error) => crash(error),
@@ -607,14 +614,14 @@ fn late(halt: Halt) -> Halt {
     }
 }
 
-/// Encodes an event, if it will decode. Some types of serde's world do not, and whoever meets them first when an
-/// entity recovers has lost it.
+/// Encodes an event and verifies that it decodes. Some serde types do not round-trip, and
+/// discovering that only during recovery would lose the entity.
 fn encode<T: Event>(event: &T) -> Result<Bytes, CodecError> {
     let (schema, payload) = (event.schema(), event.encode()?);
     match T::decode(schema.name, schema.version, &payload) {
         Ok(_) => Ok(payload),
         Err(error) => {
-            let reason = format!("it would not decode again: {error}");
+            let reason = format!("the encoded event cannot be decoded: {error}");
             Err(CodecError::Encode { name: schema.name.to_owned(), reason })
         }
     }

@@ -1,4 +1,4 @@
-//! Answers that wait for commits, in the order in which their commands were handled.
+//! The pipeline of replies that wait for commits, in command order.
 
 use std::{collections::VecDeque, mem};
 
@@ -11,59 +11,59 @@ use crate::entity::{
     event_sourced::EventSourced,
 };
 
-/// Room for answers that an idle entity keeps.
+/// The queue capacity that an idle entity retains.
 const IDLE_CAPACITY: usize = 4;
 
-/// A command that was handled.
+/// A handled command whose reply has not been sent yet.
 pub(crate) struct Held<E: EventSourced> {
-    /// Everything up to this event must be committed.
+    /// The reply waits until all events up to this one are committed.
     pub(crate) until: Seq,
     pub(crate) what: What,
-    /// None for a command that was stashed: what else it asked for is held all the same.
+    /// `None` for a stashed command. The rest of its effect still waits in the pipeline.
     pub(crate) envelope: Option<BoxEnvelope<E>>,
     pub(crate) after: After<E>,
     pub(crate) passivate: bool,
-    /// The state at `until`, to be saved once that is committed.
+    /// The state at `until`, to be saved once that event is committed.
     pub(crate) snapshot: Option<Bytes>,
 }
 
-/// What a command did.
+/// What a command did, and therefore what its reply waits for.
 #[derive(Debug)]
 pub(crate) enum What {
-    /// It saw a state that may be uncommitted.
+    /// The command read state that may be uncommitted.
     Read,
-    /// It saw such a state, and its caller does without the confirmation that it is the newest.
+    /// Like `Read`, but the caller does not require confirmation that the state is current.
     LeaseRead,
-    /// It saw a state of which this node could not make sure that it is the newest.
+    /// The command read state that this node could not confirm to be current.
     Unsure(JournalError),
-    /// It repeats a request whose events may be uncommitted.
+    /// The command duplicates a request whose events may be uncommitted.
     Repeat,
-    /// It wrote a batch of so many bytes.
+    /// The command submitted a batch of this many bytes.
     Write(usize),
-    /// The batch was committed or refused.
+    /// The batch was committed or rejected.
     Written(Result<(), JournalError>),
 }
 
-/// An answer that waits no more: with an error in place of the settled answer where there is one.
+/// A reply that is ready to send. `error`, if set, replaces the computed reply.
 pub(crate) struct Released<E: EventSourced> {
     pub(crate) held: Held<E>,
     pub(crate) error: Option<AskError>,
 }
 
-/// Everything that was handled and not yet answered.
+/// All commands that have been handled but not yet replied to.
 pub(crate) struct Pipeline<E: EventSourced> {
     entries: VecDeque<Held<E>>,
     batches: usize,
     bytes: usize,
-    /// The first refusal: nothing after it can be committed.
+    /// The first rejection. Nothing after it can be committed.
     failed: Option<JournalError>,
-    /// How many answers went out: so many come before the first entry.
+    /// The number of replies released, which is also the position of the first entry.
     popped: u64,
-    /// So many of all answers are confirmed, if they are reads. All, where nothing ever needs to be.
+    /// Reads at positions below this are confirmed. `u64::MAX` if reads never need confirmation.
     confirmed: u64,
-    /// The rounds of confirmations that are asked for, and how many answers each covers.
+    /// The requested confirmation rounds, each with the number of replies that it covers.
     asked: VecDeque<(u64, u64)>,
-    /// There are reads for which none is asked for.
+    /// Whether some reads are not covered by a requested confirmation.
     unasked: bool,
 }
 
@@ -81,28 +81,29 @@ impl<E: EventSourced> Pipeline<E> {
         }
     }
 
-    /// Nothing waits for anything.
+    /// Returns whether no replies are waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Why this incarnation has no future, if so.
+    /// Returns the error that ends this incarnation, if any.
     pub(crate) fn failed(&self) -> Option<&JournalError> {
         self.failed.as_ref()
     }
 
-    /// Whether a batch was refused, be it behind others that are under way: the state with it will never be.
+    /// Returns whether any batch was rejected, even one behind batches that are still in flight. If
+    /// so, the speculative state will never be committed.
     pub(crate) fn has_refused(&self) -> bool {
         let refused = |held: &Held<E>| matches!(held.what, What::Written(Err(_)));
         self.failed.is_some() || self.entries.iter().any(refused)
     }
 
-    /// Whether one batch more may be under way.
+    /// Returns whether another batch may be in flight.
     pub(crate) fn has_room(&self, batches: usize, bytes: usize) -> bool {
         self.failed.is_none() && self.batches < batches && (self.batches == 0 || self.bytes < bytes)
     }
 
-    /// Adds an answer. It comes back from [`pop`](Self::pop), at once if it waits for nothing.
+    /// Adds a reply. [`pop`](Self::pop) returns it once it has nothing left to wait for.
     pub(crate) fn push(&mut self, held: Held<E>) {
         if let What::Write(bytes) = held.what {
             self.batches += 1;
@@ -112,25 +113,25 @@ impl<E: EventSourced> Pipeline<E> {
         self.entries.push_back(held);
     }
 
-    /// From now on reads wait for confirmations.
+    /// Makes all later reads wait for a confirmation of ownership.
     pub(crate) fn confirm_reads(&mut self) {
         self.confirmed = 0;
     }
 
-    /// Whether there are reads for which a confirmation is to be asked for.
+    /// Returns whether a confirmation must be requested for waiting reads.
     pub(crate) fn has_unasked(&self) -> bool {
         self.unasked && self.failed.is_none()
     }
 
-    /// A round of confirmations begins that covers every read that is here.
+    /// Records the start of a confirmation round that covers all queued reads.
     pub(crate) fn asked(&mut self, round: u64) {
         self.unasked = false;
         self.asked.push_back((round, self.popped + self.entries.len() as u64));
     }
 
-    /// Takes in what became of a round of confirmations.
+    /// Records the outcome of a confirmation round.
     pub(crate) fn confirmed(&mut self, round: u64, result: Result<(), JournalError>) {
-        // A round may have been joined more than once: the last time covers the most.
+        // A round may have been joined more than once, and the last join covers the most reads.
         let Some(&(_, covered)) = self.asked.iter().rfind(|(asked, _)| *asked == round) else {
             return;
         };
@@ -141,13 +142,13 @@ impl<E: EventSourced> Pipeline<E> {
         self.confirmed = self.confirmed.max(covered);
     }
 
-    /// Every read that is here is confirmed.
+    /// Marks all queued reads as confirmed.
     pub(crate) fn all_confirmed(&mut self) {
         self.unasked = false;
         self.confirmed = self.confirmed.max(self.popped + self.entries.len() as u64);
     }
 
-    /// No confirmation can be asked for: the reads that wait for one are refused.
+    /// Rejects the reads that wait for a confirmation, because none can be requested.
     pub(crate) fn not_confirmed(&mut self, error: &JournalError) {
         self.unasked = false;
         self.refuse_reads(u64::MAX, error);
@@ -162,7 +163,8 @@ impl<E: EventSourced> Pipeline<E> {
         }
     }
 
-    /// Nobody will hear what becomes of the batches that are under way. False where there are none.
+    /// Fails all in-flight batches, whose outcomes will never be reported. Returns false if there
+    /// are none.
     pub(crate) fn give_up(&mut self, error: &JournalError) -> bool {
         if mem::take(&mut self.batches) == 0 {
             return false;
@@ -176,10 +178,10 @@ impl<E: EventSourced> Pipeline<E> {
         true
     }
 
-    /// Takes in what became of the batch that ends with `last`. Refusals may come before the commits
-    /// of earlier batches.
+    /// Records the outcome of the batch that ends with `last`. A rejection may arrive before the
+    /// commits of earlier batches.
     pub(crate) fn resolve(&mut self, last: Seq, result: Result<(), JournalError>) {
-        // The batch comes before what waits for it under the same number.
+        // The batch's entry precedes the other entries that wait for the same sequence number.
         let at = self.entries.partition_point(|held| held.until < last);
         if let Some(held) = self.entries.get_mut(at)
             && let What::Write(bytes) = held.what
@@ -190,7 +192,7 @@ impl<E: EventSourced> Pipeline<E> {
         }
     }
 
-    /// The next answer that waits no more.
+    /// Removes and returns the next reply if it is ready.
     pub(crate) fn pop(&mut self) -> Option<Released<E>> {
         match self.entries.front()?.what {
             What::Write(_) => return None,
@@ -213,24 +215,24 @@ impl<E: EventSourced> Pipeline<E> {
         Some(Released { held, error })
     }
 
-    /// Everything that is left, where nobody will hear of it any more.
+    /// Removes all remaining entries, whose outcomes will never be reported.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Held<E>> {
         self.entries.drain(..)
     }
 }
 
-/// The error for a command after the first one that was refused.
+/// Returns the error for a command that follows the first rejected one.
 fn aborted(first: &JournalError, what: &What) -> AskError {
     let effect = match what {
         What::Read | What::LeaseRead | What::Unsure(_) => TookEffect::None,
         What::Repeat | What::Write(_) => first.effect(),
-        // A commit after a refusal contradicts the journal's contract: say the least.
+        // A commit after a rejection violates the journal's contract, so make the weakest claim.
         What::Written(Ok(())) => TookEffect::Unknown,
         What::Written(Err(error)) => error.effect(),
     };
     if effect == TookEffect::None {
-        // It is as good as new, and the shard is served again soon: callers should hear where to go, or that
-        // they may try again.
+        // The command had no effect and the shard will soon be served again, so redirect the caller
+        // or let it retry.
         match first {
             JournalError::NotLeader { .. } | JournalError::Unavailable { .. } => {
                 return AskError::journal(first.clone());

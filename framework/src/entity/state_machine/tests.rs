@@ -1,4 +1,4 @@
-//! The core by itself: no actors, no journal, no runtime.
+//! Tests of the state machine alone, without actors, a journal or a runtime.
 
 use duractor_journal::{Effect as TookEffect, RequestId, ShardId, check::bytes_of};
 use tokio::sync::oneshot;
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// A sum; each event adds its first byte.
+/// An entity that sums the first byte of each event.
 pub(crate) struct Sum;
 pub(crate) struct Added(u8);
 
@@ -73,7 +73,7 @@ impl EventSourced for Sum {
         *state += u64::from(event.0);
     }
 
-    /// Finds something in any bytes.
+    /// Accepts any bytes.
     fn upgrade_state(&self, _: u16, _: &[u8]) -> Option<u64> {
         Some(0)
     }
@@ -97,7 +97,7 @@ impl Handle<Get> for Sum {
     }
 }
 
-/// The core and its callers.
+/// A test harness around the state machine.
 struct Bench {
     core: Core<Sum>,
     rules: Rules<Sum>,
@@ -124,7 +124,7 @@ impl Bench {
 
     fn add(&mut self, by: u8) -> (Draft, Answer) {
         let (Decision::Submit(draft), answer) = self.command(Add(by), Options::default()) else {
-            panic!("it writes")
+            panic!("expected a batch")
         };
         (draft, answer)
     }
@@ -133,7 +133,7 @@ impl Bench {
         self.command(Get, Options::default()).1
     }
 
-    /// Answers what may be answered, and counts.
+    /// Sends all ready replies and returns their number.
     fn release(&mut self) -> usize {
         let mut released = 0;
         while let Some(Released { held, error }) = self.core.release() {
@@ -155,10 +155,10 @@ fn full() -> JournalError {
 }
 
 #[test]
-fn reads_wait_for_what_they_saw_and_for_no_more() {
+fn read_waits_only_for_events_it_saw() {
     let mut bench = Bench::new();
     let mut before = bench.get();
-    assert_eq!((bench.release(), value(&mut before)), (1, 0), "nothing is under way");
+    assert_eq!((bench.release(), value(&mut before)), (1, 0), "nothing is in flight");
     let (first, mut one) = bench.add(1);
     let mut read = bench.get();
     let (second, mut two) = bench.add(2);
@@ -166,19 +166,18 @@ fn reads_wait_for_what_they_saw_and_for_no_more() {
     assert_eq!((second.expected, second.last), (Seq(1), Seq(2)));
     assert_eq!(bench.release(), 0);
     bench.core.resolve(Seq(1), Ok(()));
-    assert_eq!(bench.release(), 2, "the first and the read after it");
+    assert_eq!(bench.release(), 2, "the first write and the read after it");
     assert_eq!((value(&mut one), value(&mut read)), (1, 1));
     assert!(two.try_recv().is_err());
     bench.core.resolve(Seq(2), Ok(()));
     assert_eq!((bench.release(), value(&mut two)), (1, 3));
 }
 
-/// Cause: an entity joined a round of confirmations that had not begun yet, and joined it again for a
-/// later read; the end of the round was taken for the first time it joined alone. Consequence: the
-/// later read waited until another read of the entity came, or its caller gave up. Fix: what counts
-/// is the last time.
+/// Cause: an entity joined a confirmation round that had not started, then joined it again for a
+/// later read, and the round's result was applied only to the first join. Consequence: the later
+/// read waited until another read arrived or its caller timed out. Fix: the last join counts.
 #[test]
-fn a_round_that_was_joined_twice_covers_both_reads() {
+fn round_joined_twice_covers_both_reads() {
     let mut bench = Bench::new();
     bench.core.pipeline().confirm_reads();
     let mut one = bench.get();
@@ -191,16 +190,16 @@ fn a_round_that_was_joined_twice_covers_both_reads() {
 }
 
 #[test]
-fn a_refusal_before_earlier_commits_does_not_take_them_along() {
+fn early_rejection_does_not_fail_earlier_batches() {
     let mut bench = Bench::new();
     let (_, mut one) = bench.add(1);
     let (_, mut two) = bench.add(2);
     let mut read = bench.get();
     assert!(!bench.core.pipeline().has_refused());
     bench.core.resolve(Seq(2), Err(full()));
-    assert_eq!(bench.release(), 0, "the first is still under way");
+    assert_eq!(bench.release(), 0, "the first batch is still in flight");
     assert!(bench.core.pipeline().failed().is_none());
-    assert!(bench.core.pipeline().has_refused(), "the state will never be");
+    assert!(bench.core.pipeline().has_refused(), "the speculative state will never be committed");
     bench.core.resolve(Seq(1), Ok(()));
     assert_eq!((bench.release(), value(&mut one)), (3, 1));
     let refused = two.try_recv().unwrap().unwrap_err();
@@ -208,14 +207,14 @@ fn a_refusal_before_earlier_commits_does_not_take_them_along() {
     let aborted = read.try_recv().unwrap().unwrap_err();
     assert!(matches!(aborted, AskError::Aborted { effect: TookEffect::None, .. }), "{aborted}");
     assert!(bench.core.pipeline().failed().is_some());
-    assert!(!bench.core.has_room(&bench.rules.settings), "no command is handled any more");
+    assert!(!bench.core.has_room(&bench.rules.settings), "no further commands are handled");
 }
 
-/// Cause: what was certainly not carried out, behind a write that a deposed leader had under way, was
-/// refused as aborted. Consequence: callers heard an error, and nobody tried again. Fix: it is refused as by a
-/// node that cannot serve the shard for now.
+/// Cause: commands that certainly had no effect, queued behind a deposed leader's in-flight write,
+/// were rejected as aborted. Consequence: callers got an error and nothing retried. Fix: they are
+/// rejected as temporarily unavailable.
 #[test]
-fn what_has_no_effect_behind_a_lost_leadership_may_be_tried_again() {
+fn unexecuted_commands_are_retryable_after_leadership_loss() {
     let mut bench = Bench::new();
     let (_, mut one) = bench.add(1);
     let (_, mut two) = bench.add(2);
@@ -233,16 +232,16 @@ fn what_has_no_effect_behind_a_lost_leadership_may_be_tried_again() {
 }
 
 #[test]
-fn a_repeat_of_what_is_lost_under_way_is_of_unknown_effect() {
+fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
     let mut bench = Bench::new();
     let options =
         || Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
     let (Decision::Submit(draft), mut first) = bench.command(Add(1), options()) else {
-        panic!("it writes")
+        panic!("expected a batch")
     };
     assert!(draft.request.is_some_and(|request| request.id.as_str() == "r"));
     let (Decision::Held, mut repeat) = bench.command(Add(1), options()) else {
-        panic!("it is known")
+        panic!("expected a duplicate")
     };
     let lost = JournalError::FailedUnderWay { cause: "planted".into() };
     bench.core.resolve(Seq(1), Err(lost));
@@ -253,29 +252,29 @@ fn a_repeat_of_what_is_lost_under_way_is_of_unknown_effect() {
 }
 
 #[test]
-fn what_may_be_under_way_is_bounded_by_bytes_too() {
+fn in_flight_batches_are_bounded_by_bytes() {
     let mut bench = Bench::new();
     let settings = EntitySettings::default().max_in_flight(100).max_in_flight_bytes(2);
     assert!(bench.core.has_room(&settings));
     bench.add(1);
-    assert!(bench.core.has_room(&settings), "one byte is under way");
+    assert!(bench.core.has_room(&settings), "one byte is in flight");
     bench.add(1);
     assert!(!bench.core.has_room(&settings));
     bench.core.resolve(Seq(1), Ok(()));
     assert!(bench.core.has_room(&settings));
 }
 
-/// Cause: an entity took in what a command had decided, and then the journal refused it for want of room. Consequence:
-/// on a full disk each write ended the incarnation, and reads waited for the next one. Fix: what there is no room for is
-/// refused before anything is changed.
+/// Cause: an entity applied a command's events, and the journal then rejected them for lack of disk
+/// space. Consequence: on a full disk, each write ended the incarnation and reads waited for the
+/// next one. Fix: such a write is rejected before any state is changed.
 #[test]
-fn what_there_is_no_room_for_changes_nothing() {
+fn write_rejected_for_disk_space_changes_nothing() {
     let mut bench = Bench::new();
     let (draft, mut one) = bench.add(1);
     let bytes = bytes_of(&bench.core.context.entity, None, &draft.events);
     bench.core.short_of(Some(Shortage { bytes: bytes - 1, error: full() }));
     let (Decision::Held, mut refused) = bench.command(Add(2), Options::default()) else {
-        panic!("there is no room")
+        panic!("expected a rejection for lack of disk space")
     };
     let mut read = bench.get();
     bench.core.resolve(Seq(1), Ok(()));
@@ -283,14 +282,14 @@ fn what_there_is_no_room_for_changes_nothing() {
     let refused = refused.try_recv().unwrap().unwrap_err();
     assert!(matches!(refused, AskError::Journal(JournalError::DiskFull { .. })), "{refused}");
     bench.core.short_of(Some(Shortage { bytes, error: full() }));
-    assert_eq!(bench.add(2).0.expected, Seq(1), "there is as much room as it takes");
+    assert_eq!(bench.add(2).0.expected, Seq(1), "the batch fits exactly");
 }
 
-/// Cause: the answer to a delivery is kept in an event, which was measured after the state was changed. Consequence:
-/// one that is too large ended the incarnation with each try, until the delivery was given up. Fix: it is given, and
-/// not kept.
+/// Cause: the reply to a delivery is stored in an event whose size was checked after the state had
+/// changed. Consequence: an oversized reply ended the incarnation on every attempt, until the
+/// delivery was abandoned. Fix: the reply is sent but not stored.
 #[test]
-fn an_answer_to_a_delivery_that_does_not_fit_is_not_kept() {
+fn oversized_delivery_reply_is_not_stored() {
     let mut bench = Bench::new();
     let from = EntityId::new("sum", "two").unwrap();
     let origin = |number| Origin::Delivery {
@@ -301,7 +300,7 @@ fn an_answer_to_a_delivery_that_does_not_fit_is_not_kept() {
     };
     let options = |number| Options { origin: Some(Box::new(origin(number))), ..Options::default() };
     let (Decision::Submit(draft), _) = bench.command(Add(1), options(1)) else {
-        panic!("it writes")
+        panic!("expected a batch")
     };
     let judge = |bench: &Bench, number| {
         bench.core.meta.judge(&origin(number), Timestamp(7), &bench.rules.settings)
@@ -309,7 +308,7 @@ fn an_answer_to_a_delivery_that_does_not_fit_is_not_kept() {
     assert!(matches!(judge(&bench, 1), Judgement::Repeat(Some(_))));
     bench.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
     let (Decision::Submit(draft), mut answer) = bench.command(Add(1), options(2)) else {
-        panic!("it writes all the same")
+        panic!("expected a batch despite the oversized reply")
     };
     assert_eq!((draft.expected, draft.last), (Seq(2), Seq(4)));
     assert_eq!(judge(&bench, 2), Judgement::Repeat(None));
@@ -318,16 +317,17 @@ fn an_answer_to_a_delivery_that_does_not_fit_is_not_kept() {
     assert_eq!((bench.release(), value(&mut answer)), (2, 2));
 }
 
-/// Cause: the answer to a request is written with its events, and nobody but the journal measured both. Consequence:
-/// where they were too much, what was under way behind them was lost as well. Fix: they are measured before.
+/// Cause: the reply to a request is written with its events, and only the journal checked their
+/// combined size. Consequence: if it was too large, the in-flight commands behind it failed too.
+/// Fix: the size is checked before submitting.
 #[test]
-fn a_request_whose_answer_does_not_fit_is_not_submitted() {
+fn request_with_oversized_reply_is_not_submitted() {
     let mut bench = Bench::new();
     let (draft, mut before) = bench.add(1);
     bench.rules.limits.max_batch_bytes = bytes_of(&bench.core.context.entity, None, &draft.events);
     let options = Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
     let (Decision::Crashed(_, reason), _) = bench.command(Add(1), options) else {
-        panic!("with its answer it is too much")
+        panic!("expected the batch with its reply to be too large")
     };
     assert!(reason.contains("batch"), "{reason}");
     bench.core.resolve(Seq(1), Ok(()));
@@ -335,15 +335,15 @@ fn a_request_whose_answer_does_not_fit_is_not_submitted() {
 }
 
 #[test]
-fn an_apply_that_panics_ends_the_incarnation() {
+fn panic_in_apply_ends_incarnation() {
     let mut bench = Bench::new();
     let (decision, _) = bench.command(Add(13), Options::default());
-    let Decision::Crashed(_, reason) = decision else { panic!("it panics") };
+    let Decision::Crashed(_, reason) = decision else { panic!("expected a crash") };
     assert!(reason.contains("unlucky"), "{reason}");
 }
 
 #[test]
-fn a_snapshot_has_the_state_of_its_moment() {
+fn snapshot_excludes_later_speculative_events() {
     let mut bench = Bench::new();
     bench.rules.settings = EntitySettings::default().snapshot_every(2);
     for by in 1..=3 {
@@ -356,14 +356,17 @@ fn a_snapshot_has_the_state_of_its_moment() {
     while let Some(Released { held, .. }) = bench.core.release() {
         images.push(held.snapshot);
     }
-    let Some(image) = &images[1] else { panic!("after the second event") };
+    let Some(image) = &images[1] else { panic!("expected a snapshot after the second event") };
     assert!(images[0].is_none() && images[2].is_none());
     let (state, _, _) = image::decode(&Sum, &bench.rules.settings, 1, image).unwrap();
-    assert_eq!(state, 3, "without the third event, which was handled before this was committed");
+    assert_eq!(
+        state, 3,
+        "the snapshot excludes the third event, which was handled before the second was committed"
+    );
 }
 
 #[test]
-fn an_image_is_decoded_whole_or_not_at_all() {
+fn snapshot_decodes_completely_or_not_at_all() {
     let settings = EntitySettings::default();
     let mut window = Window::default();
     let answered = Answered {
@@ -377,18 +380,18 @@ fn an_image_is_decoded_whole_or_not_at_all() {
     let (state, kept, _) = image::decode(&Sum, &settings, 1, &image).unwrap();
     assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&answered]));
     for cut in 0..image.len() {
-        assert!(image::decode(&Sum, &settings, 1, &image[..cut]).is_err(), "cut at {cut}");
+        assert!(image::decode(&Sum, &settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
     }
     let longer = [&image[..], &[0]].concat();
     assert!(image::decode(&Sum, &settings, 1, &longer).is_err());
-    assert!(image::decode(&Sum, &settings, 2, &image).is_err(), "of a newer release");
+    assert!(image::decode(&Sum, &settings, 2, &image).is_err(), "written by a newer release");
     let (state, ..) = image::decode(&Sum, &settings.state_version(3), 2, &image).unwrap();
     assert_eq!(state, 0, "upgraded");
 }
 
-/// On users' disks: never change the expectation.
+/// This format is on users' disks, so never change the expected bytes.
 #[test]
-fn an_image_is_golden() {
+fn snapshot_encoding_is_stable() {
     let settings = EntitySettings::default();
     let mut window = Window::default();
     let (id, reply) = (RequestId::new("r").unwrap(), Bytes::from_static(&[9]));
@@ -397,11 +400,11 @@ fn an_image_is_golden() {
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }
 
-/// Cause: a handler saw the request id of a command and nothing else that names it. Consequence: calls to
-/// other systems for deliveries and reminders had no key that told repeats. Fix: what tells them apart here
-/// does so there.
+/// Cause: the only identifier that a handler saw was the command's request id. Consequence: calls
+/// to other systems on behalf of deliveries and reminders had no idempotency key. Fix: the identity
+/// that deduplicates them here is also exposed as the key.
 #[test]
-fn a_command_has_one_name_for_other_systems_in_each_try() {
+fn idempotency_key_is_stable_across_retries() {
     let key = |origin: Option<Origin>, request: Option<&str>| {
         let mut bench = Bench::new();
         let request_id = request.map(|id| RequestId::new(id).unwrap());
@@ -409,7 +412,7 @@ fn a_command_has_one_name_for_other_systems_in_each_try() {
         drop(bench.command(Add(1), options));
         let key = bench.core.context.idempotency_key();
         bench.add(1);
-        assert_eq!(bench.core.context.idempotency_key(), None, "the next one has none");
+        assert_eq!(bench.core.context.idempotency_key(), None, "the next command has no key");
         key
     };
     let (from, since) = (EntityId::new("sum", "two").unwrap(), Timestamp(7));

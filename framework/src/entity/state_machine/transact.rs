@@ -1,13 +1,15 @@
-//! A transaction's steps at an entity: deciding on its command, being held, and the end of that.
+//! An entity's part in a transaction: evaluating its command, holding the lock, and committing or
+//! aborting.
 //!
-//! What a held entity has decided is not in its state: commands that come meanwhile wait, so nobody
-//! could see it, and an abort has nothing to undo. The answer of the command is computed on a copy of
-//! the state, made the way snapshots are.
+//! A locked entity's tentative events are not applied to its state. Other commands wait, so none
+//! could observe them, and an abort has nothing to undo. The command's reply is computed on a copy
+//! of the state, made by serializing it as for a snapshot.
 //!
-//! A preparation is in the journal and in the [`Meta`](crate::meta::Meta), so it outlasts the
-//! incarnation. What was considered only is in memory: it is written by one entry with what the other
-//! entities of the shard have considered, and where the incarnation ends before it hears of that, the
-//! next one reads it.
+//! In a two-phase commit, the preparation is stored in the journal and in the
+//! [`Meta`](crate::entity::system_state::Meta), so it outlives the incarnation. In a single-shard transaction, the
+//! tentative events exist only in memory until one log entry writes them together with those of the
+//! other participants. If the incarnation ends before it learns the outcome, the next one reads it
+//! from the journal.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -30,31 +32,31 @@ use crate::{
     },
 };
 
-/// A command that was considered and waits for what becomes of all.
+/// A command evaluated for a single-shard transaction, awaiting the transaction's outcome.
 pub(super) struct Considering<E: EventSourced> {
     events: Vec<E::Event>,
     request: Option<Request>,
     at: Timestamp,
     reply: Bytes,
-    /// Whoever waits: answered at the end.
+    /// The waiting caller, which gets its reply when the transaction ends.
     envelope: BoxEnvelope<E>,
 }
 
-/// What a command of a transaction comes to.
+/// The result of evaluating a transaction's command.
 enum Proposal<E: EventSourced> {
     Events { events: Vec<E::Event>, encoded: Vec<NewEvent>, reply: Bytes },
     Veto(Bytes),
 }
 
-/// What an entity has considered, for whoever has it written with the rest.
+/// An entity's tentative batch, for the transaction to write together with the others.
 pub(crate) struct Offer {
-    /// `None` where nothing is to be written.
+    /// `None` if there is nothing to write.
     pub(crate) draft: Option<Draft>,
     pub(crate) reply: Bytes,
     pub(crate) ready: Readies,
 }
 
-/// What is prepared, and how long to wait before asking for the decision.
+/// A prepared transaction, and how long to wait before querying its decision.
 pub(crate) struct Undecided {
     pub(crate) tx: TxId,
     pub(crate) number: u64,
@@ -62,22 +64,23 @@ pub(crate) struct Undecided {
 }
 
 impl<E: EventSourced> Core<E> {
-    /// Whether a transaction holds the entity.
+    /// Returns whether a transaction has locked the entity.
     pub(crate) fn is_held(&self) -> bool {
         self.considering.is_some() || self.meta.held().is_some()
     }
 
-    /// Whether it waits in memory for what becomes of a transaction.
+    /// Returns whether the entity is waiting in memory for the outcome of a single-shard
+    /// transaction.
     pub(crate) fn is_considering(&self) -> bool {
         self.considering.is_some()
     }
 
-    /// Forgets what was considered. Gives back who waits.
+    /// Discards the tentative command and returns its waiting caller.
     pub(crate) fn take_considered(&mut self) -> Option<BoxEnvelope<E>> {
         self.considering.take().map(|considering| considering.envelope)
     }
 
-    /// Carries out a step.
+    /// Executes a transaction step.
     pub(super) fn step(
         &mut self,
         rules: &Rules<E>,
@@ -98,7 +101,8 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// Decides on a command whose events are written with those of other entities of the shard.
+    /// Evaluates a command whose events will be written together with those of other entities of
+    /// the shard.
     fn consider(
         &mut self,
         rules: &Rules<E>,
@@ -109,7 +113,7 @@ impl<E: EventSourced> Core<E> {
         if let Some(id) = &envelope.options().request_id
             && let Some(answered) = self.window.find(id, now, &rules.settings)
         {
-            // It was committed: only what is comes into the window of a transaction.
+            // The transaction was committed, because only committed ones enter the window.
             let reply = answered.reply.clone();
             answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
             self.hold(What::Repeat, Some(envelope), Intent::default(), None);
@@ -145,8 +149,8 @@ impl<E: EventSourced> Core<E> {
         Decision::Considered(Offer { draft, reply, ready })
     }
 
-    /// Takes in what became of what was considered. True where nobody knows, so that this incarnation
-    /// must end.
+    /// Applies the outcome of a single-shard transaction. Returns true if the outcome is unknown,
+    /// in which case this incarnation must end.
     pub(crate) fn settle(&mut self, rules: &Rules<E>, settled: Settled) -> bool {
         let Some(considering) = self.considering.take() else { return false };
         let Considering { events, request, at, reply, mut envelope } = considering;
@@ -154,14 +158,17 @@ impl<E: EventSourced> Core<E> {
             Settled::Committed { last } => {
                 let wrote = last.is_some();
                 let wanted = wrote && self.apply(rules, &events);
-                debug_assert!(last.is_none_or(|last| last == self.seq()), "as it was expected");
+                debug_assert!(
+                    last.is_none_or(|last| last == self.seq()),
+                    "the batch was committed at the expected sequence number"
+                );
                 if let (true, Some(Request { id, reply })) = (wrote, request) {
                     let answered = Answered { id, seq: self.seq(), at, reply };
                     self.window.insert(answered, &rules.settings);
                 }
                 let snapshot = if wanted { self.snapshot() } else { None };
                 answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
-                // What only looked waits until it is sure that nobody else has written.
+                // A read-only participant waits for confirmation that no other node has written.
                 let what = if wrote { What::Repeat } else { What::Read };
                 self.hold(what, Some(envelope), Intent::default(), snapshot);
                 false
@@ -179,7 +186,8 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// Decides on a command and writes down what it comes to; the decision is made elsewhere.
+    /// Evaluates a command and persists the result as a preparation. The coordinator makes the
+    /// decision.
     fn prepare(
         &mut self,
         rules: &Rules<E>,
@@ -224,7 +232,7 @@ impl<E: EventSourced> Core<E> {
         self.write(rules, now, envelope, (Vec::new(), event))
     }
 
-    /// Takes in what was decided.
+    /// Applies the coordinator's decision.
     fn end(
         &mut self,
         rules: &Rules<E>,
@@ -235,11 +243,13 @@ impl<E: EventSourced> Core<E> {
         answer::<E, Decide>(&mut envelope, &());
         let held = self.meta.held().filter(|held| {
             (&held.id, held.attempt) == (&tx.id, tx.attempt)
-                // Only this preparation is committed; whatever there is of the attempt is aborted.
+                // A commit applies only to this exact preparation. An abort may apply to any
+                // preparation of the attempt.
                 && number.map_or(!commit, |number| number == held.number)
         });
         let Some(held) = held else {
-            // It has ended before, or never began: then it cannot begin any more and be committed.
+            // The attempt has already ended here or never began. In the latter case it can no
+            // longer begin and commit.
             self.hold(What::Repeat, Some(envelope), Intent::default(), None);
             return Decision::Held;
         };
@@ -248,7 +258,7 @@ impl<E: EventSourced> Core<E> {
         self.write(rules, now, envelope, (events, Reserved::Decided { number, committed: commit }))
     }
 
-    /// Writes stored events of the user's, if any, and one of the framework's.
+    /// Writes the stored user events, if any, followed by one system event.
     fn write(
         &mut self,
         rules: &Rules<E>,
@@ -262,11 +272,12 @@ impl<E: EventSourced> Core<E> {
         };
         let decoded = match stored.iter().map(decode).collect::<Result<Vec<_>, CodecError>>() {
             Ok(decoded) => decoded,
-            // Nothing is changed: it stays prepared until somebody can read them.
+            // Nothing is changed. The transaction stays prepared until its events can be decoded.
             Err(error) => return self.refuse(envelope, AskError::Codec(error)),
         };
         let mut encoded: Vec<_> = stored.into_iter().map(NewEvent::from).collect();
-        // What frees the entity may take the last room: nobody reads it before.
+        // The batch that unlocks the entity may use the last free space, because the entity cannot
+        // be read until then.
         let frees = matches!(event, Reserved::Decided { .. });
         let event = self.write_down(rules, event).and_then(|event| {
             let all = encoded.iter().chain([&event.1]);
@@ -313,8 +324,8 @@ impl<E: EventSourced> Core<E> {
         })
     }
 
-    /// Runs the command's handler, on the state, and its reply on a copy with its events applied.
-    /// Changes nothing.
+    /// Runs the command's handler on the state, and computes its reply on a copy with the events
+    /// applied. Changes nothing.
     fn propose(
         &mut self,
         rules: &Rules<E>,
@@ -322,7 +333,7 @@ impl<E: EventSourced> Core<E> {
         command: &mut BoxEnvelope<E>,
     ) -> Result<Proposal<E>, Halt> {
         self.context.now = now;
-        // What the options have is the transaction's.
+        // The request id and origin in the options belong to the transaction.
         self.context.request_id = None;
         self.context.origin = None;
         let proposed = catch_unwind(AssertUnwindSafe(|| {
@@ -347,7 +358,8 @@ impl<E: EventSourced> Core<E> {
         proposed.unwrap_or_else(|panic| Err(crash(panic_text(panic.as_ref()))))
     }
 
-    /// What an effect may have beside events and answer is for commands by themselves.
+    /// Rejects an effect with anything other than events and a reply. The rest is allowed only
+    /// outside transactions.
     fn check_fit(&self, intent: &Intent<E>) -> Result<(), Halt> {
         let parts = [
             (intent.stash, "stash"),
@@ -368,8 +380,8 @@ impl<E: EventSourced> Core<E> {
         read_state(&bytes).map(|(state, _)| state).map_err(failed)
     }
 
-    /// Whether the journal will take what a commit writes. After the others have committed nobody can
-    /// refuse it any more.
+    /// Checks that the journal will accept the batch that a commit writes. It must not be rejected
+    /// after other participants have committed.
     fn can_commit(
         &self,
         rules: &Rules<E>,
@@ -410,7 +422,7 @@ impl<E: EventSourced> Core<E> {
         }
     }
 
-    /// What is prepared and not decided yet.
+    /// Returns the prepared transaction that still awaits its decision, if any.
     pub(crate) fn undecided(&self) -> Option<Undecided> {
         let held = self.meta.held()?;
         let tx = TxId { id: held.id.clone(), attempt: held.attempt };
@@ -423,7 +435,7 @@ impl<E: EventSourced> Core<E> {
         self.meta.forget_held();
     }
 
-    /// Whether a batch was refused, so that this incarnation has no future.
+    /// Returns whether a batch was rejected, which ends this incarnation.
     pub(crate) fn has_failed(&self) -> bool {
         self.pipeline.failed().is_some()
     }

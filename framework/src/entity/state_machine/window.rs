@@ -1,4 +1,4 @@
-//! The dedup window: which request ids were answered lately, and how.
+//! The deduplication window: recent request ids and their replies.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,22 +15,22 @@ use crate::entity::settings::EntitySettings;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answered {
     pub(crate) id: RequestId,
-    /// The last event of its batch.
+    /// The sequence number of the last event in the request's batch.
     pub(crate) seq: Seq,
-    /// When it took effect.
+    /// When the request took effect.
     pub(crate) at: Timestamp,
     pub(crate) reply: Bytes,
 }
 
-/// The newest requests of one entity, at most so many and not older than so long. Takes no memory
-/// until the first one.
+/// An entity's most recent requests, bounded by count and age. Allocates nothing until the first
+/// request.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     inner: Option<Box<Inner>>,
 }
 
-/// The queue has the requests from old to new; the map, where in it. Numbers in the map count from
-/// the first request ever, `dropped` of which have left the queue.
+/// `queue` holds the requests from oldest to newest, and the map holds their positions. Positions
+/// count from the first request ever inserted; `dropped` requests have since left the queue.
 #[derive(Debug, Default)]
 struct Inner {
     queue: VecDeque<Answered>,
@@ -39,7 +39,7 @@ struct Inner {
 }
 
 impl Window {
-    /// The answer to this request, if it is still known at `now`.
+    /// Returns the record of this request, if it is still in the window at `now`.
     pub(crate) fn find(
         &self,
         id: &RequestId,
@@ -52,7 +52,7 @@ impl Window {
         (answered.at >= oldest(now, settings.dedup_age)).then_some(answered)
     }
 
-    /// Adds a request, and drops those that are too many or too old at its time.
+    /// Adds a request, and evicts those that exceed the count limit or are too old as of its time.
     pub(crate) fn insert(&mut self, answered: Answered, settings: &EntitySettings) {
         if settings.dedup_count == 0 {
             return;
@@ -69,14 +69,15 @@ impl Window {
         inner.queue.push_back(answered);
     }
 
-    /// It had no effect after all, so a repeat is as good as new. Its place stays taken for its time.
+    /// Forgets a request that turned out to have no effect, so that a retry is treated as new. Its
+    /// queue entry remains until it is evicted.
     pub(crate) fn forget(&mut self, id: &RequestId) {
         if let Some(inner) = &mut self.inner {
             inner.places.remove(id);
         }
     }
 
-    /// From old to new.
+    /// Iterates from oldest to newest.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Answered> {
         self.inner.iter().flat_map(|inner| &inner.queue)
     }
@@ -90,7 +91,7 @@ impl Window {
 impl Inner {
     fn drop_first(&mut self) {
         let Some(first) = self.queue.pop_front() else { return };
-        // An id that was used again after it had aged out is in the map at its newer place.
+        // An id that was reused after it expired maps to its newer position.
         if self.places.get(&first.id) == Some(&self.dropped) {
             self.places.remove(&first.id);
         }
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded_by_count() {
+    fn window_is_bounded_by_count() {
         let settings = EntitySettings::default().dedup_count(3);
         let mut window = Window::default();
         for n in 1..=5 {
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded_by_age() {
+    fn window_is_bounded_by_age() {
         let settings = EntitySettings::default().dedup_age(Duration::from_millis(10));
         let mut window = Window::default();
         window.insert(answered(1, 100), &settings);
@@ -139,18 +140,18 @@ mod tests {
     }
 
     #[test]
-    fn an_aged_id_may_be_used_again() {
+    fn expired_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
         let mut window = Window::default();
         window.insert(answered(1, 0), &settings);
         window.insert(Answered { seq: Seq(9), ..answered(1, 5) }, &settings);
         window.insert(answered(2, 6), &settings);
         let found = window.find(&id(1), Timestamp(6), &settings).unwrap();
-        assert_eq!(found.seq, Seq(9), "the newer one, though the older one left the window");
+        assert_eq!(found.seq, Seq(9), "the newer entry survives the eviction of the older one");
     }
 
     #[test]
-    fn what_was_forgotten_may_come_again() {
+    fn forgotten_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
         let mut window = Window::default();
         window.insert(answered(1, 0), &settings);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn off_means_off() {
+    fn disabled_window_stores_nothing() {
         let settings = EntitySettings::default().dedup_count(0);
         let mut window = Window::default();
         window.insert(answered(1, 0), &settings);

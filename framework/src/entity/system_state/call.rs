@@ -1,11 +1,11 @@
-//! A command as the framework keeps it: by its name, as its bytes.
+//! The stored form of a command: its name and encoded bytes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, command::Command};
 
-/// A command as bytes. Stored: its fields stay in this order.
+/// An encoded command. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) command: String,
@@ -19,21 +19,22 @@ impl Call {
         Ok(Self { command: C::NAME.to_owned(), version: C::VERSION, payload })
     }
 
-    /// The same for a command that is kept, if it will decode: otherwise whoever is to carry it out never could.
+    /// Encodes a command for storage and verifies that it decodes. Otherwise its receiver could
+    /// never execute it.
     pub(crate) fn to_keep<C: Command>(command: &C) -> Result<Self, CodecError> {
         let call = Self::of(command)?;
         match C::decode(C::VERSION, &call.payload) {
             Ok(_) => Ok(call),
             Err(error) => {
-                let reason = format!("it would not decode again: {error}");
+                let reason = format!("the encoded command cannot be decoded: {error}");
                 Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
             }
         }
     }
 }
 
-/// The sender's own command that the outcome of a delivery comes back as. Stored: its fields stay in
-/// this order.
+/// The sender's command through which a delivery's outcome is returned. This type is stored, so its
+/// fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Then {
     pub(crate) command: String,

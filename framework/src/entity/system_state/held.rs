@@ -1,4 +1,4 @@
-//! What is prepared for a transaction and not decided yet.
+//! The preparation of an undecided transaction.
 
 use bytes::Bytes;
 use duractor_journal::NewEvent;
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Section;
 
-/// A user's event that is written where the transaction is committed. Stored: its fields stay in this
-/// order.
+/// A user event that is written if the transaction commits. This type is stored, so its fields must
+/// stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredEvent {
     pub(crate) name: String,
@@ -30,21 +30,21 @@ impl From<StoredEvent> for NewEvent {
     }
 }
 
-/// What is prepared. Stored: its fields stay in this order.
+/// A prepared command. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Held {
-    /// Which of the entity's preparations it is.
+    /// The number of this preparation within the entity.
     pub(crate) number: u64,
-    /// Which transaction, and which attempt at it.
+    /// The transaction's id, followed by the attempt number.
     pub(crate) id: String,
     pub(crate) attempt: u64,
-    /// How long to wait for the decision before asking for it.
+    /// How long to wait for the decision before querying it.
     pub(crate) patience_ms: u64,
     pub(crate) events: Vec<StoredEvent>,
     pub(crate) reply: Bytes,
 }
 
-/// The preparations of an entity: one at a time.
+/// An entity's preparations, of which at most one is active.
 #[derive(Debug, Default)]
 pub(crate) struct Preparations {
     last: u64,
@@ -60,7 +60,7 @@ impl Preparations {
         Section::Prepared { last: self.last, held: self.held.clone() }
     }
 
-    /// The highest number that was given.
+    /// Returns the highest number assigned.
     pub(super) fn last(&self) -> u64 {
         self.last
     }

@@ -1,9 +1,10 @@
-//! Which deliveries of other entities were carried out: the highest number of each sender.
+//! Deduplication of deliveries from other entities, by the highest executed number of each sender.
 //!
-//! A sender sends its deliveries to one receiver one after the other, so one number says it all. To
-//! keep this bounded, those that were quiet longest are forgotten where there are too many. Then a
-//! delivery of a sender that is not known may be new, or a repeat of one that was forgotten. Numbers rise
-//! with time, for all senders alike: what was decided after all that is forgotten is new.
+//! A sender sends its deliveries to one receiver in order, so one number per sender suffices. To
+//! bound the table, the senders that have been quiet longest are evicted when there are too many. A
+//! delivery from an unknown sender may then be new, or a duplicate from an evicted sender. Delivery
+//! numbers increase with time for all senders alike, so a delivery created after everything that
+//! was evicted is new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,39 +15,41 @@ use serde::{Deserialize, Serialize};
 use super::{Section, outbox::decided_at};
 use crate::entity::settings::EntitySettings;
 
-/// A sender is not forgotten before it was quiet for two hours: what another one decided before may still be on
-/// its way, and would be given up. Two nodes' clocks may differ by as much.
+/// A sender is evicted only after two hours of silence. An earlier delivery from another sender may
+/// still be in flight, and would otherwise be abandoned. Two nodes' clocks may differ by up to this
+/// much.
 const QUIET_MS: u64 = 2 * 60 * 60 * 1000;
 
-/// The newest delivery of one sender. Stored: its fields stay in this order.
+/// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Last {
     pub(crate) number: u64,
-    /// When it was carried out.
+    /// When the delivery was executed.
     pub(crate) at: Timestamp,
-    /// What was answered, where the sender wants to know.
+    /// The reply, if the sender wants it.
     pub(crate) reply: Option<Bytes>,
 }
 
-/// What a delivery is.
+/// The classification of an incoming delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Judgement {
     New,
-    /// It was carried out. The answer, where it was kept.
+    /// The delivery was already executed. Contains the reply if it was stored.
     Repeat(Option<Bytes>),
-    /// Whether it was carried out is not known any more.
+    /// It is no longer known whether the delivery was executed.
     TooLate,
-    /// It is new, and there are too many senders.
+    /// The delivery is new, but the limit on senders has been reached.
     Full,
 }
 
-/// The senders that are known.
+/// The known senders.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     senders: BTreeMap<EntityId, Last>,
-    /// The same, the one that was quiet longest first: a full inbox is asked again and again.
+    /// The senders ordered by last activity, oldest first, because a full inbox is queried
+    /// repeatedly.
     by_age: BTreeSet<(Timestamp, EntityId)>,
-    /// What was decided up to this may belong to a sender that was forgotten. 0 where none was.
+    /// Deliveries created up to this time may be from an evicted sender. 0 if none was evicted.
     forgotten: Timestamp,
 }
 
@@ -62,7 +65,7 @@ impl Inbox {
         Section::Inbox { senders, forgotten: self.forgotten }
     }
 
-    /// What a delivery is.
+    /// Classifies a delivery.
     pub(crate) fn judge(
         &self,
         from: &EntityId,
@@ -85,7 +88,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the sender that was quiet longest may be forgotten.
+    /// Returns whether the sender that has been quiet longest may be evicted.
     fn may_forget(&self, now: Timestamp) -> bool {
         self.by_age.first().is_some_and(|(at, _)| at.0.saturating_add(QUIET_MS) < now.0)
     }
@@ -102,11 +105,12 @@ impl Inbox {
         self.senders.insert(from, last);
     }
 
-    /// Forgets the sender that was quiet longest.
+    /// Evicts the sender that has been quiet longest.
     fn forget(&mut self) {
         let Some((at, id)) = self.by_age.pop_first() else { return };
         let Some(gone) = self.senders.remove(&id) else { return };
-        // Where its clock was far ahead, all others would look late from now on.
+        // If this sender's clock was far ahead, all other senders' deliveries would otherwise look
+        // too old.
         let latest = Timestamp(at.0.saturating_add(QUIET_MS));
         let decided = decided_at(gone.number).clamp(Timestamp(1), latest);
         self.forgotten = self.forgotten.max(decided);

@@ -1,21 +1,21 @@
-//! What the framework keeps of an entity beside the user's state: deliveries that are to be sent,
-//! those that were received, reminders.
+//! An entity's system state, which the framework keeps alongside the user's state: outgoing
+//! deliveries, received deliveries and reminders.
 //!
-//! It changes by *reserved events*: events of the framework in the entity's own stream, whose names
-//! begin with [`RESERVED`]. They ride in the batch of the command that they belong to, so they happen
-//! with its events or not at all; the user's `apply` never sees them. Replay folds them into the
-//! [`Meta`], and snapshots hold it beside the state.
+//! It changes through *reserved events*, which are system events in the entity's own stream whose
+//! names start with [`RESERVED`]. They are written in the batch of the command that caused them, so
+//! they commit atomically with its events. The user's `apply` never sees them. Replay folds them
+//! into the [`Meta`], and snapshots store it alongside the state.
 //!
-//! ```text
-//! call        a command as bytes
-//! outbox      deliveries to other entities, until they are done
-//! inbox       which deliveries of others were carried out
-//! reminders   commands to itself at a later time
-//! held        what is prepared for a transaction that is not decided yet
-//! ```
+//! | Module | Contents |
+//! |---|---|
+//! | `call` | an encoded command |
+//! | `outbox` | deliveries to other entities, until they complete |
+//! | `inbox` | the deliveries from other entities that have been executed |
+//! | `reminders` | commands that the entity sends itself later |
+//! | `held` | the preparation of an undecided transaction |
 //!
-//! To keep one thing more: a variant of [`Reserved`], a part with its [`Section`], and what a command
-//! wishes for as a [`Wish`].
+//! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
+//! [`Wish`] through which a command requests it.
 
 mod call;
 mod held;
@@ -41,40 +41,40 @@ use self::{
 };
 use crate::{Event, codec::CodecError, entity::settings::EntitySettings};
 
-/// What the names of the framework's own kinds, events and commands begin with.
+/// The name prefix of the framework's own kinds, events and commands.
 pub(crate) const RESERVED: &str = "duractor.";
 
-/// Whether a name is the framework's.
+/// Returns whether a name is reserved for the framework.
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED)
 }
 
-/// An event of the framework in an entity's stream.
+/// A system event in an entity's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Reserved {
-    /// A command for another entity is to be delivered.
+    /// A command must be delivered to another entity.
     #[event(name = "duractor.deliver")]
     Deliver { number: u64, to: EntityId, call: Call, then: Option<Then> },
-    /// It was, or its outcome was handled.
+    /// The delivery succeeded, or its outcome was handled.
     #[event(name = "duractor.delivered")]
     Delivered { number: u64 },
-    /// It was given up.
+    /// The delivery was abandoned.
     #[event(name = "duractor.undelivered")]
     Undelivered { number: u64, reason: String },
-    /// A command that another entity delivered was carried out, in this batch.
+    /// A command delivered by another entity was executed in this batch.
     #[event(name = "duractor.received")]
     Received { from: EntityId, number: u64, reply: Option<Bytes> },
-    /// A command to itself is to be handled at a time.
+    /// A reminder was set.
     #[event(name = "duractor.remind")]
     Remind { name: String, id: u64, due: Timestamp, every_ms: u64, call: Call },
-    /// Not any more.
+    /// A reminder was cancelled.
     #[event(name = "duractor.reminder-cancelled")]
     ReminderCancelled { name: String },
-    /// It was, in this batch. Or it was given up, and this is why.
+    /// A reminder was handled in this batch, or was abandoned for the given reason.
     #[event(name = "duractor.reminded")]
     Reminded { id: u64, given_up: Option<String> },
-    /// A transaction has decided on a command: these are its events, if it is committed.
+    /// A command was prepared for a transaction. These events are written if it commits.
     #[event(name = "duractor.prepared")]
     Prepared {
         number: u64,
@@ -84,12 +84,12 @@ pub(crate) enum Reserved {
         events: Vec<StoredEvent>,
         reply: Bytes,
     },
-    /// It is decided. The events of one that is committed stand before this one, in its batch.
+    /// The transaction was decided. If it committed, its events precede this one in the batch.
     #[event(name = "duractor.decided")]
     Decided { number: u64, committed: bool },
 }
 
-/// A part of the meta as a snapshot holds it.
+/// One component of the system state, as stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 enum Section {
     #[event(name = "outbox")]
@@ -102,18 +102,18 @@ enum Section {
     Prepared { last: u64, held: Option<Held> },
 }
 
-/// A section in its encoded form: name, version, fields.
+/// An encoded section: its name, version and fields.
 pub(crate) type Packed = (String, u16, Bytes);
 
-/// The highest numbers that were given to deliveries and to reminders: whoever knows that these are committed
-/// knows it of all up to them.
+/// The highest delivery and reminder numbers assigned. If these are committed, so are all lower
+/// ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Given {
     pub(crate) delivery: u64,
     pub(crate) reminder: u64,
 }
 
-/// What the framework keeps of an entity. Takes no memory until there is something.
+/// An entity's system state. Allocates nothing until it has content.
 #[derive(Debug, Default)]
 pub(crate) struct Meta {
     parts: Option<Box<Parts>>,
@@ -128,7 +128,7 @@ struct Parts {
 }
 
 impl Meta {
-    /// Nothing was ever kept.
+    /// Returns whether nothing has ever been stored.
     pub(crate) fn is_empty(&self) -> bool {
         self.parts.is_none()
     }
@@ -153,7 +153,7 @@ impl Meta {
         self.parts.as_deref().map(last).unwrap_or_default()
     }
 
-    /// What is prepared for a transaction that is not decided yet.
+    /// Returns the preparation of an undecided transaction, if any.
     pub(crate) fn held(&self) -> Option<&Held> {
         self.parts.as_ref()?.prepared.held()
     }
@@ -167,21 +167,21 @@ impl Meta {
         }
     }
 
-    /// The highest number that a preparation was given.
+    /// Returns the highest preparation number assigned.
     pub(crate) fn last_held(&self) -> u64 {
         self.parts.as_ref().map_or(0, |parts| parts.prepared.last())
     }
 
-    /// From when on the entity has something to do without being called: 0 where that is at once.
-    /// `None`: it has nothing to do.
+    /// Returns when the entity next has background work due: 0 for immediately, or `None` if it has
+    /// none.
     pub(crate) fn due(&self) -> Option<Timestamp> {
         let parts = self.parts.as_ref()?;
-        // What is prepared has to ask for the decision where it hears nothing.
+        // A prepared entity must query the decision if it receives none.
         let at_once = !parts.outbox.is_empty() || parts.prepared.held().is_some();
         if at_once { Some(Timestamp(0)) } else { parts.reminders.due() }
     }
 
-    /// Takes in an event that was written at `at`.
+    /// Applies an event that was written at `at`.
     pub(crate) fn apply(&mut self, event: Reserved, at: Timestamp, settings: &EntitySettings) {
         let Parts { outbox, inbox, reminders, prepared } =
             &mut **self.parts.get_or_insert_default();
@@ -206,7 +206,7 @@ impl Meta {
         }
     }
 
-    /// For a snapshot.
+    /// Encodes the system state for a snapshot.
     pub(crate) fn pack(&self) -> Result<Vec<Packed>, CodecError> {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
         let Parts { outbox, inbox, reminders, prepared } = &**parts;
@@ -221,7 +221,7 @@ impl Meta {
         packed.collect()
     }
 
-    /// From a snapshot.
+    /// Decodes the system state from a snapshot.
     pub(crate) fn unpack(packed: Vec<Packed>) -> Result<Self, CodecError> {
         let mut meta = Meta::default();
         for (name, version, fields) in packed {

@@ -1,4 +1,4 @@
-//! Deliveries to other entities, from the batch that decided them until they are done.
+//! Deliveries to other entities, from the batch that created them until they complete.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,32 +10,32 @@ use super::{
     call::{Call, Then},
 };
 
-/// So many of the newest dead letters are kept to be looked at; all are counted.
+/// The number of recent dead letters kept for inspection. All are counted.
 pub(crate) const LETTERS: usize = 16;
 
-/// Numbers that are given now are above this, and those from before are not, unless there were 256 in each
-/// millisecond. So an entity whose stream was lost, and that begins anew, gives none of them again: receivers
-/// would take what it delivers for repeats.
+/// Returns the lower bound for numbers assigned at `now`. Earlier numbers do not exceed it unless
+/// 256 were assigned per millisecond. An entity that restarts after losing its stream therefore
+/// never reuses a number, which receivers would treat as a duplicate.
 pub(super) fn floor(now: Timestamp) -> u64 {
     now.0 << 8
 }
 
-/// When a delivery with this number was decided, by the clock of the sender's node.
+/// Returns when the delivery with this number was created, by the clock of the sender's node.
 pub(super) fn decided_at(number: u64) -> Timestamp {
     Timestamp(number >> 8)
 }
 
-/// A delivery that is not done. Stored: its fields stay in this order.
+/// An incomplete delivery. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pending {
     pub(crate) to: EntityId,
     pub(crate) call: Call,
     pub(crate) then: Option<Then>,
-    /// When it was decided, by the clock of the sender's node.
+    /// When the delivery was created, by the clock of the sender's node.
     pub(crate) since: Timestamp,
 }
 
-/// A delivery that was given up. Stored: its fields stay in this order.
+/// An abandoned delivery. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeadLetter {
     pub(crate) number: u64,
@@ -43,7 +43,8 @@ pub(crate) struct DeadLetter {
     pub(crate) reason: String,
 }
 
-/// An entity's deliveries. Numbers rise over all receivers, so those to one receiver rise.
+/// An entity's outgoing deliveries. Numbers increase across all receivers, and therefore also per
+/// receiver.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     last: u64,
@@ -79,22 +80,22 @@ impl Outbox {
         self.pending.is_empty()
     }
 
-    /// The highest number that was given.
+    /// Returns the highest number assigned.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
-    /// Those that are not done, by their numbers.
+    /// Returns the incomplete deliveries by number.
     pub(crate) fn pending(&self) -> &BTreeMap<u64, Pending> {
         &self.pending
     }
 
-    /// How many were given up, ever.
+    /// Returns the total number of abandoned deliveries.
     pub(crate) fn dead(&self) -> u64 {
         self.dead
     }
 
-    /// The newest of those that were given up.
+    /// Returns the most recently abandoned deliveries.
     pub(crate) fn letters(&self) -> impl Iterator<Item = &DeadLetter> {
         self.letters.iter()
     }

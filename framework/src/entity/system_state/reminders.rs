@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{Section, call::Call};
 
-/// A reminder that was set. Stored: its fields stay in this order.
+/// A scheduled reminder. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reminder {
-    /// Tells it from one of the same name that it replaced.
+    /// Distinguishes the reminder from a replaced one with the same name.
     pub(crate) id: u64,
     pub(crate) due: Timestamp,
-    /// Again each time so much later; 0: once.
+    /// The repeat interval, or 0 for a one-time reminder.
     pub(crate) every_ms: u64,
     pub(crate) call: Call,
 }
 
-/// An entity's reminders, by their names.
+/// An entity's reminders, by name.
 #[derive(Debug, Default)]
 pub(crate) struct Reminders {
     last: u64,
@@ -35,7 +35,7 @@ impl Reminders {
         Section::Reminders { last: self.last, reminders: reminders.collect() }
     }
 
-    /// The highest id that was given.
+    /// Returns the highest id assigned.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
@@ -44,12 +44,12 @@ impl Reminders {
         &self.reminders
     }
 
-    /// The one with this id, if it is still set.
+    /// Returns the reminder with this id, if it is still set.
     pub(crate) fn get(&self, id: u64) -> Option<(&String, &Reminder)> {
         self.reminders.iter().find(|(_, reminder)| reminder.id == id)
     }
 
-    /// When the first one is due.
+    /// Returns when the earliest reminder is due.
     pub(crate) fn due(&self) -> Option<Timestamp> {
         self.reminders.values().map(|reminder| reminder.due).min()
     }
@@ -63,8 +63,8 @@ impl Reminders {
         self.reminders.remove(name);
     }
 
-    /// It was handled, at `at`. One that comes again is due at the first of its times after that: those
-    /// that were missed are not made up for.
+    /// Records that a reminder was handled at `at`. A recurring reminder is next due at its first
+    /// occurrence after that; missed occurrences are skipped.
     pub(super) fn fired(&mut self, id: u64, at: Timestamp) {
         let Some(name) = self.get(id).map(|(name, _)| name.clone()) else { return };
         let Some(reminder) = self.reminders.get_mut(&name) else { return };
@@ -75,7 +75,7 @@ impl Reminders {
         let passed = at.0.saturating_sub(reminder.due.0) / reminder.every_ms + 1;
         let later = reminder.every_ms.saturating_mul(passed);
         reminder.due = Timestamp(reminder.due.0.saturating_add(later));
-        // Another id: what was sent for this time is not taken for the next.
+        // Assign a new id, so that a duplicate of this occurrence is not mistaken for the next.
         self.last += 1;
         reminder.id = self.last;
     }

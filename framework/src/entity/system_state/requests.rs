@@ -1,4 +1,5 @@
-//! What a command wants kept, and what a command itself is in the eyes of the meta.
+//! Requests from a command to change the system state, and the origins of commands that the
+//! framework sends.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::entity::{error::AskError, settings::EntitySettings};
 
-/// What an effect asks to be kept.
+/// A change to the system state that an effect requests.
 #[derive(Debug, Clone)]
 pub(crate) enum Wish {
     Deliver {
@@ -21,7 +22,7 @@ pub(crate) enum Wish {
         call: Call,
         then: Option<Then>,
     },
-    /// At a time, or so many milliseconds after now.
+    /// Sets a reminder, at a given time or a number of milliseconds from now.
     Remind {
         name: String,
         when: When,
@@ -31,10 +32,10 @@ pub(crate) enum Wish {
     CancelReminder {
         name: String,
     },
-    /// As it is: for what the framework decides itself.
-    #[allow(dead_code, reason = "for the next thing to be kept")]
+    /// Writes this event unchanged, for decisions that the framework makes itself.
+    #[allow(dead_code, reason = "reserved for future kinds of system state")]
     Write(Reserved),
-    /// It cannot be: the command is refused.
+    /// The request is invalid, so the command is rejected.
     Invalid(AskError),
 }
 
@@ -45,18 +46,18 @@ pub(crate) enum When {
     After(u64),
 }
 
-/// Where a command comes from, if not from a caller.
+/// The source of a command that was not sent by a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Another entity delivers it.
+    /// A delivery from another entity.
     Delivery { from: EntityId, number: u64, since: Timestamp, wants_reply: bool },
-    /// It is what came of the entity's own delivery.
+    /// The outcome of one of the entity's own deliveries.
     Outcome { number: u64, given_up: Option<String> },
-    /// It is a reminder that is due.
+    /// A reminder that is due.
     Reminder { id: u64, given_up: Option<String> },
 }
 
-/// A piece of work that an entity does without being called.
+/// An item of an entity's background work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Errand {
     /// The next delivery to this receiver.
@@ -65,32 +66,33 @@ pub(crate) enum Errand {
     Reminder(u64),
 }
 
-/// The longest name of a reminder, in bytes.
+/// The maximum length of a reminder's name in bytes.
 const MAX_NAME: usize = 255;
 
-/// Why a wish is not granted.
+/// The reason why a requested change is denied.
 pub(crate) enum Denied {
-    /// There is no room now.
+    /// The limit is currently reached.
     Full(&'static str, usize),
-    /// There never will be.
+    /// The request alone exceeds the limit, so it can never succeed.
     Limit(&'static str, usize),
     Error(AskError),
 }
 
-/// How many deliveries or reminders there may be.
+/// The limit on deliveries or reminders.
 struct Room {
     what: &'static str,
     limit: usize,
-    /// So many there were before the command.
+    /// The number before the command.
     before: usize,
-    /// So many it asks for.
+    /// The number that the command requests.
     asked: usize,
 }
 
 impl Room {
     fn check(&self, count: usize) -> Result<(), Denied> {
         let Self { what, limit, before, asked } = *self;
-        // Where the limit was lowered, what goes on by steps, each asking for the next, still does.
+        // If the limit was lowered, a process in which each step requests the next can still
+        // continue.
         if count <= limit.max(before) {
             return Ok(());
         }
@@ -99,7 +101,7 @@ impl Room {
 }
 
 impl Meta {
-    /// What a command is that comes from there.
+    /// Classifies a command from this origin, for example as new or as a duplicate.
     pub(crate) fn judge(
         &self,
         origin: &Origin,
@@ -119,8 +121,8 @@ impl Meta {
         if is_open { Judgement::New } else { Judgement::Repeat(None) }
     }
 
-    /// The events that come of the wishes; nothing is changed yet. `origin` is what the command completes, which
-    /// makes room.
+    /// Returns the events for the requested changes, without applying them. `origin` is the work
+    /// that the command completes, which frees capacity.
     pub(crate) fn grant(
         &self,
         wishes: Vec<Wish>,
@@ -191,8 +193,8 @@ impl Meta {
 }
 
 impl Origin {
-    /// What says that the command was carried out, in the batch of its events. `reply` is what it
-    /// answered.
+    /// Returns the event that records the command's execution in the batch of its events. `reply`
+    /// is the command's reply.
     pub(crate) fn carried_out(&self, reply: Option<Bytes>) -> Reserved {
         match self {
             Origin::Delivery { from, number, .. } => {
@@ -208,7 +210,7 @@ impl Origin {
         }
     }
 
-    /// Whether the answer is kept.
+    /// Returns whether the reply must be stored.
     pub(crate) fn wants_reply(&self) -> bool {
         matches!(self, Origin::Delivery { wants_reply: true, .. })
     }

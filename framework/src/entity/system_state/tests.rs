@@ -38,7 +38,7 @@ fn deliver(number: u64, to: &str) -> Reserved {
 }
 
 #[test]
-fn events_keep_their_bytes() {
+fn event_encodings_are_stable() {
     golden::<Reserved>(&[
         (
             &[Reserved::Deliver { number: 7, to: id("1"), call: call(), then: Some(then()) }],
@@ -100,7 +100,7 @@ fn events_keep_their_bytes() {
 }
 
 #[test]
-fn sections_keep_their_bytes() {
+fn section_encodings_are_stable() {
     let pending = || Pending { to: id("1"), call: call(), then: None, since: Timestamp(3) };
     let letter = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
     let last = Last { number: 7, at: Timestamp(3), reply: None };
@@ -156,17 +156,20 @@ fn full() -> Meta {
 }
 
 #[test]
-fn a_snapshot_gives_the_same_meta_back() {
+fn system_state_round_trips_through_snapshot() {
     let meta = full();
     let packed = meta.pack().unwrap();
     let back = Meta::unpack(packed.clone()).unwrap();
     assert_eq!(format!("{back:?}"), format!("{meta:?}"));
     let newer = (String::from("from-the-future"), 1, Bytes::new());
-    assert!(Meta::unpack([packed, vec![newer]].concat()).is_err(), "never skipped");
+    assert!(
+        Meta::unpack([packed, vec![newer]].concat()).is_err(),
+        "unknown sections are never skipped"
+    );
 }
 
 #[test]
-fn deliveries_come_first_and_then_the_first_reminder() {
+fn deliveries_are_due_before_reminders() {
     let mut meta = full();
     assert_eq!(meta.due(), Some(Timestamp(0)));
     meta.apply(Reserved::Delivered { number: 3 }, Timestamp(11), &settings());
@@ -177,7 +180,7 @@ fn deliveries_come_first_and_then_the_first_reminder() {
 }
 
 #[test]
-fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
+fn recurring_reminder_skips_missed_occurrences() {
     let mut meta = Meta::default();
     let remind = |id| Reserved::Remind {
         name: "n".into(),
@@ -189,7 +192,7 @@ fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
     meta.apply(remind(1), Timestamp(0), &settings());
     meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(135), &settings());
     assert_eq!(meta.due(), Some(Timestamp(140)));
-    // Its second time is another one: an old repeat is none of it.
+    // The second occurrence has a new id, so a duplicate of the first does not trigger it.
     let old = meta.judge(&Origin::Reminder { id: 1, given_up: None }, Timestamp(140), &settings());
     assert_eq!(old, Judgement::Repeat(None));
     assert_eq!(
@@ -199,7 +202,7 @@ fn a_reminder_that_comes_again_leaves_out_what_was_missed() {
 }
 
 #[test]
-fn a_repeat_of_a_delivery_is_seen() {
+fn duplicate_delivery_is_detected() {
     let meta = full();
     let judge = |from: &str, number| {
         let origin =
@@ -210,9 +213,10 @@ fn a_repeat_of_a_delivery_is_seen() {
     assert_eq!([judge("s", 6), judge("t", 1)], [Judgement::New, Judgement::New]);
 }
 
-/// Where senders are forgotten, what they may have sent is refused, and not carried out again.
+/// After a sender is evicted, a delivery that it may already have sent is rejected instead of
+/// executed again.
 #[test]
-fn a_delivery_of_a_sender_that_was_forgotten_is_not_taken_for_new() {
+fn old_delivery_from_evicted_sender_is_rejected() {
     let minutes = |n: u64| n * 60 * 1000;
     let settings = settings().senders(1);
     let number = |decided: u64| outbox::floor(Timestamp(decided)) + 1;
@@ -229,11 +233,15 @@ fn a_delivery_of_a_sender_that_was_forgotten_is_not_taken_for_new() {
     let mut meta = Meta::default();
     receive(&mut meta, "a", at, at);
     assert_eq!(judge(&meta, "b", at + 1, at + minutes(119)), Judgement::Full);
-    assert_eq!(judge(&meta, "b", at + 1, later), Judgement::New, "it has waited for room");
+    assert_eq!(
+        judge(&meta, "b", at + 1, later),
+        Judgement::New,
+        "the oldest sender can now be evicted"
+    );
     receive(&mut meta, "b", at + 1, later);
     assert_eq!(judge(&meta, "a", at, last), Judgement::TooLate);
     assert_eq!(judge(&meta, "a", at + 1, last), Judgement::New);
-    // One whose clock was far ahead does not make others look late.
+    // A sender whose clock was far ahead does not make other deliveries look too old.
     let mut meta = Meta::default();
     receive(&mut meta, "a", at + minutes(6000), at);
     receive(&mut meta, "b", later, later);
@@ -241,7 +249,7 @@ fn a_delivery_of_a_sender_that_was_forgotten_is_not_taken_for_new() {
 }
 
 #[test]
-fn bounds_are_kept() {
+fn outbox_and_reminder_limits_are_enforced() {
     let settings = settings().outbox(1).reminders(1);
     let meta = Meta::default();
     let wish = || Wish::Deliver { to: id("a"), call: call(), then: None };
@@ -261,10 +269,11 @@ fn bounds_are_kept() {
     assert_eq!(moved.len(), 3);
 }
 
-/// Cause: what a command completes was counted when its own wishes were. Consequence: at the limit, the next step
-/// of a process was refused until it was given up, and so was a reminder that sets the next one. Fix: it makes room.
+/// Cause: the work that a command completes counted against the limit on the work that it requests.
+/// Consequence: at the limit, the next step of a process was rejected until it was abandoned, as
+/// was a reminder that sets the next one. Fix: completed work frees its capacity.
 #[test]
-fn what_a_command_completes_makes_room() {
+fn completed_work_frees_capacity() {
     let settings = settings().outbox(1).reminders(1);
     let remind = |name: &str, id, every_ms| Reserved::Remind {
         name: name.into(),
@@ -292,19 +301,25 @@ fn what_a_command_completes_makes_room() {
         meta.grant(wishes, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
     };
     assert_eq!(grant(&meta, next(), outcome(1)), Ok(vec![deliver(2, "b")]));
-    assert!(grant(&meta, next(), outcome(9)).is_err(), "it is no delivery of this entity");
+    assert!(
+        grant(&meta, next(), outcome(9)).is_err(),
+        "the outcome is not for a delivery of this entity"
+    );
     assert!(grant(&meta, next(), reminder(1)).is_err());
     assert_eq!(grant(&meta, later(&["b"]), reminder(1)), Ok(vec![remind("b", 2, 0)]));
-    assert!(grant(&meta, later(&["a", "b"]), reminder(1)).is_err(), "its name is taken again");
+    assert!(
+        grant(&meta, later(&["a", "b"]), reminder(1)).is_err(),
+        "the completed reminder's name is reused"
+    );
     meta.apply(remind("a", 2, 7), Timestamp(10), &settings);
-    assert!(grant(&meta, later(&["b"]), reminder(2)).is_err(), "it comes again itself");
+    assert!(grant(&meta, later(&["b"]), reminder(2)).is_err(), "a recurring reminder stays set");
 }
 
-/// Cause: deliveries were counted from 1. Consequence: where an entity's stream was lost and it began anew,
-/// receivers took what it delivered for repeats, and carried none of it out. Fix: numbers rise with time,
-/// too.
+/// Cause: deliveries were numbered from 1. Consequence: if an entity restarted after losing its
+/// stream, receivers treated its deliveries as duplicates and executed none of them. Fix: numbers
+/// also increase with time.
 #[test]
-fn an_entity_that_begins_anew_gives_other_numbers() {
+fn recreated_entity_does_not_reuse_numbers() {
     let given = |count: usize, at: u64| {
         let deliver = || Wish::Deliver { to: id("r"), call: call(), then: None };
         let remind =
@@ -326,7 +341,7 @@ fn an_entity_that_begins_anew_gives_other_numbers() {
 }
 
 #[test]
-fn what_is_prepared_is_there_until_it_is_decided() {
+fn preparation_persists_until_decided() {
     let Held { number, id, attempt, patience_ms, events, reply } = held();
     let mut meta = full();
     let prepared = Reserved::Prepared { number, id, attempt, patience_ms, events, reply };
@@ -334,9 +349,9 @@ fn what_is_prepared_is_there_until_it_is_decided() {
     let back = Meta::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!(back.held(), Some(&held()));
     meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());
-    assert!(meta.held().is_some(), "another one was decided");
+    assert!(meta.held().is_some(), "a different preparation was decided");
     meta.apply(Reserved::Decided { number: 7, committed: true }, Timestamp(4), &settings());
     assert_eq!((meta.held(), meta.last_held()), (None, 7));
     let back = Meta::unpack(meta.pack().unwrap()).unwrap();
-    assert_eq!((back.held(), back.last_held()), (None, 7), "no number is given twice");
+    assert_eq!((back.held(), back.last_held()), (None, 7), "numbers are never reused");
 }

@@ -1,5 +1,7 @@
-//! What the steps of a transaction at its entities are made of; the steps themselves are
-//! [`Step`](crate::intent::Step)s, on their way as [`Stepping`](crate::stepping::Stepping).
+//! Data types for the steps that a transaction performs on its entities.
+//!
+//! The steps themselves are [`Step`](crate::entity::erased_effect::Step)s, delivered in a
+//! [`Stepping`](crate::entity::txn_envelope::Stepping) envelope.
 
 mod wire;
 
@@ -9,27 +11,28 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::wire::{Decide, DoTogether, Part, Prepare, Promise, Stopped, Together, TxId};
 
-/// What an entity would write for a transaction whose entities are all on its shard. It is held until
-/// this is settled.
+/// An entity's proposed write in a single-shard transaction. The entity stays locked until the
+/// write is settled.
 pub(crate) struct Ready {
-    /// Nothing, where the command only looks.
+    /// `None` if the command is read-only.
     pub(crate) batch: Option<AppendBatch>,
     pub(crate) reply: Bytes,
     pub(crate) settle: Settle,
 }
 
-/// What became of what an entity would write.
+/// Outcome of an entity's proposed write.
 #[derive(Debug, Clone)]
 pub(crate) enum Settled {
-    /// It is committed: everything up to this event.
+    /// The write is committed, up to and including event `last`.
     Committed { last: Option<Seq> },
-    /// It is not, and never will be.
+    /// The write is not committed and never will be.
     Aborted,
-    /// Nobody knows. The entity starts again from its events.
+    /// The outcome is unknown. The entity restarts and recovers from its events.
     Unknown(JournalError),
 }
 
-/// Settles, once. Where it is dropped without that, nobody knows what became of it.
+/// One-shot callback that reports the outcome of a proposed write. Dropping it reports an unknown
+/// outcome.
 pub(crate) struct Settle(Option<Box<dyn FnOnce(Settled) + Send>>);
 
 impl Settle {
@@ -48,18 +51,19 @@ impl Drop for Settle {
     fn drop(&mut self) {
         if let Some(settle) = self.0.take() {
             settle(Settled::Unknown(JournalError::FailedUnderWay {
-                cause: "nobody saw to the end of a transaction".into(),
+                cause: "the transaction was dropped before its outcome was known".into(),
             }));
         }
     }
 }
 
-/// Hears what an entity would write that considered a command. Where nothing is to be written, the step
-/// is answered without that: with a [`Promise::Stopped`], or with a [`Promise::Prepared`] where the
-/// request was carried out before.
+/// Channel on which an entity sends its proposed write after evaluating a command.
+///
+/// If nothing is to be written, the channel is unused and the step replies directly: with
+/// [`Promise::Stopped`], or with [`Promise::Prepared`] if the request was already executed.
 pub(crate) type Readies = oneshot::Sender<Ready>;
 
-/// A step before its command is read, for whichever kind of entity.
+/// A step whose command is not decoded yet, independent of the entity kind.
 pub(crate) enum RawStep {
     Consider { part: Part, ready: Readies },
     Prepare { part: Part, tx: TxId, patience_ms: u64 },

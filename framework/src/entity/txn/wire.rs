@@ -1,5 +1,6 @@
-//! What the parts of a transaction say to each other: commands of the framework, which travel to
-//! entities as users' commands do, under names that users cannot give.
+//! Wire messages of the transaction protocol.
+//!
+//! These framework commands are routed to entities like user commands, under reserved names.
 
 use bytes::Bytes;
 use duractor_journal::EntityId;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Command;
 
-/// A command of a transaction, for one of its entities.
+/// One command of a transaction and its target entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) entity: EntityId,
@@ -16,15 +17,14 @@ pub(crate) struct Part {
     pub(crate) payload: Bytes,
 }
 
-/// Which transaction, and which attempt at it: a retry of one that came to nothing is another.
+/// Identifier of a transaction attempt. A retry of an aborted attempt gets a new one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TxId {
     pub(crate) id: String,
     pub(crate) attempt: u64,
 }
 
-/// Carry out all of these commands, whose entities are on one shard, or none. Sent to the first of
-/// them.
+/// Atomically executes commands whose entities are all on one shard. Sent to the first entity.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Together, name = "duractor.together")]
 pub(crate) struct DoTogether {
@@ -32,29 +32,30 @@ pub(crate) struct DoTogether {
     pub(crate) request_id: Option<String>,
 }
 
-/// What became of [`DoTogether`]. New ones are added at the end.
+/// Reply to [`DoTogether`]. Add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Together {
-    /// All are carried out: what each of them answered.
+    /// All commands were executed. Holds the reply of each.
     Done(Vec<Bytes>),
-    /// None is, and this one is why.
+    /// No command was executed, because of the command at index `part`.
     Stopped { part: u32, why: Stopped },
 }
 
-/// Why a part of a transaction cannot be.
+/// Reason why one command of a transaction cannot be executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stopped {
-    /// Its entity said no, with this answer.
+    /// The entity vetoed the transaction with this reply.
     Vetoed(Bytes),
-    /// Its entity is held by another transaction.
+    /// The entity is locked by another transaction.
     Conflict,
-    /// It failed before anything was written.
+    /// The command failed before anything was written.
     Failed(String),
-    /// An earlier try of the same request holds its entity, and may be written yet.
+    /// An earlier attempt of the same request has locked the entity and may still commit.
     UnderWay,
 }
 
-/// Decide on this command, write down what it comes to, and wait for the decision.
+/// Phase one of two-phase commit: the entity evaluates the command, persists the result as
+/// prepared, and waits for the decision.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Promise, name = "duractor.prepare")]
 pub(crate) struct Prepare {
@@ -62,20 +63,22 @@ pub(crate) struct Prepare {
     pub(crate) command: String,
     pub(crate) version: u16,
     pub(crate) payload: Bytes,
-    /// How long to wait for the decision before asking for it.
+    /// How long to wait for the decision before querying the coordinator.
     pub(crate) patience_ms: u64,
 }
 
-/// What became of [`Prepare`]. New ones are added at the end.
+/// Reply to [`Prepare`]. Add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Promise {
-    /// It is written down under this number of the entity's, and this is what the command answers.
+    /// The preparation is persisted under the entity's `number`, and `reply` is the command's
+    /// reply.
     Prepared { number: u64, reply: Bytes },
-    /// Nothing is held.
+    /// The command was not prepared and took no lock.
     Stopped(Stopped),
 }
 
-/// The transaction is decided. With a number, that preparation alone is meant.
+/// Phase two of two-phase commit: delivers the decision. If `number` is set, it applies only to
+/// that preparation.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (), name = "duractor.decide")]
 pub(crate) struct Decide {
@@ -89,9 +92,9 @@ mod tests {
     use super::*;
     use crate::{encode_reply, golden_command};
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]
-    fn commands_keep_their_bytes() {
+    fn command_encoding_is_stable() {
         let tx = TxId { id: "t".into(), attempt: 300 };
         let payload = Bytes::from_static(b"p");
         let entity = EntityId::new("k", "1").unwrap();
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_keep_their_bytes() {
+    fn reply_encoding_is_stable() {
         let bytes = || Bytes::from_static(b"r");
         let prepared = encode_reply::<Prepare>(&Promise::Prepared { number: 7, reply: bytes() });
         assert_eq!(&prepared.unwrap()[..], b"\x10duractor.prepare\x01\x00\x07\x01r");

@@ -1,4 +1,4 @@
-//! What links are set up with, and what can be wrong with it.
+//! Link configuration and startup errors.
 
 use std::net::SocketAddr;
 
@@ -9,66 +9,75 @@ use super::{
     tls::{TlsError, TlsFiles},
 };
 
-/// What keeps strangers out.
+/// How connections are authenticated and protected.
 #[derive(Debug, Clone)]
 pub enum Security {
     /// Mutual TLS 1.3. The certificate names this node as `duractor://CLUSTER/node/N`, or this client
     /// as `duractor://CLUSTER/client/NAME`.
     Tls(TlsFiles),
-    /// Plain TCP without any protection, for development on one machine: refused unless the listener
-    /// is on loopback, and reaches loopback addresses only.
+    /// Unprotected plain TCP, for development on one machine. The listener must be on loopback, and
+    /// only loopback addresses are dialed.
     Insecure,
 }
 
-/// What links are set up with. [`new`](Self::new) has the defaults.
+/// The configuration of a node's links. [`new`](Self::new) sets the defaults.
 #[derive(Clone)]
 pub struct LinkConfig {
-    /// This node. A number from [`FIRST_CLIENT`](super::FIRST_CLIENT) on is a client's: it dials nodes
-    /// and listens nowhere, and a node ends its link where it sends Control frames.
+    /// This node's identity. Numbers from [`FIRST_CLIENT`](super::FIRST_CLIENT) upwards denote
+    /// clients. A client dials nodes but does not listen, and a node closes its link if it sends
+    /// Control frames.
     pub me: Member,
-    /// The cluster's name: 1 to 64 of `a-z A-Z 0-9 - _ .`. Nodes of other clusters are refused.
+    /// The cluster's name: 1 to 64 characters from `a-z A-Z 0-9 - _ .`. Nodes of other clusters are
+    /// rejected.
     pub cluster: String,
-    /// Where to listen. Port 0 takes a free one: see [`Links::address`](super::Links::address).
+    /// The address to listen on. Port 0 selects a free port; see
+    /// [`Links::address`](super::Links::address).
     pub listen: SocketAddr,
-    /// What keeps strangers out.
+    /// How connections are authenticated and protected.
     pub security: Security,
-    /// The seams; clock and entropy are used.
+    /// The injectable dependencies. Links use the clock and the entropy source.
     pub env: Env,
-    /// The longest Data or Bulk frame, in bytes. 64 MiB unless set.
+    /// The maximum size of a Data or Bulk frame in bytes. Defaults to 64 MiB.
     pub max_frame_bytes: usize,
-    /// Bytes of Control frames under way to a peer, and the longest of them. 1 MiB unless set.
+    /// The maximum bytes of Control frames in flight to a peer, which also limits their size.
+    /// Defaults to 1 MiB.
     pub control_window_bytes: usize,
-    /// Bytes of journal groups' Data frames under way to a peer; all others' have half as much beside it. One
-    /// frame alone may be longer. 4 MiB unless set.
+    /// The maximum bytes of journal groups' Data frames in flight to a peer. All other Data frames
+    /// share a separate window of half this size. A single frame may exceed its window. Defaults to
+    /// 4 MiB.
     pub data_window_bytes: usize,
-    /// Bytes of Bulk frames under way to a peer; those for entities and the leader have half as much beside
-    /// it. One frame alone may be longer. 4 MiB unless set.
+    /// The maximum bytes of Bulk frames in flight to a peer. Those for entities and the leader
+    /// share a separate window of half this size. A single frame may exceed its window. Defaults to
+    /// 4 MiB.
     pub bulk_window_bytes: usize,
-    /// How often a sign of life is sent. 100 unless set.
+    /// The heartbeat interval. Defaults to 100.
     pub heartbeat_ms: u64,
-    /// A peer unheard of for this long is down, at the latest. One that was heard regularly is so
-    /// earlier: when so long a silence comes about by chance once in 10^8 times, as its last 100 signs
-    /// of life came. After 4 heartbeats with steady ones. 500 unless set.
+    /// The maximum silence before a peer is considered down. Defaults to 500.
+    ///
+    /// A peer with regular heartbeats is considered down earlier: once the probability of so long a
+    /// silence, estimated from its last 100 heartbeats, falls to 1 in 10^8. With steady heartbeats,
+    /// that takes 4 intervals.
     pub silence_ms: u64,
-    /// How long a connection may take until the peer has proved who it is, and a link until all its
-    /// connections stand. 2000 unless set.
+    /// The time limit for a peer to authenticate on a connection, and for a link to establish all
+    /// of its connections. Defaults to 2,000.
     pub handshake_ms: u64,
-    /// How long to wait for a TCP connection. 1000 unless set.
+    /// The time limit for establishing a TCP connection. Defaults to 1,000.
     pub connect_ms: u64,
-    /// The first pause before dialling again; it doubles. 10 unless set.
+    /// The initial delay before redialing, which doubles with each attempt. Defaults to 10.
     pub backoff_min_ms: u64,
-    /// The longest pause before dialling again. 1000 unless set.
+    /// The maximum delay before redialing. Defaults to 1,000.
     pub backoff_max_ms: u64,
-    /// Connections that have not proved who they are: one more ends the oldest. 256 unless set.
+    /// The maximum number of unauthenticated connections. One more closes the oldest. Defaults
+    /// to 256.
     pub max_strangers: usize,
-    /// The same for those of one address. 64 unless set.
+    /// The maximum number of unauthenticated connections from one address. Defaults to 64.
     pub max_strangers_per_address: usize,
-    /// Clients that are linked at once: one more is refused. None unless set.
+    /// The maximum number of connected clients. Further clients are rejected. Defaults to 0.
     pub max_clients: usize,
 }
 
 impl LinkConfig {
-    /// The defaults.
+    /// Creates a configuration with default settings.
     #[must_use]
     pub fn new(
         me: Member,
@@ -101,10 +110,10 @@ impl LinkConfig {
     pub(super) fn check(&self) -> Result<(), LinkError> {
         let wrong = |key, allowed| Err(LinkError::Config { key, allowed });
         if !is_name(&self.cluster) {
-            return wrong("cluster", "1 to 64 of a-z A-Z 0-9 - _ .");
+            return wrong("cluster", "1 to 64 characters from a-z A-Z 0-9 - _ .");
         }
         if self.me.node.0 == 0 || self.me.incarnation == 0 {
-            return wrong("me", "a node and an incarnation of 1 or more");
+            return wrong("me", "a node number and an incarnation of 1 or more");
         }
         if !(1..=24_000).contains(&self.heartbeat_ms) {
             return wrong("heartbeat_ms", "1 to 24000");
@@ -137,41 +146,44 @@ impl LinkConfig {
     }
 }
 
-/// The most that the session carries in one piece is built from this.
+/// The maximum Control window, from which the session's message size limit is derived.
 pub(super) const MAX_CONTROL_BYTES: usize = 4 << 20;
 
-/// Why links did not start. Nothing runs then.
+/// The reason why links failed to start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// A value is out of its range.
+    /// A setting is out of range.
     #[error("{key} must be {allowed}")]
     Config {
-        /// Which value.
+        /// The name of the setting.
         key: &'static str,
-        /// What it may be.
+        /// The allowed values.
         allowed: &'static str,
     },
-    /// Insecure links on an address that others can reach.
-    #[error("insecure links listen on loopback only, and {listen} is not: use certificates")]
+    /// Insecure links were configured on a non-loopback address.
+    #[error(
+        "insecure links may listen only on loopback, not on {listen}; configure certificates \
+         instead"
+    )]
     InsecureNotLoopback {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
     },
-    /// Certificates or key cannot be used.
+    /// The certificates or key are unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The address cannot be listened on.
+    /// The address cannot be bound.
     #[error("cannot listen on {listen}: {error}")]
     Listen {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The actors of the links did not start.
-    #[error("an actor did not start: {reason}")]
+    /// A link actor failed to start.
+    #[error("a link actor failed to start: {reason}")]
     Actor {
-        /// What the actor library says.
+        /// The actor library's error.
         reason: String,
     },
 }

@@ -1,4 +1,5 @@
-//! Connections: TLS or plain, who is at the other end, and how one is cut off that others use.
+//! TLS and plain connections, the peer's certified identity, and closing a connection that other
+//! tasks use.
 
 use std::{
     io,
@@ -23,21 +24,21 @@ use super::{
     wire::broken,
 };
 
-/// A connection: TLS, or plain TCP where links are insecure.
+/// A TLS connection, or a plain TCP one if links are insecure.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
 pub(crate) type Wire = Box<dyn Duplex>;
 
-/// A connection, and whom the peer's certificate names.
+/// A connection and the identity in the peer's certificate.
 pub(crate) struct Secured {
     pub(crate) wire: Wire,
     pub(crate) certified: Option<Certified>,
     pub(crate) insecure: bool,
 }
 
-/// Cuts a connection off that others read and write.
+/// A switch that closes a connection while other tasks read and write it.
 #[derive(Default)]
 pub(crate) struct Gate {
     closed: AtomicBool,
@@ -46,38 +47,40 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// From now on the reader meets the end, and the writer an error.
+    /// Closes the connection. The reader then sees end of file, and the writer an error.
     pub(crate) fn close(&self) {
         self.closed.store(true, SeqCst);
         self.reader.wake();
         self.writer.wake();
     }
 
-    /// Whether it is closed; where not, the reader is woken when it is.
+    /// Returns whether the connection is closed, and registers the reader to be woken when it
+    /// closes.
     pub(crate) fn closed_to_reader(&self, context: &Context<'_>) -> bool {
         self.reader.register(context.waker());
         self.closed.load(SeqCst)
     }
 
-    /// Whether it is closed; where not, the writer is woken when it is.
+    /// Returns whether the connection is closed, and registers the writer to be woken when it
+    /// closes.
     pub(crate) fn closed_to_writer(&self, context: &Context<'_>) -> bool {
         self.writer.register(context.waker());
         self.closed.load(SeqCst)
     }
 }
 
-/// The system asks a peer from which nothing came for so long whether it is there.
+/// The idle time before the first TCP keepalive probe.
 const IDLE: Duration = Duration::from_secs(15);
-/// How often it asks again.
+/// The interval between TCP keepalive probes.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Has the system end a connection that dies without a word, as one that a firewall forgot: signs of life
-/// go over the session's connection alone.
+/// Enables TCP keepalive, so that the OS closes a connection that dies silently, such as one
+/// dropped by a firewall. Heartbeats cover only the session's connection.
 fn end_when_dead(stream: &TcpStream, silence_ms: u64) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE).with_interval(AGAIN))?;
-    // A peer that is stopped takes nothing either: it has as long as it may be silent. The system does not
-    // count for ever.
+    // A paused peer accepts no data either, so allow it as long as it may be silent. The OS does
+    // not accept arbitrarily large timeouts.
     let patience = Duration::from_millis(silence_ms.clamp(10_000, 3_600_000));
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(patience))?;
@@ -86,7 +89,8 @@ fn end_when_dead(stream: &TcpStream, silence_ms: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// TLS on a fresh connection, or not where links are insecure. Of a peer that may be silent for so long.
+/// Performs the TLS handshake on a new connection, unless links are insecure. `silence_ms` is how
+/// long the peer may be silent.
 pub(crate) async fn secure(
     stream: TcpStream,
     tls: Option<&Tls>,
@@ -120,11 +124,11 @@ mod tests {
 
     use super::*;
 
-    /// Cause: signs of life go over the session's connection, and nobody watched those for Data and Bulk.
-    /// Consequence: where a firewall forgot one that was idle, what was sent on it was lost for a quarter of
-    /// an hour, while the link counted as up. Fix: the system watches every connection.
+    /// Cause: heartbeats use the session's connection, and nothing monitored the Data and Bulk
+    /// connections. Consequence: if a firewall dropped an idle one, frames sent on it were lost for
+    /// 15 minutes while the link counted as up. Fix: the OS monitors every connection.
     #[tokio::test]
-    async fn the_system_watches_connections() {
+    async fn connections_use_tcp_keepalive() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();

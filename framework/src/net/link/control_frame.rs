@@ -1,8 +1,8 @@
-//! What the session carries: records for the peer's gateway, many to a message.
+//! The session's message type, which batches records for the peer's gateway.
 
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 
-/// Records for the gateway, after the token of the session that they are of.
+/// Records for the gateway, prefixed with the token of their session.
 pub(crate) struct Parcel(pub(crate) Vec<u8>);
 
 impl ractor::Message for Parcel {

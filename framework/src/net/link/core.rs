@@ -1,4 +1,4 @@
-//! What all parts of a node's links share: which links there are, and which of two is kept.
+//! State shared by all of a node's links: the link table, and the choice between duplicate links.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,24 +25,24 @@ use super::{
     wire::{Purpose, Speaker, Token},
 };
 
-/// Sessions with a peer that ended, as many as are remembered: so that the peer is told of the one
-/// that it may still think is there.
+/// The number of ended sessions remembered per peer, so that the peer can be notified of one that
+/// it may still consider alive.
 const LOST: usize = 4;
 
 #[derive(Default)]
 struct Table {
     closed: bool,
-    /// By member, not by node: neither an old disk that turns up again nor who asks to be let in may take the
-    /// link of the member that is up.
+    /// Keyed by member instead of node number, so that neither a returning old disk nor a joining
+    /// node can displace the link of the live member.
     links: BTreeMap<Member, Arc<Link>>,
-    /// Looked up, never iterated.
+    /// Used only for lookups, never iterated.
     by_token: HashMap<Token, Arc<Link>>,
     lost: BTreeMap<NodeId, Vec<Token>>,
     dials: BTreeMap<String, AbortHandle>,
 }
 
 impl Table {
-    /// How many links there are with clients.
+    /// Returns the number of links to clients.
     fn clients(&self) -> usize {
         self.links.range(Member::new(FIRST_CLIENT, 0)..).count()
     }
@@ -52,16 +52,17 @@ fn named(met: &Met) -> &str {
     met.name.as_deref().unwrap_or("a client without a certificate")
 }
 
-/// What all parts share.
+/// State shared by all link components.
 pub(crate) struct Core {
     pub(crate) config: LinkConfig,
     pub(crate) tls: Option<Tls>,
-    /// Drawn when the process started: tells a restarted node from one that dials again.
+    /// A random id generated at process start, which distinguishes a restarted node from one that
+    /// redials.
     pub(crate) boot: u64,
     pub(crate) book: Book,
     pub(crate) hub: Hub,
     pub(crate) gateway: OnceLock<ActorRef<Parcel>>,
-    /// The supervisor of all links' keepers.
+    /// The parent of all link supervisors.
     pub(crate) overseer: OnceLock<ActorCell>,
     table: Mutex<Table>,
     next_number: AtomicU64,
@@ -100,30 +101,30 @@ impl Core {
         self.table().by_token.get(token).cloned()
     }
 
-    /// The link with a member, announced or not.
+    /// Returns the link to a member, whether or not it has been announced.
     pub(crate) fn link(&self, peer: Member) -> Option<Arc<Link>> {
         self.table().links.get(&peer).cloned()
     }
 
-    /// All links, in the order of their nodes; clients come last.
+    /// Returns all links in node order, with clients last.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
         self.table().links.values().cloned().collect()
     }
 
-    /// Whether a dial may go to this address.
+    /// Returns whether this address may be dialed.
     pub(crate) fn may_dial(&self, ip: IpAddr) -> bool {
         self.tls.is_some() || ip.is_loopback()
     }
 
-    /// A session that was dialled here and has met its peer: a link to be formed, and the sessions
-    /// with it that were lost.
+    /// Starts a link for an outgoing session whose peer has been identified. Also returns the lost
+    /// sessions with that peer.
     pub(crate) fn begin_dialled(&self, met: &Met) -> Result<(Arc<Link>, Vec<Token>), Refused> {
         let link = self.begin(met, true)?;
         let lost = self.table().lost.get(&met.peer.node).cloned().unwrap_or_default();
         Ok((link, lost))
     }
 
-    /// A session that a peer dialled: a link to be formed.
+    /// Starts a link for an incoming session.
     pub(crate) fn begin_accepted(&self, met: &Met) -> Result<Arc<Link>, Refused> {
         self.begin(met, false)
     }
@@ -131,7 +132,7 @@ impl Core {
     fn begin(&self, met: &Met, dialled: bool) -> Result<Arc<Link>, Refused> {
         let mut table = self.table();
         if table.closed {
-            return Err(Refused::new(Refusal::Closing, "no more links"));
+            return Err(Refused::new(Refusal::Closing, "no new links are accepted"));
         }
         let old = table.links.get(&met.peer).cloned();
         if let Some(old) = &old {
@@ -141,7 +142,8 @@ impl Core {
             }
         }
         if is_client(met.peer) && old.is_none() && table.clients() >= self.config.max_clients {
-            let detail = format!("{} are, and {} is one more", table.clients(), named(met));
+            let detail =
+                format!("{} are connected, so {} is rejected", table.clients(), named(met));
             return Err(Refused::new(Refusal::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
@@ -150,20 +152,23 @@ impl Core {
         table.by_token.insert(link.token, link.clone());
         drop(table);
         if is_client(met.peer) {
-            tracing::info!(peer = %met.peer, name = named(met), number, "a client comes");
+            tracing::info!(peer = %met.peer, name = named(met), number, "client connected");
         }
         if let Some(old) = old {
             let restarted = old.boot != met.boot;
-            old.close(if restarted { "the peer was restarted" } else { "the peer dialled again" });
+            old.close(if restarted { "the peer was restarted" } else { "the peer redialed" });
             self.end(&old);
         }
         Ok(link)
     }
 
-    /// The link that a connection of a lane belongs to.
+    /// Returns the link to which a lane's connection belongs.
     pub(crate) fn lane_of(&self, met: &Met) -> Result<Arc<Link>, Refused> {
         let (Purpose::Data(token) | Purpose::Bulk(token)) = met.purpose else {
-            return Err(Refused::new(Refusal::Protocol, "a session is no lane"));
+            return Err(Refused::new(
+                Refusal::Protocol,
+                "expected a lane connection, but got a session",
+            ));
         };
         self.by_token(&token)
             .filter(|link| {
@@ -173,7 +178,7 @@ impl Core {
             .ok_or_else(|| Refused::new(Refusal::NoSession, format!("of {}", met.peer)))
     }
 
-    /// Ends a link: announces it, after all its frames, and frees what it holds.
+    /// Ends a link: announces its end after all of its frames, and frees its resources.
     pub(crate) fn end(&self, link: &Arc<Link>) {
         if !self.hub.down(link) {
             return;
@@ -184,7 +189,8 @@ impl Core {
             if table.links.get(&link.peer).is_some_and(|there| Arc::ptr_eq(there, link)) {
                 table.links.remove(&link.peer);
             }
-            // Of use to who dials, and nobody dials clients: of these there is no end.
+            // Only the dialing side needs these. Clients are never dialed, and their number is
+            // unbounded.
             if !is_client(link.peer) {
                 let lost = table.lost.entry(link.peer.node).or_default();
                 lost.push(link.token);
@@ -195,7 +201,8 @@ impl Core {
         link.dismantle();
     }
 
-    /// Remembers the task that keeps a link to an address. False where there is one already.
+    /// Starts and registers the task that maintains a link to an address. Returns false if one
+    /// already exists or the links are closed.
     pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) -> bool {
         let mut table = self.table();
         if table.closed || table.dials.contains_key(address) {
@@ -206,13 +213,13 @@ impl Core {
         true
     }
 
-    /// Ends the task that keeps a link to an address.
+    /// Aborts the task that maintains a link to an address.
     pub(crate) fn drop_dial(&self, address: &str) -> bool {
         let task = self.table().dials.remove(address);
         task.inspect(AbortHandle::abort).is_some()
     }
 
-    /// Takes no more links and ends those that are there.
+    /// Stops accepting links and ends the existing ones.
     pub(crate) fn close(&self) {
         let links = {
             let mut table = self.table();
@@ -223,14 +230,14 @@ impl Core {
             table.links.values().cloned().collect::<Vec<_>>()
         };
         for link in links {
-            link.close("this node shuts down its links");
+            link.close("this node is shutting down its links");
             self.end(&link);
         }
         self.hub.close();
     }
 }
 
-/// A link that has begun: it ends if its beginning does not come to an end.
+/// A guard that ends a link unless its setup completes.
 pub(crate) struct Begun {
     core: Arc<Core>,
     link: Mutex<Option<Arc<Link>>>,
@@ -263,21 +270,21 @@ impl Drop for Begun {
     }
 }
 
-/// The link that is there already.
+/// The existing link to a peer.
 struct There {
     boot: u64,
     token: Token,
     dialled: bool,
 }
 
-/// Whether a new session with a peer takes the place of the one that is there. Both sides come to
-/// the same result whatever the order in which they learn of the two:
+/// Returns whether a new session with a peer replaces the existing one. Both sides reach the same
+/// result, in whichever order they learn of the two sessions:
 ///
-/// * a peer that was restarted knows nothing of the old one;
-/// * who dials while it has a session does not go on: it has one;
-/// * a peer that says it lost the old one did lose it;
-/// * of two that were dialled at once from both sides, the one dialled by the lower node stays;
-/// * a peer that dials twice knows what it does: the later one counts.
+/// * If the peer has restarted, it knows nothing of the old session, so the new one wins.
+/// * A node that already has a session abandons its own dial.
+/// * If the peer reports the old session as lost, the new one wins.
+/// * If both sides dialed at once, the session dialed by the lower-numbered node wins.
+/// * If the peer dialed twice, the later session wins.
 fn takes_over(me: NodeId, there: &There, new: &Met, dialled: bool) -> bool {
     if there.boot != new.boot {
         return true;
@@ -330,40 +337,45 @@ mod tests {
     }
 
     #[test]
-    fn of_two_sessions_both_sides_keep_the_same() {
+    fn both_sides_keep_same_duplicate_session() {
         let there = |dialled| There { boot: 7, token: [1; 16], dialled };
         let takes = |me, dialled_there, new: &Met, dialled| {
             takes_over(NodeId(me), &there(dialled_there), new, dialled)
         };
-        // Nodes 1 and 2 dialled at once. Each has its own session and is told of the other's.
-        assert!(!takes(1, true, &met(2, 7, vec![]), false), "node 1 keeps what it dialled");
-        assert!(takes(2, true, &met(1, 7, vec![]), false), "and node 2 gives up its own");
-        // Node 2 has lost the session that node 1 dialled, and node 1 does not know yet.
+        // Nodes 1 and 2 dialed at once. Each has its own session and then learns of the other's.
+        assert!(
+            !takes(1, true, &met(2, 7, vec![]), false),
+            "node 1 keeps the session that it dialed"
+        );
+        assert!(takes(2, true, &met(1, 7, vec![]), false), "node 2 drops its own session");
+        // Node 2 has lost the session that node 1 dialed, and node 1 does not know yet.
         assert!(takes(1, true, &met(2, 7, vec![[9; 16], [1; 16]]), false));
         // A restarted peer.
         assert!(takes(1, true, &met(2, 8, vec![]), false));
         assert!(takes(1, true, &met(2, 8, vec![]), true));
-        // A dial that was overtaken.
+        // A dial that lost the race to an incoming session.
         assert!(!takes(1, false, &met(2, 7, vec![]), true));
     }
 
-    /// Cause: what a peer sent before its session was announced was kept, however much it was. Consequence:
-    /// a client that never made all connections of its link could fill a node's memory for two seconds, again
-    /// and again. Fix: the link is closed where more comes than may be under way.
+    /// Cause: everything that a peer sent before its session was announced was buffered without
+    /// limit. Consequence: a client that never completed its link could repeatedly fill a node's
+    /// memory for two seconds at a time. Fix: the link is closed if the data exceeds the flow
+    /// control window.
     #[test]
-    fn what_comes_before_a_link_is_up_is_bounded() {
+    fn data_before_link_is_up_is_bounded() {
         let link = link(2);
         let parcel = Bytes::from(vec![0; config().control_window_bytes]);
         link.parcel(parcel.clone());
-        assert_eq!(link.closed_because(), None, "so much may be under way");
+        assert_eq!(link.closed_because(), None, "one window of data is allowed");
         link.parcel(parcel);
         assert!(link.closed_because().is_some());
     }
 
-    /// Cause: all sessions end in one gateway, and a client's were read as fast as it sent. Consequence: one
-    /// that sent nothing but signs of life held up votes and heartbeats of all members. Fix: it has a pace.
+    /// Cause: all sessions feed one gateway, and a client's session was read as fast as the client
+    /// sent. Consequence: a client that flooded it with heartbeats delayed the votes and heartbeats
+    /// of all members. Fix: clients are rate-limited.
     #[tokio::test(start_paused = true)]
-    async fn a_client_cannot_fill_the_gateway() {
+    async fn client_cannot_flood_gateway() {
         for (peer, waits) in [(2, false), (FIRST_CLIENT, true)] {
             let said = repeat(0).take(3 * CLIENT_BYTES);
             let wire: Wire = Box::new(join(said, sink()));
@@ -376,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_has_no_control_frames() {
+    fn client_cannot_send_control_frames() {
         for (peer, ends) in [(2, false), (FIRST_CLIENT, true)] {
             let link = link(peer);
             *link.phase() = Phase::Up;
@@ -391,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn long_commands_and_answers_take_no_room_of_snapshots() {
+    fn large_commands_and_replies_do_not_block_snapshots() {
         let link = link(2);
         let send = |channel| link.send(channel, Class::Bulk, Bytes::from(vec![0; 1 << 20]));
         for channel in [Channel::Entities, Channel::Leader] {

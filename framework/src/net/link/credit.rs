@@ -1,4 +1,4 @@
-//! How many bytes may be under way to a peer.
+//! Credit-based flow control, which limits the bytes in flight to a peer.
 
 use std::{
     collections::VecDeque,
@@ -8,32 +8,33 @@ use std::{
     },
 };
 
-/// What a frame costs beside its bytes, so that empty frames are bounded too.
+/// The overhead charged per frame, so that empty frames are bounded too.
 const FRAME_COST: u64 = 32;
 
-/// One class's account, both as a sender and as a receiver.
+/// The credit of one priority class, in both directions.
 pub(crate) struct Credit {
     window: u64,
     sent: Mutex<Sent>,
-    /// Of what the peer sent: what was handed to a receiver.
+    /// The bytes from the peer that have been passed to a receiver.
     taken: AtomicU64,
-    /// What the peer was last told of it.
+    /// The value of `taken` last reported to the peer.
     told: AtomicU64,
 }
 
-/// What was sent, in bytes.
+/// Counters of the bytes sent.
 #[derive(Default)]
 struct Sent {
     all: u64,
-    /// Of all: what the peer has taken, as it last said.
+    /// The total bytes that the peer has acknowledged.
     acked: u64,
-    /// Of what is under way: what has a window of its own.
+    /// The bytes in flight that are charged to the secondary window.
     apart: u64,
-    /// Its frames: where each ends in all that was sent, and its bytes.
+    /// The frames in the secondary window, each with its end offset in the total sent and its size.
     frames_apart: VecDeque<(u64, u64)>,
 }
 
-/// Whether a frame may go. One that is longer than the window goes while at most half of that is used.
+/// Returns whether a frame may be sent. A frame larger than the window may be sent while at most
+/// half of the window is in use.
 fn fits(under_way: u64, bytes: u64, window: u64) -> bool {
     under_way + bytes <= window || under_way <= window / 2
 }
@@ -52,7 +53,7 @@ impl Credit {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Books a frame that is to be sent. False where too much is under way.
+    /// Reserves credit for a frame. Returns false if too many bytes are in flight.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
         let mut sent = self.sent();
@@ -63,7 +64,8 @@ impl Credit {
         goes
     }
 
-    /// The same for a frame that must not take the room of others: such ones have half as much beside it.
+    /// Like `spend`, but for a frame that must not consume the main window. Such frames share a
+    /// secondary window of half the size.
     pub(crate) fn spend_apart(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
         let mut sent = self.sent();
@@ -77,7 +79,7 @@ impl Credit {
         goes
     }
 
-    /// The peer has taken so much in all.
+    /// Records the total number of bytes that the peer has consumed.
     pub(crate) fn ack(&self, taken: u64) {
         let mut sent = self.sent();
         sent.acked = sent.acked.max(taken.min(sent.all));
@@ -89,14 +91,15 @@ impl Credit {
         }
     }
 
-    /// A frame was handed to its receiver. True where it is time to tell the peer: long before it has no room
-    /// left, for otherwise it would wait for the next sign of life.
+    /// Records that a frame was passed to its receiver. Returns true if an acknowledgement is due.
+    /// That happens long before the peer runs out of credit, because it would otherwise wait for
+    /// the next heartbeat.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let taken = self.taken.fetch_add(bytes as u64 + FRAME_COST, SeqCst) + bytes as u64;
         taken.saturating_sub(self.told.load(SeqCst)) >= self.window / 8
     }
 
-    /// What the peer is to be told, and whether that is news.
+    /// Returns the total to acknowledge, and whether it has changed since the last acknowledgement.
     pub(crate) fn tell(&self) -> (u64, bool) {
         let taken = self.taken.load(SeqCst);
         (taken, self.told.swap(taken, SeqCst) != taken)
@@ -108,43 +111,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_under_way_is_bounded() {
+    fn bytes_in_flight_are_bounded() {
         let (us, peer) = (Credit::new(1000), Credit::new(1000));
         let sent = (0..100).filter(|_| us.spend(68)).count();
-        assert_eq!(sent, 10, "100 bytes each with what a frame costs");
+        assert_eq!(sent, 10, "each frame costs 100 bytes with its overhead");
         assert!(!us.spend(0));
         let told = (0..sent).filter(|_| peer.take(68)).count();
-        assert_eq!(told, 9, "from an eighth of the window on");
+        assert_eq!(told, 9, "an acknowledgement is due after an eighth of the window");
         us.ack(peer.tell().0);
         assert_eq!(peer.tell(), (1000, false));
         assert!(us.spend(68));
     }
 
     #[test]
-    fn a_long_frame_goes_when_there_is_room_and_then_nothing() {
+    fn oversized_frame_is_sent_and_exhausts_window() {
         let us = Credit::new(1000);
         assert!(us.spend(400));
         assert!(us.spend(50_000));
         assert!(!us.spend(50_000));
         assert!(!us.spend(1));
         us.ack(u64::MAX);
-        assert!(us.spend(50_000), "no peer can claim more than was sent");
+        assert!(us.spend(50_000), "a peer cannot acknowledge more than was sent");
     }
 
-    /// Cause: answers of entities and of journal groups had one window. Consequence: where a node was read
-    /// through much, the others could not answer its heartbeats, and it lost the shards that it led. Fix: the
-    /// journal's frames have a window that nobody else uses.
+    /// Cause: replies of entities and of journal groups shared one window. Consequence: when many
+    /// reads went through a node, its peers could not respond to its heartbeats, and it lost the
+    /// shards that it led. Fix: the journal's frames have a window of their own.
     #[test]
-    fn with_the_entities_share_spent_a_journal_frame_still_goes() {
+    fn journal_frames_are_sent_when_entity_window_is_full() {
         let us = Credit::new(1000);
         let spend = |how: fn(&Credit, usize) -> bool| (0..100).filter(|_| how(&us, 68)).count();
         assert_eq!(spend(Credit::spend_apart), 5);
         assert_eq!(spend(Credit::spend), 10);
         us.ack(100);
-        assert_eq!(spend(Credit::spend), 0, "an entity's frame was taken");
+        assert_eq!(spend(Credit::spend), 0, "the acknowledged frame was an entity's");
         assert_eq!(spend(Credit::spend_apart), 1);
         us.ack(u64::MAX);
-        assert!(us.spend_apart(50_000), "a long answer");
+        assert!(us.spend_apart(50_000), "an oversized reply");
         assert_eq!(spend(Credit::spend), 10);
     }
 }

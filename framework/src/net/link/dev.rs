@@ -1,5 +1,5 @@
-//! What nodes on a machine of one's own need: certificates (a CA and one for each node, in a folder) and
-//! addresses.
+//! Helpers for running nodes on a development machine: certificates (a CA and one per node, in one
+//! directory) and free addresses.
 //!
 //! ```
 //! # let dir = tempfile::tempdir()?;
@@ -11,9 +11,10 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The certificates never expire and the CA's key lies beside them: good enough for tests and for
-//! machines of one's own. In production, use the CA that you have, and give each node a certificate
-//! with the name `duractor://CLUSTER/node/N` as a URI, for both server and client authentication.
+//! The certificates never expire and the CA's key is stored next to them, so they are suitable only
+//! for tests and development. In production, use your own CA, and give each node a certificate with
+//! the URI name `duractor://CLUSTER/node/N` that is valid for both server and client
+//! authentication.
 
 use std::{
     fs,
@@ -35,25 +36,25 @@ use super::{
     tls::TlsFiles,
 };
 
-/// Why a development certificate was not made.
+/// An error while creating a development certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// A file cannot be written or read.
+    /// A file could not be read or written.
     #[error("{}: {error}", path.display())]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The cluster's name cannot be in a certificate.
-    #[error("a cluster's name is 1 to 64 of a-z A-Z 0-9 - _ ., and {0:?} is not")]
+    /// The cluster name is not valid in a certificate.
+    #[error("invalid cluster name {0:?}: expected 1 to 64 characters from a-z A-Z 0-9 - _ .")]
     Cluster(String),
-    /// The client's name cannot be in a certificate.
-    #[error("a client's name is 1 to 64 of a-z A-Z 0-9 - _ ., and {0:?} is not")]
+    /// The client name is not valid in a certificate.
+    #[error("invalid client name {0:?}: expected 1 to 64 characters from a-z A-Z 0-9 - _ .")]
     Client(String),
-    /// The certificate cannot be made.
-    #[error("no certificate was made: {0}")]
+    /// Certificate generation failed.
+    #[error("cannot generate a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
 }
 
@@ -65,11 +66,16 @@ pub struct DevCa {
 }
 
 impl DevCa {
-    /// Makes a CA: `ca.pem` and `ca.key` in `dir`, which is made where it does not exist. A folder
-    /// that has them already is opened, so that nodes can be added later.
+    /// Creates a CA as `ca.pem` and `ca.key` in `dir`, creating the directory if necessary. If the
+    /// directory already contains a CA, opens it, so that nodes can be added later.
     ///
     /// # Errors
-    /// [`DevError`]. Files of a new CA may be there in part.
+    ///
+    /// - [`DevError::Cluster`] if the cluster name is invalid.
+    /// - [`DevError::File`] if the directory or a file cannot be written.
+    /// - [`DevError::Certificate`] if a key or certificate cannot be generated or parsed.
+    ///
+    /// After an error, the files of a new CA may be incomplete.
     pub fn create(dir: impl Into<PathBuf>, cluster: &str) -> Result<Self, DevError> {
         let dir = dir.into();
         if !is_name(cluster) {
@@ -91,23 +97,28 @@ impl DevCa {
         Ok(Self { dir, cluster: cluster.to_owned(), issuer })
     }
 
-    /// Makes a node's certificate and key: `node-N.pem` and `node-N.key`, the latter for its owner's
-    /// eyes only (mode 0600).
+    /// Creates a node's certificate and key as `node-N.pem` and `node-N.key`. Only the owner can
+    /// read the key (mode 0600).
     ///
     /// # Errors
-    /// [`DevError`].
+    ///
+    /// Returns [`DevError::Certificate`] if generation fails, or [`DevError::File`] if a file
+    /// cannot be written.
     pub fn node(&self, node: u32) -> Result<TlsFiles, DevError> {
         let name = Certified::node(&self.cluster, NodeId(node));
         let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(&name, &format!("node {node}"), &usages, self.files(node))
     }
 
-    /// Makes a client's certificate and key: `client-NAME.pem` and `client-NAME.key`. With them a
-    /// process may ask the cluster's entities, and is nobody's peer: they are fit for no server. Any
-    /// number of processes may use the same.
+    /// Creates a client's certificate and key as `client-NAME.pem` and `client-NAME.key`. They let
+    /// a process send commands to the cluster's entities, but are not valid for server
+    /// authentication, so it cannot act as a peer. Any number of processes may share them.
     ///
     /// # Errors
-    /// [`DevError`]; [`DevError::Client`] where the name is not 1 to 64 of `a-z A-Z 0-9 - _ .`.
+    ///
+    /// - [`DevError::Client`] if the name is not 1 to 64 characters from `a-z A-Z 0-9 - _ .`.
+    /// - [`DevError::Certificate`] if generation fails.
+    /// - [`DevError::File`] if a file cannot be written.
     pub fn client(&self, name: &str) -> Result<TlsFiles, DevError> {
         if !is_name(name) {
             return Err(DevError::Client(name.to_owned()));
@@ -138,7 +149,7 @@ impl DevCa {
         Ok(files)
     }
 
-    /// Where a node's files are.
+    /// Returns the paths of a node's files.
     #[must_use]
     pub fn files(&self, node: u32) -> TlsFiles {
         self.paths(&format!("node-{node}"))
@@ -167,7 +178,7 @@ fn write(path: &Path, text: &str, private: bool) -> Result<(), DevError> {
     #[cfg(unix)]
     if private {
         use std::os::unix::fs::OpenOptionsExt;
-        // A file that is there keeps its mode, so it must not be there.
+        // An existing file would keep its mode, so remove it first.
         let _ = fs::remove_file(path);
         options.mode(0o600);
     }
@@ -181,21 +192,23 @@ fn file_error(path: &Path, error: io::Error) -> DevError {
     DevError::File { path: path.to_owned(), error }
 }
 
-/// Addresses of this machine where nothing listens, all different, for nodes that a test or a demo starts, stops
-/// and starts again.
+/// Returns distinct free local addresses for nodes that a test or demo starts, stops and restarts.
 ///
-/// On Linux they stay free while nobody listens there: they are on a loopback address that only this process
-/// uses. Elsewhere the system may give one away in the meantime, to a listener or to an outgoing connection.
+/// On Linux, the addresses stay free while nothing listens on them, because they are on a loopback
+/// address that only this process uses. On other systems, the OS may assign one to another listener
+/// or an outgoing connection in the meantime.
 ///
 /// # Errors
-/// There are no free ports.
+///
+/// Returns an error if no ports are free.
 pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    // All are held until the last is found, so that they differ.
+    // Hold all listeners until the last is bound, so that the addresses differ.
     let held: Vec<_> = (0..count).map(|_| free_listener()).collect::<io::Result<_>>()?;
     held.iter().map(TcpListener::local_addr).collect()
 }
 
-/// No port is given twice before all of these were: who got it before may be between two starts.
+/// Binds a free port. No port is reused until the whole range has been used, because its previous
+/// user may be restarting.
 fn free_listener() -> io::Result<TcpListener> {
     const FIRST: u16 = 20_000;
     const PORTS: u16 = 10_000;
@@ -204,7 +217,7 @@ fn free_listener() -> io::Result<TcpListener> {
         let port = FIRST + GIVEN.fetch_add(1, Ordering::Relaxed) % PORTS;
         match TcpListener::bind((own_loopback(), port)) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-            // Systems that have 127.0.0.1 alone.
+            // Some systems have only 127.0.0.1.
             Err(_) => return TcpListener::bind((Ipv4Addr::LOCALHOST, 0)),
             listening => return listening,
         }
@@ -212,7 +225,8 @@ fn free_listener() -> io::Result<TcpListener> {
     Err(ErrorKind::AddrInUse.into())
 }
 
-/// `127.64.0.0` and up, by the process's number, which has at most 22 bits on Linux.
+/// Returns a loopback address from `127.64.0.0` upwards, derived from the process id, which has at
+/// most 22 bits on Linux.
 fn own_loopback() -> IpAddr {
     let [_, high, middle, low] = process::id().to_be_bytes();
     Ipv4Addr::new(127, 64 | (high & 63), middle, low).into()
@@ -225,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_address_is_given_twice() -> io::Result<()> {
+    fn free_addresses_are_distinct() -> io::Result<()> {
         let (first, second) = (free_addresses(3)?, free_addresses(3)?);
         let all: BTreeSet<_> = first.iter().chain(&second).collect();
         assert_eq!(all.len(), 6);

@@ -1,4 +1,4 @@
-//! The dialler: keeps a link to an address.
+//! The dialer, which maintains a link to an address.
 
 use std::{
     fmt,
@@ -24,9 +24,9 @@ use super::{
     wire::Purpose,
 };
 
-/// Why a dial came to nothing.
+/// The reason why a dial failed.
 enum Failed {
-    /// Nobody is there. Usual while a peer is down.
+    /// Nothing is listening at the address. This is normal while a peer is down.
     Unreachable(String),
     Refused(Refused),
 }
@@ -46,11 +46,11 @@ impl From<Refused> for Failed {
     }
 }
 
-/// Dials an address whenever there is no link with whoever is there. Aborted, it gives up the link that
-/// it dialled.
+/// Dials an address whenever there is no link to the node at that address. Aborting the task closes
+/// the link that it dialed.
 pub(crate) async fn keep(core: Arc<Core>, address: String) {
     let mut backoff = Backoff::new(&core);
-    // Who was there the last time.
+    // The member last seen at this address.
     let mut there: Option<Member> = None;
     let mut failures = 0_u64;
     let mut myself = false;
@@ -69,36 +69,45 @@ pub(crate) async fn keep(core: Arc<Core>, address: String) {
                     backoff = Backoff::new(&core);
                 }
                 Err(Failed::Unreachable(error)) if failures == 0 => {
-                    tracing::info!(address, error, "nobody can be reached there, for now");
+                    tracing::info!(
+                        address,
+                        error,
+                        "peer address is unreachable; will keep retrying"
+                    );
                     failures += 1;
                 }
                 Err(Failed::Unreachable(error)) => {
-                    tracing::debug!(address, error, failures, "still nobody there");
+                    tracing::debug!(address, error, failures, "peer address is still unreachable");
                     failures += 1;
                 }
                 Err(Failed::Refused(refused)) => {
-                    core.book.note(&refused, &format_args!("dialled {address}"));
+                    core.book.note(&refused, &format_args!("dialed {address}"));
                     if refused.is_myself() {
                         if !std::mem::replace(&mut myself, true) {
-                            tracing::info!(address, "this is the node itself, for now");
+                            tracing::info!(
+                                address,
+                                "peer address resolves to this node; will retry later"
+                            );
                         }
-                        // A name of several nodes leads to another one the next time, or later.
+                        // A name shared by several nodes may resolve to another one on a later
+                        // attempt.
                         backoff.next_ms = core.config.backoff_max_ms;
                     }
                 }
             }
         }
-        // Also after a session: whoever dials at once meets a peer that is just going down.
+        // Back off after a session ends too, because an immediate redial would reach a peer that is
+        // still shutting down.
         sleep(backoff.next()).await;
     }
 }
 
-/// Closes a link when whoever dialled it does not want it any more.
+/// A guard that closes a dialed link when the dialer stops.
 struct Dialled(Arc<Link>);
 
 impl Drop for Dialled {
     fn drop(&mut self) {
-        self.0.close("it was given up");
+        self.0.close("the address is no longer dialed");
     }
 }
 
@@ -137,7 +146,7 @@ async fn session(
     Ok(Dialled(link))
 }
 
-/// Dials a lane of a session.
+/// Dials one lane of a session.
 async fn join(
     core: &Arc<Core>,
     address: SocketAddr,
@@ -155,7 +164,7 @@ async fn join(
         if (met.peer, met.boot) == (link.peer, link.boot) {
             return Ok(((), Vec::new()));
         }
-        Err(Refused::new(Refusal::Node, format!("{} took the place of {}", met.peer, link.peer)))
+        Err(Refused::new(Refusal::Node, format!("{} has replaced {}", met.peer, link.peer)))
     };
     let entropy = &*core.config.env.entropy;
     let (wire, _, ()): (Wire, _, _) =
@@ -166,12 +175,12 @@ async fn join(
 
 async fn connect(core: &Core, address: &str) -> Result<(TcpStream, SocketAddr), String> {
     let limit = Duration::from_millis(core.config.connect_ms);
-    let late = |_| format!("no answer in {} ms", limit.as_millis());
+    let late = |_| format!("no response within {} ms", limit.as_millis());
     let found = timeout(limit, tokio::net::lookup_host(address)).await.map_err(late)?;
-    let mut last = "the name has no address".to_owned();
+    let mut last = "the host name resolves to no address".to_owned();
     for resolved in found.map_err(|error| error.to_string())? {
         if !core.may_dial(resolved.ip()) {
-            last = "insecure links reach loopback addresses only".to_owned();
+            last = "insecure links can dial only loopback addresses".to_owned();
             continue;
         }
         match timeout(limit, TcpStream::connect(resolved)).await.map_err(late) {
@@ -183,7 +192,7 @@ async fn connect(core: &Core, address: &str) -> Result<(TcpStream, SocketAddr), 
     Err(last)
 }
 
-/// Pauses that double, each drawn from the upper half of what it may be.
+/// Exponential backoff with jitter. Each delay is drawn from the upper half of the current limit.
 struct Backoff<'c> {
     core: &'c Core,
     next_ms: u64,

@@ -1,27 +1,27 @@
-//! What a peer sends before its session is announced here: kept until then, so much of it as may be.
+//! A bounded buffer for data that a peer sends before its session is announced on this node.
 
 use bytes::Bytes;
 
 use super::config::LinkConfig;
 
-/// What a parcel costs beside its bytes, so that empty ones are bounded too.
+/// The overhead charged per control frame, so that empty ones are bounded too.
 const PARCEL_COST: usize = 32;
 
-/// Parcels that came early.
+/// Control frames that arrived before the link was announced.
 pub(crate) struct Early {
     parcels: Vec<Bytes>,
-    /// How many bytes may still come.
+    /// The remaining capacity in bytes.
     room: usize,
 }
 
 impl Early {
-    /// With room for all frames that may be under way from a peer with the same settings, and more for signs
-    /// of life.
+    /// Creates a buffer large enough for all frames that a peer with the same settings may have in
+    /// flight, plus its heartbeats.
     pub(crate) fn new(config: &LinkConfig) -> Self {
         Self { parcels: Vec::new(), room: 2 * config.control_window_bytes }
     }
 
-    /// False where there is no room for it.
+    /// Buffers a control frame. Returns false if it does not fit.
     pub(crate) fn keep(&mut self, records: Bytes) -> bool {
         let Some(room) = self.room.checked_sub(records.len() + PARCEL_COST) else { return false };
         self.room = room;

@@ -1,4 +1,5 @@
-//! From the first connection of a link to its announcement, and the signs of life from then on.
+//! Link establishment, from the first connection to the announcement, and the heartbeats that
+//! follow.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -17,7 +18,7 @@ use super::{
     phi::THRESHOLD,
 };
 
-/// A lane's connection is there.
+/// Attaches a lane's connection to its link.
 pub(crate) fn attach(core: &Core, link: &Arc<Link>, class: Class, wire: Wire) {
     {
         let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
@@ -30,7 +31,7 @@ pub(crate) fn attach(core: &Core, link: &Arc<Link>, class: Class, wire: Wire) {
     announce_if_whole(core, link);
 }
 
-/// Announces a link when its last connection has come.
+/// Announces a link if all of its connections are established.
 pub(crate) fn announce_if_whole(core: &Core, link: &Arc<Link>) {
     let (data, bulk) = {
         let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,13 +50,13 @@ pub(crate) fn announce_if_whole(core: &Core, link: &Arc<Link>) {
         }
     }
     watch_for_silence(&core.config, link);
-    // It may have ended meanwhile, before these tasks were its own.
+    // The link may have ended before these tasks were registered with it.
     if !link.is_up() {
         link.dismantle();
     }
 }
 
-/// Sends signs of life, and cuts the link off when none come.
+/// Sends heartbeats, and closes the link if the peer falls silent.
 fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
     let period = Duration::from_millis(config.heartbeat_ms);
     let (step_ms, limit_ms) = (config.heartbeat_ms, config.silence_ms);
@@ -63,16 +64,16 @@ fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
     let task = tokio::spawn(async move {
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Silence is counted in ticks: a process that was itself stopped for a while finds what came
-        // meanwhile before it has counted far.
+        // Silence is counted in ticks. If this process was paused, it reads the data that arrived
+        // in the meantime before the count gets high.
         loop {
             ticks.tick().await;
             watched.beat();
             if watched.pulse.count_silence(step_ms) >= limit_ms {
-                return watched.close("nothing was heard for too long");
+                return watched.close("the peer exceeded the silence timeout");
             }
             if watched.pulse.phi().is_some_and(|phi| phi >= THRESHOLD) {
-                return watched.close("nothing was heard for longer than is likely");
+                return watched.close("the peer's silence exceeded the phi threshold");
             }
         }
     });

@@ -1,4 +1,5 @@
-//! What peers and strangers send, for fuzzers: any bytes. See `crate::fuzzing`.
+//! Fuzz targets for the bytes that peers and unauthenticated connections send. See
+//! `crate::fuzzing`.
 
 use std::{
     io::Cursor,
@@ -26,7 +27,7 @@ use super::{
     wire::{Purpose, Speaker},
 };
 
-/// Draws the same always, so that a recorded handshake fits.
+/// A constant entropy source, so that a recorded handshake is valid.
 struct Same;
 
 impl Entropy for Same {
@@ -35,7 +36,8 @@ impl Entropy for Same {
     }
 }
 
-/// The first byte says who dialled and what the certificate says, the rest is what the peer sends.
+/// Fuzzes the handshake. The first byte selects the dialing side and the certificate, and the rest
+/// is what the peer sends.
 pub(crate) fn handshake(data: &[u8]) {
     let Some((how, said)) = data.split_first() else { return };
     let member = Member::new(1, 1);
@@ -52,19 +54,22 @@ pub(crate) fn handshake(data: &[u8]) {
     } else {
         dial(secured, &me, Purpose::Session, &Same, &|_: &Met| Ok(((), Vec::new()))).now_or_never()
     };
-    let met = met.expect("all that the peer says is there");
+    let met = met.expect("all of the peer's input is available");
     if let Ok((_, Met { peer, .. }, ())) = met {
         assert_ne!(peer.node, member.node);
-        assert!(certified.is_none_or(|name| name.may_be(peer)), "{peer} has another's certificate");
+        assert!(
+            certified.is_none_or(|name| name.may_be(peer)),
+            "{peer} was accepted with another member's certificate"
+        );
     }
 }
 
-/// A certificate.
+/// Fuzzes certificate parsing.
 pub(crate) fn certificate(data: &[u8]) {
     let _ = Certified::of(Some(&[CertificateDer::from(data)]));
 }
 
-/// Counts what it is given.
+/// A receiver that counts the bytes that it gets.
 #[derive(Default)]
 struct Taken(Mutex<usize>);
 
@@ -76,8 +81,8 @@ impl Receiver for Taken {
     }
 }
 
-/// Records, as a lane has them and as a parcel of the session has them. The first byte says how many
-/// bytes come at a time.
+/// Fuzzes record parsing, both on a lane and in a session's control frame. The first byte sets how
+/// many bytes arrive at a time.
 pub(crate) fn records(data: &[u8]) {
     let Some((step, records)) = data.split_first() else { return };
     let limit = 64 << 20;
@@ -91,10 +96,11 @@ pub(crate) fn records(data: &[u8]) {
     *link.phase() = Phase::Up;
     link.parcel(records.to_vec().into());
     let taken = *taken.0.lock().unwrap_or_else(PoisonError::into_inner);
-    assert!(taken <= records.len(), "{taken} bytes came out of {}", records.len());
+    assert!(taken <= records.len(), "received {taken} bytes from an input of {}", records.len());
 }
 
-/// The records that come out of these pieces: kind, channel and bytes of each. `Err`: nonsense came.
+/// Parses these pieces into records, each with its header and bytes. The flag is false if the input
+/// was malformed.
 fn lane<'a>(pieces: impl Iterator<Item = &'a [u8]>, limit: usize) -> (Vec<(String, Bytes)>, bool) {
     let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
     for piece in pieces {

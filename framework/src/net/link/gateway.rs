@@ -1,7 +1,7 @@
-//! The gateway: the node's one actor that peers can send to.
+//! The gateway: the node's only actor that peers can send to.
 //!
-//! Every actor with a message that can be serialized is known to every peer, so there is exactly this
-//! one, it has no name, and everything else goes through it.
+//! Every actor with a serializable message type is exposed to every peer. There is therefore
+//! exactly one such actor. It has no name, and all session traffic passes through it.
 
 use std::sync::Weak;
 

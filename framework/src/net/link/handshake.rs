@@ -1,8 +1,9 @@
-//! Both sides of the handshake: who is it, of which cluster, and is it really now.
+//! Both sides of the handshake, which establishes the peer's identity and cluster and prevents
+//! replays.
 //!
-//! TLS has already proved who holds the certificate. Here each side claims to be a member, which must
-//! be the node that its certificate names; and each repeats a number that the other has just drawn, so
-//! that a recorded handshake gets nowhere, on insecure links either.
+//! TLS has already proved that the peer holds its certificate. In this handshake, each side claims
+//! a member identity, which must match the node in its certificate. Each side also echoes a fresh
+//! nonce from the other, so a recorded handshake cannot be replayed, even on insecure links.
 
 use duractor_journal::{Member, env::Entropy};
 
@@ -13,24 +14,24 @@ use super::{
     wire::{Answer, Confirm, Hello, Nonce, Purpose, Speaker, Token, Welcome, hear, refuse, say},
 };
 
-/// Whom a handshake was with, and what both agreed on.
+/// The result of a handshake: the peer's identity and the agreed parameters.
 #[derive(Debug, Clone)]
 pub(crate) struct Met {
     pub(crate) peer: Member,
     pub(crate) boot: u64,
     pub(crate) gateway: u64,
     pub(crate) purpose: Purpose,
-    /// The session's name, where this connection begins one.
+    /// The session's id, if this connection starts a session.
     pub(crate) token: Token,
-    /// What ractor_cluster asks for: known to both sides alone.
+    /// The cookie that ractor_cluster requires. Only the two sides know it.
     pub(crate) cookie: String,
-    /// Sessions that the dialler lost, the last one last.
+    /// The sessions that the dialer has lost, oldest first.
     pub(crate) lost: Vec<Token>,
-    /// Who the peer's certificate names.
+    /// The identity in the peer's certificate.
     pub(crate) name: Option<String>,
 }
 
-/// Decides whether a connection is wanted, when all is known about it.
+/// A callback that decides whether to accept a connection once the peer is authenticated.
 pub(crate) type Decide<'a, T> = dyn Fn(&Met) -> Result<T, Refused> + Send + Sync + 'a;
 
 pub(crate) fn nonce(entropy: &dyn Entropy) -> Nonce {
@@ -38,8 +39,8 @@ pub(crate) fn nonce(entropy: &dyn Entropy) -> Nonce {
     ((u128::from(high) << 64) | u128::from(low)).to_le_bytes()
 }
 
-/// The acceptor's side. `decide` runs when the peer has proved itself; what it returns is handed back
-/// once the peer was told.
+/// Runs the acceptor's side. `decide` is called once the peer is authenticated, and its result is
+/// returned after the peer has been notified.
 pub(crate) async fn accept<T>(
     mut secured: Secured,
     me: &Speaker,
@@ -50,8 +51,8 @@ pub(crate) async fn accept<T>(
     finish(secured, done).await
 }
 
-/// The dialler's side. `decide` runs when the peer has proved itself, before it is told that the
-/// connection is wanted.
+/// Runs the dialer's side. `decide` is called once the peer is authenticated, before the connection
+/// is confirmed to it.
 pub(crate) async fn dial<T>(
     mut secured: Secured,
     me: &Speaker,
@@ -85,13 +86,13 @@ async fn accept_on<T>(
     entropy: &dyn Entropy,
     decide: &Decide<'_, T>,
 ) -> Result<(Met, T), Refused> {
-    // What the certificate says is checked before anything that the peer sends is read.
+    // Check the certificate before reading anything from the peer.
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
     let hello: Hello = hear(wire).await?;
     check_claim(secured.certified.as_ref(), &hello.speaker, me)?;
     if !hello.own_data {
-        return Err(Refused::new(Refusal::Protocol, "Data needs a connection of its own"));
+        return Err(Refused::new(Refusal::Protocol, "Data frames require a dedicated connection"));
     }
     let mine = nonce(entropy);
     say(wire, &Answer { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
@@ -119,7 +120,7 @@ async fn dial_on<T>(
     let answer: Answer = hear(wire).await?;
     check_claim(secured.certified.as_ref(), &answer.speaker, me)?;
     if is_client(answer.speaker.member) {
-        return Err(Refused::new(Refusal::Role, "a client was dialled"));
+        return Err(Refused::new(Refusal::Role, "the dialed peer is a client"));
     }
     if answer.echo != hello.nonce {
         return Err(Refused::new(Refusal::Replay, format!("by {}", answer.speaker.member)));
@@ -157,10 +158,13 @@ fn check_certificate(
 ) -> Result<(), Refused> {
     match certified {
         None if insecure => Ok(()),
-        None => Err(Refused::new(Refusal::Node, "the certificate names neither node nor client")),
-        Some(name) if name.cluster != me.cluster => {
-            Err(Refused::new(Refusal::Cluster, format!("the certificate is of {}", name.uri())))
+        None => {
+            Err(Refused::new(Refusal::Node, "the certificate names neither a node nor a client"))
         }
+        Some(name) if name.cluster != me.cluster => Err(Refused::new(
+            Refusal::Cluster,
+            format!("the certificate belongs to {}", name.uri()),
+        )),
         Some(_) => Ok(()),
     }
 }
@@ -171,24 +175,34 @@ fn check_claim(
     me: &Speaker,
 ) -> Result<(), Refused> {
     if speaker.cluster != me.cluster {
-        let detail = format!("it is of {:?}", speaker.cluster);
+        let detail = format!("the peer belongs to cluster {:?}", speaker.cluster);
         return Err(Refused::new(Refusal::Cluster, detail));
     }
     let client = is_client(speaker.member);
     if let Some(name) = certified.filter(|name| !name.may_be(speaker.member)) {
         let reason = if name.is_clients() == client { Refusal::Node } else { Refusal::Role };
-        let detail = format!("it claims to be {} with the name {}", speaker.member, name.uri());
+        let detail = format!(
+            "the peer claims to be {}, but its certificate names {}",
+            speaker.member,
+            name.uri()
+        );
         return Err(Refused::new(reason, detail));
     }
     if client && is_client(me.member) {
-        return Err(Refused::new(Refusal::Role, "both are clients"));
+        return Err(Refused::new(Refusal::Role, "both sides are clients"));
     }
     if speaker.member.node.0 == 0 || speaker.member.incarnation == 0 {
-        return Err(Refused::new(Refusal::Node, format!("{} is no member", speaker.member)));
+        return Err(Refused::new(
+            Refusal::Node,
+            format!("{} is not a valid member id", speaker.member),
+        ));
     }
     if speaker.member.node == me.member.node && !client {
-        let detail =
-            if speaker.boot == me.boot { MYSELF } else { "another process has its number" };
+        let detail = if speaker.boot == me.boot {
+            MYSELF
+        } else {
+            "another process uses this node's number"
+        };
         return Err(Refused::new(Refusal::Myself, detail));
     }
     Ok(())
@@ -208,10 +222,10 @@ mod tests {
         Speaker { cluster: "shop".into(), member, boot: u64::from(member.node.0), gateway: 0 }
     }
 
-    /// Cause: what a certificate says and what its holder claims are two things. Consequence of not
-    /// comparing them: whoever may ask entities could vote in groups, or answer in a node's name.
+    /// A certificate's identity and its holder's claim are independent. If they were not compared,
+    /// any client could vote in groups or reply in a node's name.
     #[test]
-    fn a_certificate_of_one_kind_does_not_get_through_as_the_other() {
+    fn node_and_client_certificates_are_not_interchangeable() {
         let (node, client) = (Member::new(2, 1), Member::new(FIRST_CLIENT + 2, 1));
         let (of_node, of_client) =
             (Certified::node("shop", NodeId(2)), Certified::client("shop", "web"));
@@ -224,7 +238,7 @@ mod tests {
         assert_eq!(check(&of_client, node, &me), Err(Refusal::Role));
         assert_eq!(check(&of_node, client, &me), Err(Refusal::Role));
         assert_eq!(check(&of_node, Member::new(3, 1), &me), Err(Refusal::Node));
-        // A client takes nobody but nodes for the cluster.
+        // A client accepts only nodes as its peers.
         let me = speaker(Member::new(FIRST_CLIENT + 1, 1));
         assert_eq!(check(&of_node, node, &me), Ok(()));
         assert_eq!(check(&of_client, node, &me), Err(Refusal::Role));
@@ -232,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_no_lane_for_data_is_refused() {
+    async fn peer_without_data_lane_is_rejected() {
         let dialler = speaker(Member::new(2, 1));
         let (nonce, purpose) = ([9; 16], Purpose::Session);
         let hello = Hello { speaker: dialler, nonce, purpose, own_data: false };

@@ -1,4 +1,4 @@
-//! A peer's signs of life, as a link hears them.
+//! Monitoring of a peer's heartbeats on one link.
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,
@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use super::{config::LinkConfig, phi::Arrivals};
 
-/// What was heard of a peer, and when.
+/// Tracks when data and heartbeats arrived from a peer.
 pub(crate) struct Pulse {
     heard: AtomicBool,
-    /// For how long nothing was heard, in milliseconds, as counted here.
+    /// The current silence in milliseconds, counted in local ticks.
     silent_ms: AtomicU64,
-    /// How signs of life came, and when the last one did.
+    /// The heartbeat intervals and the time of the last heartbeat.
     arrivals: Mutex<(Arrivals, Option<Instant>)>,
 }
 
@@ -32,14 +32,14 @@ impl Pulse {
         self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something came from the peer.
+    /// Records that data arrived from the peer.
     pub(crate) fn heard(&self) {
         if !self.heard.load(SeqCst) {
             self.heard.store(true, SeqCst);
         }
     }
 
-    /// A sign of life came.
+    /// Records a heartbeat.
     pub(crate) fn beats(&self) {
         let now = Instant::now();
         let mut arrivals = self.arrivals();
@@ -48,7 +48,8 @@ impl Pulse {
         }
     }
 
-    /// Counts on for so long, unless the peer was heard of since the last call. For how long it was not.
+    /// Adds `ms` to the silence, or resets it if data has arrived since the last call. Returns the
+    /// current silence.
     pub(crate) fn count_silence(&self, ms: u64) -> u64 {
         let silent_ms = match self.heard.swap(false, SeqCst) {
             true => 0,
@@ -58,7 +59,7 @@ impl Pulse {
         silent_ms
     }
 
-    /// How likely it is that the peer is gone.
+    /// Returns the current suspicion level for the peer.
     pub(crate) fn phi(&self) -> Option<f64> {
         self.arrivals().0.phi(self.silent_ms.load(SeqCst))
     }

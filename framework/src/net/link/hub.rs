@@ -1,4 +1,4 @@
-//! Begin and end of sessions, as receivers and those who follow membership hear of them.
+//! Notification of receivers and membership subscribers when sessions start and end.
 
 use std::{
     collections::BTreeSet,
@@ -20,28 +20,29 @@ use super::{
     receivers::Receivers,
 };
 
-/// A peer comes, goes, or comes back. Of clients nothing is said.
+/// A change in a peer's connectivity. Clients are not reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Membership {
-    /// Reached for the first time since this node started.
+    /// The peer connected for the first time since this node started.
     PeerUp {
-        /// Which.
+        /// The peer.
         peer: Member,
     },
-    /// Cannot be reached any more.
+    /// The peer became unreachable.
     PeerUnreachable {
-        /// Which.
+        /// The peer.
         peer: Member,
     },
-    /// Reached again.
+    /// The peer reconnected.
     PeerBack {
-        /// Which.
+        /// The peer.
         peer: Member,
     },
 }
 
-/// What happens to peers, from the call of [`Links::membership`](super::Links::membership) on. Those
-/// that are up then come first.
+/// The stream of peer connectivity changes returned by
+/// [`Links::membership`](super::Links::membership). It starts with the peers that were up at the
+/// time of the call.
 pub struct MembershipEvents(mpsc::UnboundedReceiver<Membership>);
 
 impl Stream for MembershipEvents {
@@ -54,19 +55,19 @@ impl Stream for MembershipEvents {
 
 #[derive(Default)]
 struct Followers {
-    /// Who was up at any time.
+    /// All peers that have ever been up.
     known: BTreeSet<Member>,
-    /// Unbounded, for it grows by two a session only.
+    /// The channels are unbounded, because each session adds only two events.
     followers: Vec<mpsc::UnboundedSender<Membership>>,
     closed: bool,
 }
 
-/// Announces what begins and ends.
+/// The announcer of session starts and ends.
 #[derive(Default)]
 pub(crate) struct Hub {
     pub(crate) receivers: Arc<Receivers>,
-    /// Held while sessions begin and end and receivers change, so that each receiver hears each of
-    /// them once.
+    /// Held while sessions start or end and while receivers change, so that each receiver gets each
+    /// event exactly once.
     changing: Mutex<Followers>,
 }
 
@@ -75,7 +76,7 @@ impl Hub {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Announces a session. False where it has ended already.
+    /// Announces a session. Returns false if it has already ended.
     pub(crate) fn up(&self, link: &Link) -> bool {
         let mut changing = self.changing();
         let Some(mut phase) = link.begin() else { return false };
@@ -98,7 +99,8 @@ impl Hub {
         true
     }
 
-    /// Announces the end of a session, after all its frames. False where it has ended already.
+    /// Announces the end of a session, after all of its frames. Returns false if it has already
+    /// ended.
     pub(crate) fn down(&self, link: &Link) -> bool {
         let mut changing = self.changing();
         let mut phase = link.phase();
@@ -116,8 +118,8 @@ impl Hub {
         was != Phase::Ended
     }
 
-    /// Sets a channel's receiver, and announces to it the `links` that are up. No frame is handed out
-    /// meanwhile.
+    /// Sets a channel's receiver, and announces to it the `links` that are up. No frames are
+    /// dispatched in the meantime.
     pub(crate) fn listen(
         &self,
         channel: Channel,
@@ -148,7 +150,7 @@ impl Hub {
         MembershipEvents(receiver)
     }
 
-    /// Ends the streams of followers.
+    /// Ends the subscribers' streams.
     pub(crate) fn close(&self) {
         let mut changing = self.changing();
         changing.closed = true;

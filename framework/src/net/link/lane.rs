@@ -1,4 +1,5 @@
-//! A lane: a connection of its own for the frames of one class, read and written without actors.
+//! Lanes: dedicated connections for the frames of one priority class, read and written without
+//! actors.
 
 use std::{
     collections::VecDeque,
@@ -16,14 +17,15 @@ use super::{
     wire::{Head, Kind, RECORD_HEAD},
 };
 
-/// What is read or written at once.
+/// The size of the read and write buffers.
 const BUFFER: usize = 64 << 10;
-/// Frames longer than this are written from where they are, and given out as a piece of what was read.
+/// Frames larger than this are not copied: they are written directly and received as slices of the
+/// read buffer.
 const COPY: usize = 16 << 10;
-/// After so many batches of one frame in a row nobody is waited for.
+/// After this many consecutive single-frame batches, the writer stops yielding to other senders.
 const ALONE: u32 = 8;
 
-/// Starts a lane's tasks. They end with the link, and it with them.
+/// Starts a lane's reader and writer tasks. They end with the link, and the link ends with them.
 pub(crate) fn start(link: &Arc<Link>, class: Class, wire: Wire) {
     let (read, write) = tokio::io::split(wire);
     let (reader, writer) = (link.clone(), link.clone());
@@ -31,27 +33,28 @@ pub(crate) fn start(link: &Arc<Link>, class: Class, wire: Wire) {
     let reading = tokio::spawn(async move {
         let _ends = read_ends;
         let reason = match receive(&reader, class, read).await {
-            Ok(()) => "a lane ended",
-            Err(_) => "a lane broke",
+            Ok(()) => "a lane's connection was closed",
+            Err(_) => "a lane's connection failed",
         };
         reader.close(reason);
     });
     let writing = tokio::spawn(async move {
         let _ends = write_ends;
         if transmit(queue(&writer, class), class, write).await.is_err() {
-            writer.close("a lane broke");
+            writer.close("a lane's connection failed");
         }
     });
     link.own_task(reading.abort_handle());
     link.own_task(writing.abort_handle());
 }
 
-/// Ends the link with a lane's task, whatever ended that: a receiver may have panicked.
+/// A guard that closes the link when a lane's task ends for any reason, including a panic in a
+/// receiver.
 struct Ends(Arc<Link>);
 
 impl Drop for Ends {
     fn drop(&mut self) {
-        self.0.close("a lane failed");
+        self.0.close("a lane's task failed");
     }
 }
 
@@ -62,7 +65,7 @@ fn queue(link: &Link, class: Class) -> &LaneQueue {
 async fn transmit(queue: &LaneQueue, class: Class, mut wire: WriteHalf<Wire>) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER);
     let mut batch: VecDeque<(u8, Bytes)> = VecDeque::new();
-    // Batches of one frame in a row.
+    // The number of consecutive single-frame batches.
     let mut alone = 0_u32;
     loop {
         std::mem::swap(
@@ -71,8 +74,9 @@ async fn transmit(queue: &LaneQueue, class: Class, mut wire: WriteHalf<Wire>) ->
         );
         if batch.is_empty() {
             queue.more.notified().await;
-            // Let those who are about to send, too, do so first: one write is for all of them. Where there are
-            // none, the runtime would look for other work and for events first, which takes microseconds.
+            // Yield so that other senders can add to the same write. Skip this if there are none,
+            // because the runtime would first poll for other work and I/O events, which takes
+            // microseconds.
             if alone < ALONE {
                 tokio::task::yield_now().await;
             }
@@ -117,7 +121,7 @@ async fn receive(link: &Link, class: Class, mut wire: ReadHalf<Wire>) -> io::Res
     }
 }
 
-/// The next record that is there as a whole; makes room for it where it is not.
+/// Returns the next complete record, or reserves buffer space for it if it is incomplete.
 pub(crate) fn next_record(
     buffer: &mut BytesMut,
     limit: usize,
@@ -130,7 +134,7 @@ pub(crate) fn next_record(
     let head = head.ok_or(io::ErrorKind::InvalidData)?;
     let whole = RECORD_HEAD + head.length;
     if buffer.len() < whole {
-        // Its length is only what the peer says: room for as much again as has come.
+        // The length is only the peer's claim, so at most double the data received so far.
         let missing = (whole - buffer.len()).min(buffer.len().max(BUFFER));
         buffer.reserve(missing.max(BUFFER / 4));
         return Ok(None);
@@ -139,7 +143,7 @@ pub(crate) fn next_record(
     if head.length > COPY {
         return Ok(Some((head, buffer.split_to(head.length).freeze())));
     }
-    // A piece of the buffer would keep all of it in memory, for as long as somebody keeps the frame.
+    // A slice would keep the whole buffer in memory for as long as the frame is retained.
     let frame = Bytes::copy_from_slice(&buffer[..head.length]);
     buffer.advance(head.length);
     Ok(Some((head, frame)))
@@ -152,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_out_whole_however_they_come_in() {
+    fn records_are_reassembled_from_fragments() {
         let mut bytes = Vec::new();
         for length in [0_usize, 1, 70_000] {
             let head = Head { kind: Kind::Frame(Class::Bulk), channel: 3, length };
@@ -172,40 +176,43 @@ mod tests {
         assert!((0..3).any(|_| next_record(&mut buffer, 69_999).is_err()), "too long");
     }
 
-    /// Cause: room was made for a whole record as soon as its head was there. Consequence: six bytes of a
-    /// peer took up to 64 MiB. Fix: there is room for as much again as has come.
+    /// Cause: space for a whole record was allocated as soon as its header arrived. Consequence:
+    /// six bytes from a peer could allocate up to 64 MiB. Fix: the buffer grows only by as much as
+    /// has been received.
     #[test]
-    fn a_length_alone_takes_no_memory() {
+    fn claimed_length_does_not_allocate() {
         let head = Head { kind: Kind::Frame(Class::Bulk), channel: 3, length: 64 << 20 };
         let mut buffer = BytesMut::from(&head.encode()[..]);
         assert!(next_record(&mut buffer, 64 << 20).is_ok_and(|found| found.is_none()));
         assert!(buffer.capacity() <= 2 * BUFFER, "{} bytes", buffer.capacity());
     }
 
-    /// Cause: a frame was a piece of the buffer that it was read into. Consequence: a follower that keeps its
-    /// newest entries kept 64 KiB for each of them, however short. Fix: short frames are copied.
+    /// Cause: a frame was a slice of the buffer that it was read into. Consequence: a follower that
+    /// caches its newest entries retained 64 KiB for each, however small. Fix: small frames are
+    /// copied.
     #[test]
-    fn a_short_frame_does_not_hold_the_buffer() {
+    fn small_frame_does_not_retain_buffer() {
         let head = Head { kind: Kind::Frame(Class::Data), channel: 1, length: 5 };
         let mut buffer = BytesMut::with_capacity(BUFFER);
         buffer.extend_from_slice(&head.encode());
         buffer.extend_from_slice(b"event");
         let (_, kept) = next_record(&mut buffer, 5).unwrap().unwrap();
-        assert!(buffer.try_reclaim(BUFFER), "the buffer is in use");
+        assert!(buffer.try_reclaim(BUFFER), "the buffer is still referenced");
         assert_eq!(kept, &b"event"[..]);
     }
 
-    /// Cause: the writer let others go first before each write. Consequence: a frame that was alone waited some
-    /// microseconds for nobody. Fix: it does so only where others were seen lately.
+    /// Cause: the writer yielded to other senders before every write. Consequence: a lone frame
+    /// waited several microseconds for nothing. Fix: it yields only if it has seen other senders
+    /// recently.
     #[tokio::test]
-    async fn who_sends_alone_waits_for_nobody() {
+    async fn lone_sender_does_not_yield() {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let wire: Wire = Box::new(near);
         let (_read, write) = tokio::io::split(wire);
         let queue = LaneQueue::default();
         let mut writer = std::pin::pin!(transmit(&queue, Class::Data, write));
-        assert!(writer.as_mut().now_or_never().is_none(), "it has nothing to write");
-        // In how many turns of the writer so many frames are written.
+        assert!(writer.as_mut().now_or_never().is_none(), "the writer has nothing to write");
+        // Returns the number of polls that the writer needs to write this many frames.
         let mut turns = |frames: usize| {
             for _ in 0..frames {
                 queue.frames.lock().unwrap().push_back((1, Bytes::from_static(b"event")));
@@ -213,13 +220,13 @@ mod tests {
             queue.more.notify_one();
             let mut written = [0; 64];
             let turn = |_: &usize| {
-                assert!(writer.as_mut().now_or_never().is_none(), "it broke");
+                assert!(writer.as_mut().now_or_never().is_none(), "the writer failed");
                 far.read(&mut written).now_or_never().is_none()
             };
             (1..9).take_while(turn).count() + 1
         };
         let alone: Vec<_> = (0..=ALONE).map(|_| turns(1)).collect();
         assert_eq!(alone, [2, 2, 2, 2, 2, 2, 2, 2, 1]);
-        assert_eq!((turns(2), turns(1)), (1, 2), "others were seen again");
+        assert_eq!((turns(2), turns(1)), (1, 2), "the writer has seen other senders again");
     }
 }

@@ -1,4 +1,4 @@
-//! The listener: who connects, and how many may wait to be known.
+//! The listener, which accepts connections and limits the number of unauthenticated ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,7 +24,7 @@ use super::{
     wire::Purpose,
 };
 
-/// Accepts connections until it is aborted. Never waits for one of them.
+/// Accepts connections until the task is aborted. Never blocks on a single connection.
 pub(crate) async fn run(core: Arc<Core>, listener: TcpListener) {
     let strangers = Arc::new(Strangers::default());
     let _all = AbortAll(strangers.clone());
@@ -32,7 +32,8 @@ pub(crate) async fn run(core: Arc<Core>, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, address)) => welcome(&core, &strangers, stream, address),
             Err(error) => {
-                // Out of files, most likely: nothing else will do than to wait for some.
+                // The process has most likely run out of file descriptors, so wait for some to be
+                // freed.
                 core.book.note(&Refused::new(Refusal::Closed, error), &"the listener");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -45,11 +46,11 @@ fn welcome(core: &Arc<Core>, strangers: &Arc<Strangers>, stream: TcpStream, addr
     let (limit, per_address) = (core.config.max_strangers, core.config.max_strangers_per_address);
     for (evicted, task) in strangers.make_room(ip, limit, per_address) {
         task.abort();
-        core.book.note(&Refused::new(Refusal::Crowded, "the oldest made room"), &evicted);
+        core.book.note(&Refused::new(Refusal::Crowded, "the oldest one was closed"), &evicted);
     }
     let number = strangers.number();
     let (core, inside) = (core.clone(), strangers.clone());
-    // Held, so that the task cannot leave before it was entered.
+    // Hold the lock, so that the task cannot deregister before it is registered.
     let mut waiting = strangers.lock();
     let task = tokio::spawn(async move {
         let place = Place { strangers: inside, number };
@@ -68,7 +69,7 @@ fn welcome(core: &Arc<Core>, strangers: &Arc<Strangers>, stream: TcpStream, addr
     waiting.places.insert(number, (address, task.abort_handle()));
 }
 
-/// A connection whose peer is known.
+/// An authenticated connection.
 struct Arrived {
     wire: Wire,
     link: Arc<Link>,
@@ -102,7 +103,7 @@ async fn meet(core: &Arc<Core>, stream: TcpStream) -> Result<Arrived, Refused> {
     Ok(Arrived { wire, link, purpose: met.purpose })
 }
 
-/// Connections whose peers are not known yet, by the order of their coming.
+/// The unauthenticated connections, in arrival order.
 #[derive(Default)]
 struct Strangers {
     waiting: Mutex<Waiting>,
@@ -125,9 +126,10 @@ impl Strangers {
         waiting.next
     }
 
-    /// Those who must leave so that one more may come: the oldest of its address where that has its
-    /// fill, the oldest of all where the house is full. The newest is never turned away: who holds
-    /// places in silence must not keep others out.
+    /// Removes and returns the connections that must be closed to admit another: the oldest from
+    /// the same address if that address is at its limit, and the oldest overall if the total limit
+    /// is reached. The new connection is never rejected, so idle connections cannot lock others
+    /// out.
     fn make_room(
         &self,
         ip: IpAddr,

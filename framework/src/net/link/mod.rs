@@ -1,44 +1,48 @@
 //! Links between nodes: the transport of a real cluster.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `refusal` | why connections are refused: counted and logged |
-//! | `who` | who a certificate names: a node, or a client |
+//! | `rejection` | reasons for rejecting a connection, with counters and logging |
+//! | `peer_identity` | the identity in a certificate: a node or a client |
 //! | `tls` | mutual TLS 1.3 |
-//! | `config` | what links are set up with |
+//! | `config` | link configuration |
 //! | [`dev`] | certificates for development |
-//! | `wire`, `parcel` | the bytes: messages of the handshake, records after it |
-//! | `connection` | TLS or plain; how one is cut off that others use |
-//! | `handshake` | who is it, and is it really now |
-//! | `credit` | how much may be under way |
-//! | `phi`, `pulse` | how likely a silent peer is gone, and signs of life as they come |
-//! | `receivers` | who listens on which channel |
-//! | `early` | what comes before a link is announced |
-//! | `peer` | a link: what waits to be sent, what came |
-//! | `hub` | begin and end of sessions, as others hear of them |
-//! | `core` | which links there are, which of two is kept |
-//! | `gateway` | the one actor that peers can send to |
-//! | `stream` | the session's connection, as ractor_cluster takes it |
-//! | `lane` | a connection of its own for Data or Bulk frames |
-//! | `forming` | from a link's first connection to its announcement; signs of life |
-//! | `keeper` | the actor above a link's session |
-//! | `listener`, `dialer` | where connections come from |
+//! | `wire`, `control_frame` | wire formats: handshake messages and the records that follow |
+//! | `connection` | TLS or plain connections, and closing one that other tasks use |
+//! | `handshake` | peer authentication and replay protection |
+//! | `credit` | credit-based flow control |
+//! | `phi`, `heartbeat` | the phi accrual failure detector, and heartbeat monitoring |
+//! | `receivers` | the receiver registered for each channel |
+//! | `early` | buffering of data that arrives before a link is announced |
+//! | `peer` | one link, with its outgoing queues and incoming frames |
+//! | `hub` | notifications of sessions starting and ending |
+//! | `core` | the link table, and the choice between duplicate links |
+//! | `gateway` | the only actor that peers can send to |
+//! | `stream` | the session's connection, adapted for ractor_cluster |
+//! | `lane` | a dedicated connection for Data or Bulk frames |
+//! | `forming` | link establishment, from first connection to announcement; heartbeats |
+//! | `supervisor` | the supervisor of a link's session |
+//! | `listener`, `dialer` | accepting and dialing connections |
 //!
 //! A link is one session with one peer, over three connections that the same side dials:
 //!
 //! ```text
-//!  Control ─► parcels ─► ractor_cluster session: gateway to gateway ─┐
-//!  Data    ─► records ─► a connection of its own                   ──┼─► mutual TLS 1.3, TCP
-//!  Bulk    ─► records ─► a connection of its own                   ──┘
+//!  Control ─► control frames ─► ractor_cluster session: gateway to gateway ─┐
+//!  Data    ─► records        ─► a dedicated connection                    ──┼─► mutual TLS 1.3, TCP
+//!  Bulk    ─► records        ─► a dedicated connection                    ──┘
 //! ```
 //!
-//! It is announced when all of them stand, and ends when one of them breaks or the peer is silent
-//! for too long: longer than is likely by how regularly it was heard, and at the latest after
-//! [`silence_ms`](LinkConfig::silence_ms). The end always takes the same way: the session's connection is cut off, so the
-//! session's actors end, so the [supervisor](Links::monitor) of the peer's gateway hears of it, and
-//! then receivers hear `Down`.
+//! A link is announced once all three connections are established. It ends when one of them breaks,
+//! or when the peer is silent for improbably long given its past heartbeats, and at the latest
+//! after [`silence_ms`](LinkConfig::silence_ms).
+//!
+//! Teardown always follows the same sequence: the session's connection is closed, the session's
+//! actors stop, the [supervisor](Links::monitor) of the peer's gateway is notified, and then
+//! receivers get `Down`.
+//!
+//! # Examples
 //!
 //! ```
 //! # #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -111,9 +115,9 @@ pub use tls::{TlsError, TlsFiles};
 
 use self::{core::Core, gateway::Gateway};
 
-/// A node's links to others: the [`Transport`] of a real cluster.
+/// A node's links to other nodes: the [`Transport`] of a real cluster.
 ///
-/// Call [`shutdown`](Self::shutdown) when done: dropping it stops nothing.
+/// Call [`shutdown`](Self::shutdown) when done. Dropping this value does not stop the links.
 pub struct Links {
     core: Arc<Core>,
     address: SocketAddr,
@@ -122,11 +126,19 @@ pub struct Links {
 }
 
 impl Links {
-    /// Reads the certificates, listens, and takes connections from now on; a client listens nowhere.
-    /// Dials nobody: see [`Transport::reach`].
+    /// Loads the certificates and starts accepting connections. A client does not listen. No peer
+    /// is dialed until [`Transport::reach`] is called.
     ///
     /// # Errors
-    /// [`LinkError`]; nothing runs then.
+    ///
+    /// - [`LinkError::Config`] if a setting is out of range.
+    /// - [`LinkError::InsecureNotLoopback`] if insecure links would listen on a non-loopback
+    ///   address.
+    /// - [`LinkError::Tls`] if the certificates or key are unusable.
+    /// - [`LinkError::Listen`] if the address cannot be bound.
+    /// - [`LinkError::Actor`] if an actor fails to start.
+    ///
+    /// Nothing is left running after an error.
     pub async fn start(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
         config.check()?;
         let tls = match &config.security {
@@ -143,7 +155,7 @@ impl Links {
         let (gateway, _) = Actor::spawn_linked(None, Gateway, weak, overseer.clone())
             .await
             .map_err(actor_error)?;
-        // Both are set here alone.
+        // Both are set only here.
         let _ = core.gateway.set(gateway);
         let _ = core.overseer.set(overseer);
         let (accepting, address) = match listener {
@@ -158,52 +170,56 @@ impl Links {
         Ok(Arc::new(Self { core, address, accepting }))
     }
 
-    /// Where this node listens. `0.0.0.0:0` for a client, which listens nowhere.
+    /// Returns the address on which this node listens, or `0.0.0.0:0` for a client.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How often connections were refused, by reason.
+    /// Returns the number of rejected connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> Refusals {
         self.core.book.counts()
     }
 
-    /// Why the newest attempt to dial an address came to nothing. `None` where it did not, or nobody dials
-    /// it.
+    /// Returns why the latest attempt to dial an address failed, or `None` if it succeeded or the
+    /// address is not being dialed.
     #[must_use]
     pub fn unreached(&self, address: &str) -> Option<String> {
         self.core.book.unreached(address)
     }
 
-    /// When this node's certificate expires: the first of those in its file. `None` for insecure links.
+    /// Returns the earliest expiry time of the certificates in this node's certificate file, or
+    /// `None` for insecure links.
     #[must_use]
     pub fn valid_until(&self) -> Option<Timestamp> {
         self.core.tls.as_ref()?.valid_until
     }
 
-    /// Peers that come, go and come back, from now on. Those that are up come first.
+    /// Returns a stream of peers connecting, disconnecting and reconnecting. It starts with the
+    /// peers that are currently up.
     #[must_use]
     pub fn membership(&self) -> MembershipEvents {
         self.core.hub.follow(|| self.core.links())
     }
 
-    /// Lets an actor supervise a peer: when the link is lost, it hears
-    /// [`ActorTerminated`](ractor::SupervisionEvent::ActorTerminated) (or `ActorFailed`) of the
-    /// peer's gateway, which this returns. `None` where there is no link with the peer now.
+    /// Lets an actor supervise a peer, and returns the peer's gateway, or `None` if there is
+    /// currently no link to the peer. When the link is lost, the supervisor receives
+    /// [`ActorTerminated`](ractor::SupervisionEvent::ActorTerminated) (or `ActorFailed`) for that
+    /// gateway.
     ///
-    /// That holds for one session. For the next one, call it again when the peer is back.
+    /// This applies to one session. Call it again when the peer reconnects.
     #[must_use]
     pub fn monitor(&self, peer: Member, supervisor: &ActorCell) -> Option<ActorCell> {
         let link = self.core.link(peer).filter(|link| link.is_up())?;
         let gateway = link.twin()?;
         supervisor.monitor(gateway.clone());
-        // One that ended before it was monitored tells nobody.
+        // A gateway that stopped before it was monitored sends no event.
         link.is_up().then_some(gateway)
     }
 
-    /// Ends all links, tells receivers, and takes no more. Frames that are under way may be lost.
+    /// Closes all links, notifies the receivers, and stops accepting connections. Frames in flight
+    /// may be lost.
     pub async fn shutdown(&self) {
         if let Some(accepting) = &self.accepting {
             accepting.abort();
@@ -243,7 +259,7 @@ impl Transport for Links {
         self.core.config.max_frame_bytes
     }
 
-    /// As the trait says. Control frames are limited to
+    /// Sends a frame. Control frames are limited to
     /// [`control_window_bytes`](LinkConfig::control_window_bytes).
     fn send(
         &self,
@@ -263,7 +279,7 @@ impl Transport for Links {
         link.ok_or(SendError::NotConnected)?.send(channel, class, frame)
     }
 
-    /// As the trait says. Not to be called by a receiver while it takes an event.
+    /// Registers a channel's receiver. Must not be called by a receiver while it handles an event.
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
         self.core.hub.listen(channel, receiver, || self.core.links());
     }
@@ -275,13 +291,13 @@ impl Transport for Links {
         });
     }
 
-    /// As the trait says. A link that the peer dialled stays.
+    /// Stops dialing an address. A link that the peer dialed stays open.
     fn forget(&self, address: &str) {
         self.core.drop_dial(address);
         self.core.book.dialled(address, None);
     }
 
-    /// As the trait says. Clients are no peers.
+    /// Returns the connected peers, which do not include clients.
     fn peers(&self) -> Vec<Member> {
         let links = self.core.links();
         let up = links.iter().filter(|link| link.is_up() && !is_client(link.peer));

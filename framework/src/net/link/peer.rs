@@ -1,4 +1,4 @@
-//! A link: one session with one peer, with what waits to be sent and how far it is.
+//! A link: one session with one peer, including its outgoing queues and flow control state.
 
 use std::{
     collections::VecDeque,
@@ -30,36 +30,37 @@ use super::{
 };
 use crate::support::task::until;
 
-/// Where a link is in its life.
+/// A link's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Its connections are being made.
+    /// The connections are being established.
     Forming,
-    /// Announced: frames go both ways.
+    /// The link is announced, and frames flow in both directions.
     Up,
-    /// Nothing more comes of it.
+    /// The link has ended and delivers nothing more.
     Ended,
 }
 
-/// What waits for the session's writer.
+/// The records waiting for the session's writer.
 #[derive(Default)]
 struct Outbox {
-    /// The peer's gateway, from when the session is ready.
+    /// The proxy of the peer's gateway, set once the session is ready.
     twin: Option<ActorRef<Parcel>>,
-    /// A parcel is under way to the system: what comes now waits and shares the next one.
+    /// Whether a control frame is being written. New records wait and are batched into the next
+    /// one.
     busy: bool,
-    /// Encoded.
+    /// The encoded records.
     records: Vec<u8>,
 }
 
-/// What waits for a lane's writer.
+/// The frames waiting for a lane's writer.
 #[derive(Default)]
 pub(crate) struct LaneQueue {
     pub(crate) frames: Mutex<VecDeque<(u8, Bytes)>>,
     pub(crate) more: Notify,
 }
 
-/// The connections that are there, while not all are.
+/// The connections established so far, while the link is incomplete.
 #[derive(Default)]
 pub(crate) struct Forming {
     pub(crate) session: bool,
@@ -71,28 +72,28 @@ pub(crate) struct Forming {
 pub(crate) struct Link {
     pub(crate) peer: Member,
     pub(crate) boot: u64,
-    /// The peer's gateway among the actors of its process.
+    /// The actor id of the peer's gateway within its process.
     pub(crate) gateway: u64,
     pub(crate) token: Token,
     pub(crate) cookie: String,
-    /// What this node calls the session.
+    /// This node's number for the session.
     pub(crate) number: u64,
-    /// Whether this node dialled.
+    /// Whether this node dialed the link.
     pub(crate) dialled: bool,
     pub(crate) max_frame_bytes: usize,
     pub(crate) gate: Arc<Gate>,
     pub(crate) data: LaneQueue,
     pub(crate) bulk: LaneQueue,
     pub(crate) forming: Mutex<Forming>,
-    /// Woken when the link has ended.
+    /// Notified when the link has ended.
     pub(crate) over: Notify,
     receivers: Arc<Receivers>,
-    /// Held for reading while a frame is handed out, so that the end comes after all frames.
+    /// Read-locked while a frame is dispatched, so that the end is announced after all frames.
     phase: RwLock<Phase>,
     /// Whether frames may be sent.
     announced: AtomicBool,
     pub(crate) pulse: Pulse,
-    /// Control, Data, Bulk.
+    /// The credit of the Control, Data and Bulk classes.
     credit: [Credit; 3],
     outbox: Mutex<Outbox>,
     early: Mutex<Early>,
@@ -144,12 +145,12 @@ impl Link {
         })
     }
 
-    /// Waits until nobody hands out frames; nobody does while the guard lives.
+    /// Waits until no frame is being dispatched, and blocks dispatch while the guard lives.
     pub(crate) fn phase(&self) -> RwLockWriteGuard<'_, Phase> {
         self.phase.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`phase`](Self::phase), where the link is forming.
+    /// Like [`phase`](Self::phase), but returns `None` unless the link is forming.
     pub(crate) fn begin(&self) -> Option<RwLockWriteGuard<'_, Phase>> {
         Some(self.phase()).filter(|phase| **phase == Phase::Forming)
     }
@@ -158,7 +159,8 @@ impl Link {
         *self.phase.read().unwrap_or_else(PoisonError::into_inner) == phase
     }
 
-    /// Whether the link is announced. Never waits: receivers ask while they are told.
+    /// Returns whether the link is announced. Never blocks, because receivers call it while
+    /// handling events.
     pub(crate) fn is_up(&self) -> bool {
         self.announced.load(SeqCst)
     }
@@ -171,7 +173,7 @@ impl Link {
         self.is(Phase::Forming)
     }
 
-    /// The session is ready: this is the peer's gateway.
+    /// Records the proxy of the peer's gateway and marks the session as ready.
     pub(crate) fn set_twin(&self, twin: ActorRef<Parcel>) {
         lock(&self.outbox).twin = Some(twin);
         lock(&self.forming).session = true;
@@ -185,13 +187,13 @@ impl Link {
         let _ = self.keeper.set(keeper);
     }
 
-    /// A task that ends with the link.
+    /// Registers a task to abort when the link ends.
     pub(crate) fn own_task(&self, task: AbortHandle) {
         lock(&self.tasks).push(task);
     }
 
-    /// Cuts the session's connection off. What follows is what follows when it breaks: the session
-    /// ends, its supervisor hears of it, and the end is announced.
+    /// Closes the session's connection. The effect is the same as if it had broken: the session
+    /// ends, its supervisor is notified, and the end is announced.
     pub(crate) fn close(&self, reason: &'static str) {
         let _ = self.reason.set(reason);
         self.gate.close();
@@ -201,7 +203,7 @@ impl Link {
         self.reason.get().copied()
     }
 
-    /// Frees what the link holds. For when its end was announced.
+    /// Frees the link's resources after its end has been announced.
     pub(crate) fn dismantle(&self) {
         self.gate.close();
         for task in lock(&self.tasks).drain(..) {
@@ -234,8 +236,9 @@ impl Link {
         frame: Bytes,
     ) -> Result<(), SendError> {
         let credit = &self.credit[class as usize];
-        // By answers on the journal's channel a leader keeps its lease: nobody else may take their room. Nor
-        // may long commands and answers take that of checkpoints and snapshots.
+        // A leader keeps its lease through responses on the journal's channel, so no other traffic
+        // may use their window. Likewise, large commands and replies must not use the window of
+        // checkpoints and snapshots.
         let apart = match class {
             Class::Control => false,
             Class::Data => channel != Channel::Journal,
@@ -262,7 +265,7 @@ impl Link {
         self.pump(&mut outbox);
     }
 
-    /// A sign of life, and what was taken since it was last told.
+    /// Sends a heartbeat, and acknowledges the bytes consumed since the last acknowledgement.
     pub(crate) fn beat(&self) {
         self.record(Kind::Beat, 0, &[]);
         self.tell_credit();
@@ -279,15 +282,15 @@ impl Link {
         }
     }
 
-    /// The session's writer has handed all it had to the system.
+    /// Called when the session's writer has flushed all of its data to the OS.
     pub(crate) fn flushed(&self) {
         let mut outbox = lock(&self.outbox);
         outbox.busy = false;
         self.pump(&mut outbox);
     }
 
-    /// Casts a parcel to the peer's gateway, if none is under way. Called with the lock, so that
-    /// parcels go in order.
+    /// Sends a control frame to the peer's gateway unless one is being written. Called with the
+    /// lock held, which keeps the frames in order.
     fn pump(&self, outbox: &mut Outbox) {
         let Some(twin) = outbox.twin.as_ref().filter(|_| !outbox.busy) else { return };
         if outbox.records.is_empty() {
@@ -298,7 +301,7 @@ impl Link {
         parcel.append(&mut outbox.records);
         outbox.busy = true;
         if twin.cast(Parcel(parcel)).is_err() {
-            self.close("the session's actor is gone");
+            self.close("the session's actor has stopped");
         }
     }
 }
@@ -312,13 +315,13 @@ impl LaneQueue {
 
 // Receiving.
 impl Link {
-    /// A parcel of the session came.
+    /// Handles a control frame from the session.
     pub(crate) fn parcel(&self, records: Bytes) {
         let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
         match *phase {
             Phase::Forming => {
                 if !lock(&self.early).keep(records) {
-                    self.close("the peer sent too much before the link was up");
+                    self.close("the peer sent too much data before the link was up");
                 }
             }
             Phase::Up => self.unpack(records),
@@ -326,7 +329,7 @@ impl Link {
         }
     }
 
-    /// Hands out what came early. For when the link was just announced.
+    /// Dispatches the buffered early frames, right after the link is announced.
     pub(crate) fn drain_early(&self) {
         let early = lock(&self.early).take();
         for records in early {
@@ -338,17 +341,17 @@ impl Link {
         while !records.is_empty() {
             let head = Head::decode(&records);
             let Some(head) = head.filter(|head| records.len() - RECORD_HEAD >= head.length) else {
-                return self.close("the peer sent nonsense");
+                return self.close("the peer sent a malformed record");
             };
             records.advance(RECORD_HEAD);
             let bytes = records.split_to(head.length);
             if !self.take_record(head, bytes) {
-                return self.close("the peer sent nonsense");
+                return self.close("the peer sent a malformed record");
             }
         }
     }
 
-    /// False where the record makes no sense.
+    /// Handles one record. Returns false if it is invalid.
     fn take_record(&self, head: Head, bytes: Bytes) -> bool {
         match head.kind {
             Kind::Beat => {
@@ -356,13 +359,13 @@ impl Link {
                 true
             }
             Kind::Credit => self.take_credit(&bytes),
-            // They would hold up members', and clients have no use for them.
+            // Clients do not need Control frames, and theirs would delay those of members.
             Kind::Frame(Class::Control) if is_client(self.peer) => false,
             Kind::Frame(Class::Control) => {
                 self.hand_out(Class::Control, head.channel, bytes);
                 true
             }
-            // These have lanes of their own.
+            // These classes have their own lanes.
             Kind::Frame(Class::Data | Class::Bulk) => false,
         }
     }
@@ -376,7 +379,7 @@ impl Link {
         bytes.len() == 24
     }
 
-    /// A frame of a lane came. False where the link has ended.
+    /// Handles a frame from a lane. Returns false if the link has ended.
     pub(crate) fn lane_frame(&self, class: Class, channel: u8, frame: Bytes) -> bool {
         let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
         if *phase != Phase::Up {

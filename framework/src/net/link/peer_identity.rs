@@ -1,51 +1,51 @@
-//! Who a certificate names: a node of a cluster, or a client of one.
+//! The identity in a certificate: a node or a client of a cluster.
 //!
-//! A node is `duractor://CLUSTER/node/N`, a client `duractor://CLUSTER/client/NAME`. Where links are
-//! counted and addressed both are a [`Member`], so that everything that sends frames works for both:
-//! numbers from [`FIRST_CLIENT`] on are clients', drawn anew by each process. A certificate of the one
-//! kind never gets through as the other.
+//! A node is `duractor://CLUSTER/node/N`, and a client is `duractor://CLUSTER/client/NAME`. Links
+//! address both as a [`Member`], so all code that sends frames works for both. Numbers from
+//! [`FIRST_CLIENT`] upwards belong to clients, and each client process draws a random one. A
+//! certificate of one kind is never accepted as the other.
 
 use duractor_journal::{Member, NodeId, env::Entropy};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The lowest number of a client. Nodes have the numbers below it.
+/// The lowest client number. Nodes have the numbers below it.
 pub const FIRST_CLIENT: u32 = 1 << 31;
 
-/// Whether this is a client: it takes no part in any group, stores nothing and is no member.
+/// Returns whether this is a client, which is not a member, joins no group and stores nothing.
 pub(crate) fn is_client(member: Member) -> bool {
     member.node.0 >= FIRST_CLIENT
 }
 
-/// The incarnation of a process that is no member yet and asks to become one: it has none, and says the
-/// highest.
+/// The incarnation used by a process that is asking to join. It has no incarnation yet, so it uses
+/// the highest value.
 pub(crate) const ASKING: u32 = u32::MAX;
 
-/// A client that nobody else is: 62 of its 64 bits are drawn. Among 10 000 clients two are the same
-/// once in 10^11 times.
+/// Generates a unique client id with 62 random bits. Among 10,000 clients, the probability of a
+/// collision is about 1 in 10^11.
 pub(crate) fn draw_client(entropy: &dyn Entropy) -> Member {
     let drawn = entropy.next_u64();
     let (number, incarnation) = ((drawn >> 32) as u32, drawn as u32);
-    // An incarnation is 1 or more, and the highest one means something among members.
+    // An incarnation is at least 1, and the highest value is reserved for joining nodes.
     Member::new(number | FIRST_CLIENT, (incarnation >> 1) + 1)
 }
 
-/// Whether a cluster may be called this: it must fit into a certificate. So must a client.
+/// Returns whether this is a valid cluster or client name, which must fit in a certificate.
 pub(crate) fn is_name(name: &str) -> bool {
     let ok = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     (1..=64).contains(&name.len()) && name.bytes().all(ok)
 }
 
-/// Who it is within its cluster.
+/// An identity within a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Who {
-    /// The node of this number.
+    /// The node with this number.
     Node(NodeId),
-    /// A client of this name. Any number of processes may have the same.
+    /// A client with this name, which any number of processes may share.
     Client(String),
 }
 
-/// Who a certificate names.
+/// The identity in a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Certified {
     pub(crate) cluster: String,
@@ -61,7 +61,7 @@ impl Certified {
         Self { cluster: cluster.to_owned(), who: Who::Client(name.to_owned()) }
     }
 
-    /// The name in the certificate.
+    /// Returns the URI in the certificate.
     pub(crate) fn uri(&self) -> String {
         match &self.who {
             Who::Node(node) => format!("duractor://{}/node/{node}", self.cluster),
@@ -69,7 +69,7 @@ impl Certified {
         }
     }
 
-    /// Whether its holder may be this one.
+    /// Returns whether the certificate's holder may claim to be `member`.
     pub(crate) fn may_be(&self, member: Member) -> bool {
         match &self.who {
             Who::Node(node) => !is_client(member) && *node == member.node,
@@ -77,7 +77,7 @@ impl Certified {
         }
     }
 
-    /// Whether it is a client's.
+    /// Returns whether this is a client's certificate.
     pub(crate) fn is_clients(&self) -> bool {
         matches!(self.who, Who::Client(_))
     }
@@ -89,11 +89,12 @@ impl Certified {
             ("client", name) if is_name(name) => Self::client(cluster, name),
             _ => return None,
         };
-        // One has one spelling: no leading zeros, no plus sign.
+        // Accept only the canonical form, without leading zeros or a plus sign.
         (certified.uri() == uri).then_some(certified)
     }
 
-    /// Who the first of a peer's certificates names. `None` where it names nobody, or several.
+    /// Returns the identity in the first of a peer's certificates, or `None` unless it has exactly
+    /// one.
     pub(crate) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Option<Self> {
         let der = certificates?.first()?;
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_one_spelling() {
+    fn only_canonical_names_parse() {
         let of = Certified::parse;
         assert_eq!(of("duractor://shop/node/2"), Some(Certified::node("shop", NodeId(2))));
         assert_eq!(of("duractor://shop/client/web-1"), Some(Certified::client("shop", "web-1")));
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_kind_may_be_the_other() {
+    fn node_and_client_identities_are_disjoint() {
         let (node, client) = (Member::new(2, 1), Member::new(FIRST_CLIENT + 2, 1));
         let certified = Certified::node("shop", NodeId(2));
         assert!(certified.may_be(node) && !certified.may_be(client));

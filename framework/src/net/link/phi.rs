@@ -1,38 +1,39 @@
-//! How likely it is that a peer that is silent is there no more: phi-accrual failure detection, after
-//! Hayashibara, Défago, Yared and Katayama, "The φ Accrual Failure Detector" (SRDS 2004). Pure.
+//! Phi accrual failure detection, following Hayashibara, Défago, Yared and Katayama, "The φ Accrual
+//! Failure Detector" (SRDS 2004). Pure.
 //!
-//! Signs of life come at intervals. Taken as normally distributed, those of the last seconds say how
-//! likely an interval is that is longer than the present silence: with probability 10^-phi. So a peer
-//! behind a steady line is given up sooner than one whose signs come irregularly.
+//! The intervals between recent heartbeats are assumed to be normally distributed. The probability
+//! of an interval longer than the current silence is then 10^-phi. A peer with steady heartbeats is
+//! therefore declared down sooner than one with irregular heartbeats.
 
 use std::collections::VecDeque;
 
-/// As many intervals count: 10 s at the default of 100 ms. Akka keeps 1000, of a second each.
+/// The number of intervals in the sample: 10 s at the default of 100 ms. Akka keeps 1,000 of one
+/// second each.
 const WINDOW: usize = 100;
-/// With fewer nothing is said. 1 s.
+/// The minimum number of intervals for an estimate: 1 s at the default.
 const ENOUGH: usize = 10;
 
-/// At this phi a peer is taken for gone: one in 10^8 silences is as long by chance, if intervals are
-/// as assumed. Akka's default as well.
+/// The phi at which a peer is declared down. Under the assumed distribution, one in 10^8 silences
+/// is this long by chance. This is also Akka's default.
 pub(crate) const THRESHOLD: f64 = 8.0;
 
-/// The intervals between signs of life of one peer.
+/// The intervals between one peer's heartbeats.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     window: VecDeque<u32>,
     sum: u64,
     squares: u64,
-    /// The standard deviation is taken for no less, in milliseconds: a process may not be scheduled
-    /// for some tens of them, which a quiet window knows nothing of.
+    /// The minimum standard deviation in milliseconds. A process may not be scheduled for tens of
+    /// milliseconds, which a quiet sample would not reflect.
     least_deviation_ms: f64,
-    /// A longer interval counts as this: its cause was another.
+    /// Longer intervals are clamped to this, because they have a different cause.
     longest_ms: u32,
 }
 
 impl Arrivals {
-    /// For signs of life every `heartbeat_ms`, where a silence of `silence_ms` is the end in any case.
-    /// The least deviation is half of the heartbeat. So with the defaults (100, 500) a peer with steady
-    /// signs is given up after 380 ms.
+    /// Creates a detector for heartbeats every `heartbeat_ms`, with a hard silence limit of
+    /// `silence_ms`. The minimum deviation is half of the heartbeat interval, so with the defaults
+    /// (100 and 500), a steady peer is declared down after 380 ms.
     pub(crate) fn new(heartbeat_ms: u64, silence_ms: u64) -> Self {
         Self {
             window: VecDeque::with_capacity(WINDOW),
@@ -43,7 +44,7 @@ impl Arrivals {
         }
     }
 
-    /// A sign of life came, so long after the one before.
+    /// Records the interval since the previous heartbeat.
     pub(crate) fn note(&mut self, interval_ms: u64) {
         let interval = u32::try_from(interval_ms).unwrap_or(u32::MAX).min(self.longest_ms);
         if self.window.len() == WINDOW
@@ -57,7 +58,7 @@ impl Arrivals {
         self.squares += u64::from(interval) * u64::from(interval);
     }
 
-    /// The phi of a silence of so long; `None` while too little is known.
+    /// Returns phi for a silence of this length, or `None` if there are too few samples.
     pub(crate) fn phi(&self, silent_ms: u64) -> Option<f64> {
         let count = self.window.len();
         if count < ENOUGH {
@@ -70,9 +71,9 @@ impl Arrivals {
     }
 }
 
-/// The decimal logarithm of the probability that a standard normal variable is greater than `z`. By
-/// the logistic approximation of Bowling et al. (2009), as Akka and Cassandra do; in logarithms, so
-/// that it does not end where a double does.
+/// Returns the base-10 logarithm of the probability that a standard normal variable exceeds `z`.
+/// Uses the logistic approximation of Bowling et al. (2009), as Akka and Cassandra do, computed in
+/// log space so that it does not underflow an `f64`.
 fn log10_tail(z: f64) -> f64 {
     let power = z * (1.5976 + 0.070_566 * z * z);
     // log(1 / (1 + e^power)), without overflow.
@@ -90,52 +91,56 @@ mod tests {
         arrivals
     }
 
-    /// After how many milliseconds of silence a peer is given up, if at all before the bound.
+    /// Returns the milliseconds of silence after which the peer is declared down, if that is before
+    /// the hard limit.
     fn given_up(arrivals: &Arrivals) -> Option<u64> {
         (0..=500).find(|ms| arrivals.phi(*ms).is_some_and(|phi| phi >= THRESHOLD))
     }
 
     #[test]
-    fn little_says_nothing() {
+    fn too_few_samples_give_no_estimate() {
         assert_eq!(of([100; 9]).phi(10_000), None);
         assert!(of([100; 10]).phi(10_000).is_some());
     }
 
     #[test]
-    fn phi_grows_with_the_silence() {
+    fn phi_grows_with_silence() {
         let arrivals = of([100; 50]);
-        let phi = |ms| arrivals.phi(ms).expect("enough is known");
+        let phi = |ms| arrivals.phi(ms).expect("there are enough samples");
         assert!(
             (phi(100) - 0.301).abs() < 0.001,
-            "at the mean half of all are longer: {}",
+            "half of all intervals exceed the mean: {}",
             phi(100)
         );
         // The normal distribution's tail at 2 deviations is 0.0228.
         assert!((phi(200) - 1.64).abs() < 0.05, "{}", phi(200));
         let all: Vec<_> = (0..=2_000).step_by(10).map(phi).collect();
-        assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "it never falls: {all:?}");
+        assert!(
+            all.windows(2).all(|pair| pair[0] < pair[1]),
+            "phi is strictly increasing: {all:?}"
+        );
         assert!(phi(100_000).is_finite());
     }
 
     #[test]
-    fn a_steady_peer_is_given_up_sooner_than_an_irregular_one() {
+    fn steady_peer_is_declared_down_sooner_than_irregular_peer() {
         let steady = given_up(&of([100; 100]));
         assert!(steady.is_some_and(|ms| (350..=400).contains(&ms)), "{steady:?}");
         let loose = given_up(&of((0..100).map(|n| if n % 2 == 0 { 30 } else { 170 })));
         assert!(loose > steady, "{loose:?}");
         let wild = given_up(&of((0..100).map(|n| if n % 3 == 0 { 400 } else { 50 })));
-        assert_eq!(wild, None, "the fixed bound is first");
+        assert_eq!(wild, None, "the hard limit is reached first");
     }
 
     #[test]
-    fn what_is_long_past_is_forgotten() {
+    fn old_intervals_are_forgotten() {
         let mut arrivals = of((0..100).map(|n| if n % 3 == 0 { 400 } else { 50 }));
         (0..100).for_each(|_| arrivals.note(100));
         assert_eq!(given_up(&arrivals), given_up(&of([100; 100])));
     }
 
     #[test]
-    fn a_pause_of_this_process_does_not_spoil_the_picture() {
+    fn local_pause_does_not_skew_estimate() {
         let mut arrivals = of([100; 99]);
         arrivals.note(3_600_000);
         assert!(given_up(&arrivals).is_some_and(|ms| ms < 460), "{:?}", given_up(&arrivals));

@@ -1,4 +1,4 @@
-//! Who listens on which channel.
+//! The registry of receivers, by channel.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -7,7 +7,7 @@ use duractor_journal::transport::{Channel, Event, Receiver};
 const CHANNELS: [Channel; 5] =
     [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities, Channel::Leader];
 
-/// One receiver a channel.
+/// One receiver per channel.
 #[derive(Default)]
 pub(crate) struct Receivers {
     slots: RwLock<[Option<Arc<dyn Receiver>>; CHANNELS.len() + 1]>,
@@ -24,14 +24,14 @@ impl Receivers {
         slots[channel as usize] = Some(receiver);
     }
 
-    /// Hands an event to whoever listens on this channel; lost where nobody does.
+    /// Passes an event to the channel's receiver, or drops it if there is none.
     pub(crate) fn tell(&self, channel: u8, event: Event) {
         if let Some(receiver) = self.get(channel) {
             receiver.event(event);
         }
     }
 
-    /// Hands an event to whoever listens on any channel.
+    /// Passes an event to the receivers of all channels.
     pub(crate) fn tell_all(&self, event: impl Fn() -> Event) {
         for channel in CHANNELS {
             self.tell(channel as u8, event());

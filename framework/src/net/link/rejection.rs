@@ -1,4 +1,4 @@
-//! Why a connection was not taken: counted by reason, logged with one line each.
+//! Reasons for rejecting a connection, with a counter per reason and one log line per rejection.
 
 use std::{
     collections::BTreeMap,
@@ -10,91 +10,92 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Why a connection was not taken.
+/// The reason why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Too many connections have not proved who they are: the oldest made room.
+    /// There were too many unauthenticated connections, and this one was the oldest.
     Crowded,
-    /// The peer took too long to prove who it is.
+    /// The peer took too long to authenticate.
     Deadline,
-    /// The peer closed the connection, or it broke, before the handshake was over.
+    /// The connection was closed or broke before the handshake completed.
     Closed,
-    /// What came is no TLS, or broken.
+    /// The peer did not use TLS, or TLS failed.
     Tls,
-    /// There is no certificate, or none that leads to our CA.
+    /// The peer has no certificate, or none that chains to the cluster's CA.
     Certificate,
-    /// What came is not this protocol.
+    /// The peer did not follow the link protocol.
     Protocol,
-    /// A message of the handshake is longer than any can be.
+    /// A handshake message exceeds the maximum length.
     TooLong,
-    /// The peer speaks no version of the protocol that this node speaks.
+    /// The peer and this node have no protocol version in common.
     Version,
-    /// The peer is of another cluster.
+    /// The peer belongs to another cluster.
     Cluster,
-    /// The peer claims to be another node than its certificate says.
+    /// The peer claims to be a node other than the one in its certificate.
     Node,
-    /// The peer repeats a handshake that it has not made.
+    /// The peer replayed a recorded handshake.
     Replay,
-    /// The peer is this node itself, or says so.
+    /// The peer is, or claims to be, this node.
     Myself,
-    /// A better connection with this peer is there already. Usual where both dial at once.
+    /// A preferred connection to this peer already exists. This is normal if both sides dial at
+    /// once.
     Duplicate,
-    /// A connection for more room came without the session that it belongs to.
+    /// A Data or Bulk connection arrived without the session that it belongs to.
     NoSession,
     /// The node is shutting down.
     Closing,
-    /// As many clients are linked as may be.
+    /// The limit on connected clients has been reached.
     Clients,
-    /// A client where a node is expected, or the other way round: as the certificate of the one and
-    /// the claim to be the other.
+    /// The peer is a client where a node is expected, or vice versa. For example, it has a client's
+    /// certificate but claims to be a node.
     Role,
-    /// For a reason that this version does not know.
+    /// A reason that this version does not know.
     Other,
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Crowded => "too many connections that have not proved who they are",
-            Self::Deadline => "the handshake took too long",
+            Self::Crowded => "too many unauthenticated connections",
+            Self::Deadline => "the handshake timed out",
             Self::Closed => "the connection ended during the handshake",
-            Self::Tls => "no TLS, or broken",
-            Self::Certificate => "no certificate of our CA",
-            Self::Protocol => "not this protocol",
-            Self::TooLong => "a message of the handshake is too long",
-            Self::Version => "no common version of the protocol",
-            Self::Cluster => "another cluster",
-            Self::Node => "another node than the certificate says",
-            Self::Replay => "a handshake that was made before",
-            Self::Myself => "it is this node",
-            Self::Duplicate => "there is a better connection already",
-            Self::NoSession => "no session that it belongs to",
+            Self::Tls => "TLS is missing or failed",
+            Self::Certificate => "no certificate from the cluster's CA",
+            Self::Protocol => "link protocol violation",
+            Self::TooLong => "a handshake message is too long",
+            Self::Version => "no common protocol version",
+            Self::Cluster => "the peer belongs to another cluster",
+            Self::Node => "the peer's identity does not match its certificate",
+            Self::Replay => "replayed handshake",
+            Self::Myself => "the peer has this node's number",
+            Self::Duplicate => "a preferred connection already exists",
+            Self::NoSession => "no session for this lane connection",
             Self::Closing => "the node is shutting down",
-            Self::Clients => "as many clients are linked as may be",
-            Self::Role => "a client where a node is expected, or the other way round",
-            Self::Other => "an unknown reason",
+            Self::Clients => "the limit on connected clients is reached",
+            Self::Role => "a client connected as a node, or a node as a client",
+            Self::Other => "unknown reason",
         })
     }
 }
 
-/// How often connections were refused, by reason, since the start.
+/// The number of rejected connections since startup, by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refusals {
-    /// By this node.
+    /// Connections that this node rejected.
     pub by_us: BTreeMap<Refusal, u64>,
-    /// By peers, as they said.
+    /// Connections that peers rejected, with the reasons that they gave.
     pub by_peer: BTreeMap<Refusal, u64>,
 }
 
-/// What is said of a connection of a process with itself.
+/// The rejection detail for a connection from a process to itself.
 pub(crate) const MYSELF: &str = "it is this process";
 
-/// A connection that came to nothing.
+/// A rejected or failed connection.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) reason: Refusal,
     pub(crate) by_peer: bool,
-    /// For the log.
+    /// Details for the log.
     pub(crate) detail: String,
 }
 
@@ -107,7 +108,7 @@ impl Refused {
         Self { reason, by_peer: true, detail: detail.to_string() }
     }
 
-    /// Whether this process dialled itself.
+    /// Returns whether this process dialed itself.
     pub(crate) fn is_myself(&self) -> bool {
         self.reason == Refusal::Myself && self.detail == MYSELF
     }
@@ -115,14 +116,14 @@ impl Refused {
 
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let by = if self.by_peer { "it refuses: " } else { "" };
+        let by = if self.by_peer { "rejected by the peer: " } else { "" };
         write!(f, "{by}{}: {}", self.reason, self.detail)
     }
 }
 
-/// Lines of one reason that may come at once.
+/// The maximum burst of log lines per reason.
 const BURST: f64 = 512.0;
-/// Lines of one reason a second after that.
+/// The sustained log lines per second per reason.
 const RATE: f64 = 16.0;
 
 struct Bucket {
@@ -131,7 +132,7 @@ struct Bucket {
     suppressed: u64,
 }
 
-/// Counts refusals and logs them, at a bounded rate for each reason.
+/// Counts rejections and logs them, rate-limited per reason.
 #[derive(Default)]
 pub(crate) struct Book {
     inner: Mutex<Inner>,
@@ -141,7 +142,7 @@ pub(crate) struct Book {
 struct Inner {
     counts: Refusals,
     buckets: BTreeMap<(Refusal, bool), Bucket>,
-    /// By address, why the newest dial came to nothing.
+    /// The error of the latest dial, by address.
     unreached: BTreeMap<String, String>,
 }
 
@@ -154,7 +155,8 @@ impl Book {
         self.lock().counts.clone()
     }
 
-    /// An address was dialled, and that failed for this reason, or did not; or it is dialled no more.
+    /// Records the result of dialing an address. `None` means that the dial succeeded or the
+    /// address is no longer dialed.
     pub(crate) fn dialled(&self, address: &str, failure: Option<String>) {
         let mut inner = self.lock();
         match failure {
@@ -167,7 +169,7 @@ impl Book {
         self.lock().unreached.get(address).cloned()
     }
 
-    /// Counts and logs one. `with` says whom it was with, and how the connection came about.
+    /// Counts and logs a rejection. `with` describes the peer and how the connection was made.
     pub(crate) fn note(&self, refused: &Refused, with: &dyn fmt::Display) {
         let Refused { reason, by_peer, detail } = refused;
         let suppressed = {
@@ -181,11 +183,12 @@ impl Book {
                 None => return,
             }
         };
-        // Both are usual: peers dial each other at once, and a node's own address is among its seeds.
+        // Both are normal: peers dial each other at once, and a node's own address is among its
+        // seeds.
         if *reason == Refusal::Duplicate || refused.is_myself() {
-            tracing::debug!(%with, by_peer, %reason, detail, suppressed, "a connection is refused");
+            tracing::debug!(%with, by_peer, %reason, detail, suppressed, "connection rejected");
         } else {
-            tracing::warn!(%with, by_peer, %reason, detail, suppressed, "a connection is refused");
+            tracing::warn!(%with, by_peer, %reason, detail, suppressed, "connection rejected");
         }
     }
 }
@@ -195,7 +198,8 @@ impl Bucket {
         Self { left: BURST, since: Instant::now(), suppressed: 0 }
     }
 
-    /// Takes one: how many were suppressed before it, or `None` where it is to be suppressed too.
+    /// Takes a token. Returns the number of lines suppressed before this one, or `None` if this one
+    /// must be suppressed too.
     fn take(&mut self, now: Instant) -> Option<u64> {
         let passed: Duration = now.saturating_duration_since(self.since);
         self.since = now;
@@ -214,12 +218,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_counted_whole_and_logged_in_part() {
+    fn flood_is_fully_counted_but_rate_limited_in_log() {
         let mut bucket = Bucket::full();
         let now = bucket.since;
         let logged = (0..2000).filter(|_| bucket.take(now).is_some()).count();
         assert_eq!(logged, BURST as usize);
         let later = now + Duration::from_secs(1);
-        assert_eq!(bucket.take(later), Some(2000 - BURST as u64), "the next line says how many");
+        assert_eq!(
+            bucket.take(later),
+            Some(2000 - BURST as u64),
+            "the next line reports the number suppressed"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The session's connection, as ractor_cluster takes it: watched, cut off when the link is closed, and read
-//! at a pace where the peer is a client.
+//! The session's connection, adapted for ractor_cluster. It reports activity, is cut off when the
+//! link closes, and is rate-limited if the peer is a client.
 
 use std::{
     io,
@@ -21,16 +21,16 @@ use super::{
     peer_identity::is_client,
 };
 
-/// What a reader holds in memory: one read of the system's fills it.
+/// The size of the read buffer, which one system call can fill.
 const READ_BUFFER: usize = 64 << 10;
 
-/// So many bytes of a client's session are read in a second, and in one message. It says that it lives, and
-/// what it has taken: 70 bytes for half a megabyte. All sessions end in one gateway, and behind what a client
-/// sends as fast as it can, votes and heartbeats of members would wait.
+/// The limit on a client's session, in bytes per second and per message. A client sends only
+/// heartbeats and acknowledgements, at 70 bytes per half megabyte received. All sessions feed one
+/// gateway, so an unthrottled client would delay the votes and heartbeats of members.
 pub(crate) const CLIENT_BYTES: u64 = 256 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The session's connection, as ractor_cluster takes it.
+/// The session's connection, adapted for ractor_cluster.
 pub(crate) struct SessionStream {
     pub(crate) wire: Wire,
     pub(crate) link: Arc<Link>,
@@ -56,9 +56,9 @@ impl ClusterBidiStream for SessionStream {
     }
 }
 
-/// Has a reader wait where a client sends more than it may. It has a second's worth at once.
+/// A rate limiter for reads from a client. It allows a burst of one second's worth.
 struct Pace {
-    /// When all that was read would have come, had it come evenly.
+    /// When the bytes read so far would have arrived at the allowed rate.
     due: Instant,
     pause: Option<Pin<Box<Sleep>>>,
 }
@@ -90,7 +90,7 @@ struct SessionRead {
     inner: BufReader<ReadHalf<Wire>>,
     gate: Arc<Gate>,
     link: Weak<Link>,
-    /// Of a client.
+    /// Set only if the peer is a client.
     pace: Option<Pace>,
 }
 
@@ -127,7 +127,7 @@ struct SessionWrite {
 }
 
 impl SessionWrite {
-    /// An error where the connection is cut off.
+    /// Returns an error if the connection has been closed.
     fn check(&self, context: &Context<'_>) -> io::Result<()> {
         if self.gate.closed_to_writer(context) {
             return Err(io::ErrorKind::BrokenPipe.into());
@@ -149,7 +149,8 @@ impl AsyncWrite for SessionWrite {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check(context)?;
         let polled = Pin::new(&mut self.inner).poll_flush(context);
-        // The session's writer flushes when it has written all that it had: time for the next parcel.
+        // The session's writer flushes once it has written everything, so the next control frame
+        // can be sent.
         if polled.is_ready()
             && let Some(link) = self.link.upgrade()
         {

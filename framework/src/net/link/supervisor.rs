@@ -1,17 +1,18 @@
-//! A link's keeper: the actor above its session.
+//! The link supervisor: the parent actor of a link's session.
 //!
 //! ```text
-//! overseer ── keeper ── NodeServer ── NodeSession ── connection
-//!                                          └──────── the peer's gateway, as seen from here (the twin)
+//! root supervisor ── link supervisor ── NodeServer ── NodeSession ── connection
+//!                                                          └──────── local proxy of the peer's gateway
 //! ```
 //!
-//! Each link has a NodeServer of its own: then the rules by which ractor_cluster chooses between
-//! sessions of the same peer never apply, its cookie is known to the two sides alone, and what happens
-//! to one session touches no other. A NodeServer cannot do without a listener: it is on loopback, and
-//! nobody knows the cookie that would get through.
+//! Each link has its own NodeServer. As a result, ractor_cluster's rules for choosing between
+//! sessions of one peer never apply, only the two sides know the cookie, and sessions cannot affect
+//! each other. A NodeServer always has a listener; it is bound to loopback, and no other party
+//! knows the cookie that it accepts.
 //!
-//! The keeper monitors the twin. When the session ends, for whatever reason, the twin ends, the keeper
-//! hears of it as any supervisor would, and announces the link's end.
+//! The link supervisor monitors the proxy of the peer's gateway. When the session ends for any
+//! reason, the proxy stops, and the supervisor gets the usual supervision event and announces the
+//! end of the link.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -38,8 +39,8 @@ use super::{
     stream::{CLIENT_BYTES, SessionStream},
 };
 
-/// The longest message of a member's session: all Control frames that may be under way, and what surrounds
-/// them.
+/// The maximum size of a message on a member's session: a full window of Control frames plus
+/// framing.
 const MAX_SESSION_MESSAGE: u64 = 2 * MAX_CONTROL_BYTES as u64 + (1 << 20);
 
 enum KeeperMessage {
@@ -49,7 +50,7 @@ enum KeeperMessage {
     Over,
 }
 
-// Local only: never sent to another node.
+// This message is never sent to another node.
 impl ractor::Message for KeeperMessage {}
 
 struct Keeper {
@@ -57,30 +58,32 @@ struct Keeper {
     link: Arc<Link>,
 }
 
-/// Starts the session of a link on its connection. The link ends where it is not whole in time.
+/// Starts a link's session on its connection. The link ends if it is not fully established in time.
 pub(crate) fn start(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) {
     let (core, link) = (core.clone(), link.clone());
     tokio::spawn(async move {
         if let Err(reason) = spawn(&core, &link, wire).await {
-            tracing::warn!(peer = %link.peer, reason, "a session did not start");
+            tracing::warn!(peer = %link.peer, reason, "failed to start a link session");
             return core.end(&link);
         }
         tokio::time::sleep(Duration::from_millis(core.config.handshake_ms)).await;
         if link.is_forming() {
-            link.close("not all of its connections came in time");
+            link.close("not all of the link's connections were established in time");
             core.end(&link);
         }
     });
 }
 
 async fn spawn(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) -> Result<(), String> {
-    let Some(overseer) = core.overseer.get() else { return Err("not started".to_owned()) };
+    let Some(overseer) = core.overseer.get() else {
+        return Err("the links are not started".to_owned());
+    };
     let keeper = Keeper { core: core.clone(), link: link.clone() };
     let (keeper, _) = Actor::spawn_linked(None, keeper, wire, overseer.clone())
         .await
         .map_err(|error| error.to_string())?;
     link.set_keeper(keeper.get_cell());
-    // It may have ended before its keeper was known.
+    // The link may have ended before its supervisor was registered.
     if !link.is_forming() && !link.is_up() {
         keeper.stop(None);
     }
@@ -100,7 +103,7 @@ impl Actor for Keeper {
     ) -> Result<Self::State, ActorProcessingErr> {
         let (me, boot, number) = (self.core.config.me, self.core.boot, self.link.number);
         let longest = if is_client(self.link.peer) { CLIENT_BYTES } else { MAX_SESSION_MESSAGE };
-        // Names are only compared: no two servers anywhere may have the same.
+        // Names are only compared, and must be unique across all servers.
         let server = NodeServer::new(
             0,
             self.link.cookie.clone(),
@@ -159,10 +162,11 @@ impl Actor for Keeper {
 }
 
 impl Keeper {
-    /// The session is ready, so the actors of the peer are known: finds its gateway.
+    /// Finds the peer's gateway once the session is ready and the peer's actors are known.
     fn ready(&self, myself: &ActorRef<KeeperMessage>, session: &ActorRef<NodeSessionMessage>) {
-        // It has told the peer of our gateway. From now on it would hear of each actor that starts or ends in
-        // this process, which are as many as entities.
+        // The session has announced our gateway to the peer. Unsubscribe it, or it would be
+        // notified of every actor that starts or stops in this process, which includes every
+        // entity.
         pid_registry::demonitor(session.get_id());
         let twin = session.get_cell().get_children().into_iter().find(|child| {
             let id = child.get_id();
@@ -173,7 +177,7 @@ impl Keeper {
         };
         myself.get_cell().monitor(twin.clone());
         self.link.set_twin(twin.clone().into());
-        // One that ended before it was monitored tells nobody.
+        // A proxy that stopped before it was monitored sends no event.
         if twin.get_status() >= ActorStatus::Stopping {
             return self.core.end(&self.link);
         }
@@ -181,11 +185,12 @@ impl Keeper {
     }
 }
 
-/// Passes on what happens to the link's session. Its server listens, too: whoever connects there is sent away, and that
-/// one's end is not the link's.
+/// Forwards the events of the link's session to its supervisor. The server also has a listener;
+/// connections to it are closed, and their end does not end the link.
 struct Subscription {
     keeper: ActorRef<KeeperMessage>,
-    /// What the server calls the link's session, as its stream says: any other has an address.
+    /// The server's label for the link's session, taken from its stream. Any other session is
+    /// labeled with an address.
     label: String,
 }
 
@@ -204,7 +209,7 @@ impl NodeEventSubscription for Subscription {
 
     fn node_session_authenticated(&self, _: NodeServerSessionInformation) {}
 
-    // The keeper is gone only where the link has ended already.
+    // The supervisor has stopped only if the link has already ended.
     fn node_session_ready(&self, session: NodeServerSessionInformation) {
         let _ = self.keeper.cast(KeeperMessage::Ready(session.actor));
     }
@@ -218,10 +223,10 @@ impl NodeEventSubscription for Subscription {
 
 enum Nothing {}
 
-// Local only: never sent to another node.
+// This message is never sent to another node.
 impl ractor::Message for Nothing {}
 
-/// The supervisor of keepers and gateway: it outlives them.
+/// The root supervisor, which outlives the link supervisors and the gateway.
 struct Overseer(Weak<Core>);
 
 impl Actor for Overseer {
@@ -240,10 +245,10 @@ impl Actor for Overseer {
         (): &mut (),
     ) -> Result<(), ActorProcessingErr> {
         let SupervisionEvent::ActorFailed(actor, error) = event else { return Ok(()) };
-        tracing::error!(actor = %actor.get_id(), %error, "an actor of the links failed");
+        tracing::error!(actor = %actor.get_id(), %error, "a link actor failed");
         let Some(core) = self.0.upgrade() else { return Ok(()) };
-        // Nobody tells the peers that the gateway is gone: they would take the node for well, and it would hear
-        // no Control frame any more.
+        // Peers are not notified when the gateway stops. They would consider this node healthy
+        // although it could no longer receive Control frames.
         if core.gateway.get().is_some_and(|gateway| gateway.get_id() == actor.get_id()) {
             core.close();
         }
@@ -251,7 +256,7 @@ impl Actor for Overseer {
     }
 }
 
-/// Starts the overseer.
+/// Starts the root supervisor.
 pub(crate) async fn oversee(core: Weak<Core>) -> Result<ActorCell, ractor::SpawnErr> {
     Ok(Actor::spawn(None, Overseer(core), ()).await?.0.get_cell())
 }

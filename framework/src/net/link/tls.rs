@@ -1,4 +1,4 @@
-//! Mutual TLS 1.3: configurations.
+//! Configuration of mutual TLS 1.3.
 
 use std::{
     path::{Path, PathBuf},
@@ -24,45 +24,45 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::peer_identity::{Certified, is_client};
 
-/// PEM files for mutual TLS. They are read once, at the start.
+/// PEM files for mutual TLS. They are read once, at startup.
 #[derive(Debug, Clone)]
 pub struct TlsFiles {
-    /// The certificates that peers' certificates must lead to.
+    /// The CA certificates to which peers' certificates must chain.
     pub ca: PathBuf,
-    /// This node's certificate, with those between it and the CA.
+    /// This node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The certificate's private key. Only the node's user should be able to read it.
     pub key: PathBuf,
 }
 
-/// Why certificates or key cannot be used.
+/// The reason why the certificates or key are unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read as PEM.
     #[error("{}: {reason}", path.display())]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         reason: String,
     },
-    /// The files do not make a working configuration.
+    /// The files do not form a valid TLS configuration.
     #[error("the certificates cannot be used: {0}")]
     Unusable(String),
-    /// The certificate names nobody, or another one than this: a node needs a node's, a client a
-    /// client's.
-    #[error("the certificate {} names {found}, and this is {expected}", path.display())]
+    /// The certificate has no identity, or not that of this process. A node needs a node
+    /// certificate, and a client a client certificate.
+    #[error("the certificate {} names {found}, but must name {expected}", path.display())]
     Name {
         /// The certificate's file.
         path: PathBuf,
-        /// Who it names.
+        /// The identity in the certificate.
         found: String,
-        /// Who it should name.
+        /// The required identity.
         expected: String,
     },
 }
 
-/// Both sides of mutual TLS.
+/// The server and client configurations for mutual TLS.
 #[derive(Clone)]
 pub(crate) struct Tls {
     pub(crate) server: Arc<ServerConfig>,
@@ -70,14 +70,17 @@ pub(crate) struct Tls {
     pub(crate) valid_until: Option<Timestamp>,
 }
 
-/// Reads the files and checks that they fit together and name `me`: this node, or, where `me` is a
-/// client, any client of the cluster. Blocks.
+/// Reads the files and checks that they are consistent and name `me`. If `me` is a client, any
+/// client of the cluster is accepted. This function blocks.
 pub(crate) fn load(
     files: &TlsFiles,
     (cluster, me): (&str, Member),
     clock: Arc<dyn Clock>,
 ) -> Result<Tls, TlsError> {
-    #[allow(deprecated, reason = "from 0.23.49 on, as ring has no post-quantum key exchange")]
+    #[allow(
+        deprecated,
+        reason = "deprecated since rustls 0.23.49, because ring has no post-quantum key exchange"
+    )]
     let provider = Arc::new(ring::default_provider());
     let time: Arc<dyn TimeProvider> = Arc::new(Now(clock));
     let mut roots = RootCertStore::empty();
@@ -101,7 +104,7 @@ pub(crate) fn load(
         .with_client_cert_verifier(clients)
         .with_single_cert(chain.clone(), key.clone_key())
         .map_err(unusable)?;
-    // A session that was resumed would not show its certificate again.
+    // A resumed session would not present its certificate again.
     server.send_tls13_tickets = 0;
     let mut client = ClientConfig::builder_with_details(provider.clone(), time)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -128,7 +131,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, &error))?.collect();
     let found = found.map_err(|error| file_error(path, &error))?;
     if found.is_empty() {
-        return Err(file_error(path, &"there is no certificate in it"));
+        return Err(file_error(path, &"the file contains no certificate"));
     }
     Ok(found)
 }
@@ -155,7 +158,7 @@ fn check_name(
     })
 }
 
-/// When the first of these certificates expires.
+/// Returns the earliest expiry time of these certificates.
 fn valid_until(chain: &[CertificateDer<'_>]) -> Option<Timestamp> {
     let of = |der: &CertificateDer<'_>| {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -171,14 +174,15 @@ fn warn_if_readable(key: &Path) {
         use std::os::unix::fs::PermissionsExt;
         let mode = std::fs::metadata(key).map(|data| data.permissions().mode()).unwrap_or(0);
         if mode & 0o077 != 0 {
-            tracing::warn!(key = %key.display(), "others than its owner may read the private key");
+            tracing::warn!(key = %key.display(), "the private key is accessible to users other \
+                                                  than its owner; restrict its permissions");
         }
     }
     #[cfg(not(unix))]
     let _ = key;
 }
 
-/// The clock seam, for the validity of certificates.
+/// An adapter that checks certificate validity against the injected clock.
 struct Now(Arc<dyn Clock>);
 
 impl std::fmt::Debug for Now {
@@ -193,8 +197,9 @@ impl TimeProvider for Now {
     }
 }
 
-/// Takes a server's certificate that leads to one of ours, whatever host it is for: nodes are known
-/// by the name of [`Certified`](super::who::Certified), which is checked after the handshake.
+/// A verifier that accepts any server certificate that chains to the cluster's CA, regardless of
+/// host name. Nodes are identified by their [`Certified`](super::peer_identity::Certified) name, which is
+/// checked after the TLS handshake.
 #[derive(Debug)]
 struct ByAuthority {
     roots: Arc<RootCertStore>,

@@ -1,6 +1,6 @@
-//! What goes over connections: the messages of the handshake, and records after it.
+//! The link wire format: handshake messages, followed by records.
 //!
-//! A message of the handshake is the same in all versions up to its length:
+//! The header of a handshake message, up to and including its length, is the same in all versions:
 //!
 //! ```text
 //! 0        8      9          11         13       15
@@ -10,10 +10,10 @@
 //! └────────┴──────┴──────────┴──────────┴────────┴──────────────┘
 //! ```
 //!
-//! Who dials says `Hello`, hears `Answer`, says `Confirm`, hears `Welcome`. Either side may say
-//! `Refuse` instead, and that is the end.
+//! The dialer sends `Hello`, receives `Answer`, sends `Confirm` and receives `Welcome`. Either side
+//! may send `Refuse` instead, which ends the handshake.
 //!
-//! Then come records, each for itself or many to a parcel of the session:
+//! Records follow, either individually or batched into a control frame of the session:
 //!
 //! ```text
 //! 0      1         2        6
@@ -31,21 +31,21 @@ use super::rejection::{Refusal, Refused};
 
 const MAGIC: [u8; 8] = *b"DURALINK";
 const PREFIX: usize = 15;
-/// The longest body of a message of the handshake.
+/// The maximum body length of a handshake message.
 pub(crate) const MAX_MESSAGE: usize = 1024;
 
-/// Versions of the protocol, from the lowest to the highest.
+/// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub(crate) lowest: u16,
     pub(crate) highest: u16,
 }
 
-/// What this node speaks.
+/// The protocol versions that this node supports.
 pub(crate) const SPOKEN: Versions = Versions { lowest: 1, highest: 1 };
 
 impl Versions {
-    /// The highest that both speak.
+    /// Returns the highest version that both sides support.
     pub(crate) fn common(self, other: Self) -> Option<u16> {
         let highest = self.highest.min(other.highest);
         (highest >= self.lowest.max(other.lowest)).then_some(highest)
@@ -55,10 +55,10 @@ impl Versions {
 /// A random number that is used once.
 pub(crate) type Nonce = [u8; 16];
 
-/// What both sides call a session; only they know it.
+/// The id of a session, known only to its two sides.
 pub(crate) type Token = [u8; 16];
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// A new session.
@@ -69,14 +69,14 @@ pub(crate) enum Purpose {
     Bulk(Token),
 }
 
-/// Who speaks: in `Hello` and `Answer`.
+/// The sender's identity in `Hello` and `Answer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Speaker {
     pub(crate) cluster: String,
     pub(crate) member: Member,
-    /// Drawn when the process started.
+    /// A random id generated at process start.
     pub(crate) boot: u64,
-    /// The gateway's number among the process's actors.
+    /// The gateway's actor id within the process.
     pub(crate) gateway: u64,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Hello {
     pub(crate) speaker: Speaker,
     pub(crate) nonce: Nonce,
     pub(crate) purpose: Purpose,
-    /// Always true. Without a lane of their own, Data frames would share the session's connection.
+    /// Always true. Without their own lane, Data frames would share the session's connection.
     pub(crate) own_data: bool,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Hello {
 pub(crate) struct Answer {
     pub(crate) speaker: Speaker,
     pub(crate) nonce: Nonce,
-    /// The dialler's nonce.
+    /// The dialer's nonce.
     pub(crate) echo: Nonce,
 }
 
@@ -101,13 +101,13 @@ pub(crate) struct Answer {
 pub(crate) struct Confirm {
     /// The acceptor's nonce.
     pub(crate) echo: Nonce,
-    /// Sessions with this peer that the dialler lost, the last one last.
+    /// The sessions with this peer that the dialer has lost, oldest first.
     pub(crate) lost: Vec<Token>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
-    /// The dialler's nonce.
+    /// The dialer's nonce.
     pub(crate) echo: Nonce,
 }
 
@@ -117,7 +117,7 @@ struct Refuse {
     detail: String,
 }
 
-/// A message of the handshake.
+/// A handshake message.
 pub(crate) trait Message: Serialize + DeserializeOwned {
     const KIND: u8;
 }
@@ -138,7 +138,7 @@ impl Message for Refuse {
     const KIND: u8 = 5;
 }
 
-/// The numbers of reasons on the wire. Never change one.
+/// The wire codes of the rejection reasons. Never change one.
 const REASONS: [(u8, Refusal); 17] = [
     (1, Refusal::Crowded),
     (2, Refusal::Deadline),
@@ -160,8 +160,9 @@ const REASONS: [(u8, Refusal); 17] = [
 ];
 
 fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Refused> {
-    let body = postcard::to_stdvec(message)
-        .map_err(|error| Refused::new(Refusal::Protocol, format!("cannot be encoded: {error}")))?;
+    let body = postcard::to_stdvec(message).map_err(|error| {
+        Refused::new(Refusal::Protocol, format!("cannot encode a handshake message: {error}"))
+    })?;
     let mut bytes = Vec::with_capacity(PREFIX + body.len());
     bytes.extend_from_slice(&MAGIC);
     bytes.push(M::KIND);
@@ -172,7 +173,7 @@ fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Refuse
     Ok(bytes)
 }
 
-/// Sends a message of the handshake.
+/// Sends a handshake message.
 pub(crate) async fn say<S: AsyncWrite + Unpin, M: Message>(
     stream: &mut S,
     message: &M,
@@ -182,7 +183,7 @@ pub(crate) async fn say<S: AsyncWrite + Unpin, M: Message>(
     stream.flush().await.map_err(broken)
 }
 
-/// Tells the peer why it is refused, if it still listens.
+/// Sends the reason for a rejection to the peer, if it is still listening.
 pub(crate) async fn refuse<S: AsyncWrite + Unpin>(stream: &mut S, refused: &Refused) {
     let reason = REASONS.iter().find(|(_, reason)| *reason == refused.reason);
     let mut detail = refused.detail.clone();
@@ -195,13 +196,14 @@ pub(crate) async fn refuse<S: AsyncWrite + Unpin>(stream: &mut S, refused: &Refu
     }
 }
 
-/// Hears a message of the handshake. Reads no more than it, and nothing that is too long.
+/// Receives a handshake message. Reads nothing beyond it, and does not read an oversized body.
 pub(crate) async fn hear<S: AsyncRead + Unpin, M: Message>(stream: &mut S) -> Result<M, Refused> {
     let mut prefix = [0; PREFIX];
-    // Strangers are found out by their first bytes, not when they have sent enough.
+    // Check the magic first, so that other protocols are rejected without waiting for a full
+    // header.
     stream.read_exact(&mut prefix[..MAGIC.len()]).await.map_err(broken)?;
     if prefix[..MAGIC.len()] != MAGIC {
-        let detail = format!("it begins with {:02x?}", &prefix[..MAGIC.len()]);
+        let detail = format!("the stream starts with {:02x?}", &prefix[..MAGIC.len()]);
         return Err(Refused::new(Refusal::Protocol, detail));
     }
     stream.read_exact(&mut prefix[MAGIC.len()..]).await.map_err(broken)?;
@@ -221,13 +223,16 @@ pub(crate) async fn hear<S: AsyncRead + Unpin, M: Message>(stream: &mut S) -> Re
     }
     if SPOKEN.common(theirs).is_none() {
         let detail = format!(
-            "it speaks {} to {}, this node {} to {}",
+            "the peer supports versions {} to {}, and this node {} to {}",
             theirs.lowest, theirs.highest, SPOKEN.lowest, SPOKEN.highest
         );
         return Err(Refused::new(Refusal::Version, detail));
     }
     if kind != M::KIND {
-        return Err(Refused::new(Refusal::Protocol, format!("message {kind} out of turn")));
+        return Err(Refused::new(
+            Refusal::Protocol,
+            format!("unexpected handshake message of kind {kind}"),
+        ));
     }
     decode(&body[..length])
 }
@@ -236,7 +241,7 @@ fn decode<M: Message>(bytes: &[u8]) -> Result<M, Refused> {
     postcard::from_bytes(bytes).map_err(|error| Refused::new(Refusal::Protocol, error))
 }
 
-/// What a broken connection means during the handshake.
+/// Classifies an I/O error during the handshake.
 pub(crate) fn broken(error: std::io::Error) -> Refused {
     use rustls::{AlertDescription as Alert, Error};
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
@@ -260,17 +265,17 @@ pub(crate) fn broken(error: std::io::Error) -> Refused {
     }
 }
 
-/// The length of a record's head.
+/// The length of a record header.
 pub(crate) const RECORD_HEAD: usize = 6;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A frame of this class.
     Frame(Class),
-    /// How many bytes of each class were taken so far: three numbers of 8 bytes.
+    /// The total bytes consumed in each class, as three 8-byte numbers.
     Credit,
-    /// A sign of life.
+    /// A heartbeat.
     Beat,
 }
 
@@ -280,7 +285,7 @@ impl Kind {
             Self::Frame(Class::Control) => 1,
             Self::Frame(Class::Data) => 2,
             Self::Frame(Class::Bulk) => 3,
-            // 4 was a piece of a Data frame, when these could go through the session.
+            // Code 4 is retired. It denoted a fragment of a Data frame sent through the session.
             Self::Credit => 5,
             Self::Beat => 6,
         }
@@ -299,7 +304,7 @@ impl Kind {
     }
 }
 
-/// A record's head.
+/// A record header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) kind: Kind,
@@ -313,7 +318,7 @@ impl Head {
         [self.kind.number(), self.channel, length[0], length[1], length[2], length[3]]
     }
 
-    /// `None` where it is nonsense.
+    /// Decodes a header, or returns `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let head: [u8; RECORD_HEAD] = bytes.get(..RECORD_HEAD)?.try_into().ok()?;
         let length = u32::from_le_bytes([head[2], head[3], head[4], head[5]]) as usize;
@@ -332,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_comes_as_it_was_said() {
+    async fn handshake_message_round_trips() {
         let mut bytes = Vec::new();
         say(&mut bytes, &hello()).await.ok().unwrap();
         let heard: Hello = hear(&mut bytes.as_slice()).await.ok().unwrap();
@@ -340,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_versions_are_told_apart_from_garbage() {
+    async fn version_mismatch_is_distinguished_from_garbage() {
         let later = Versions { lowest: 2, highest: 9 };
         let bytes = encode(&hello(), later).ok().unwrap();
         let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
@@ -352,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_that_is_too_long_is_not_read() {
+    async fn oversized_message_is_rejected() {
         let mut bytes = encode(&hello(), SPOKEN).ok().unwrap();
         bytes[13..15].copy_from_slice(&1025_u16.to_le_bytes());
         let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
@@ -360,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_reaches_the_peer_with_its_reason() {
+    async fn rejection_reason_reaches_peer() {
         let mut bytes = Vec::new();
         refuse(&mut bytes, &Refused::new(Refusal::Cluster, "of shop")).await;
         let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
@@ -369,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_in_common() {
+    fn highest_common_version_is_chosen() {
         let of = |lowest, highest| Versions { lowest, highest };
         assert_eq!(of(1, 3).common(of(2, 5)), Some(3));
         assert_eq!(of(1, 1).common(of(2, 5)), None);
@@ -377,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_come_back() {
+    fn record_headers_round_trip() {
         for number in 0..=255 {
             let Some(kind) = Kind::of(number) else { continue };
             let head = Head { kind, channel: 4, length: 70_000 };

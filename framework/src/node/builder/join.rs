@@ -1,4 +1,4 @@
-//! A node that brings its cluster along: both from one configuration.
+//! Starting a node together with its cluster, from one configuration.
 
 use std::time::Duration;
 
@@ -12,21 +12,26 @@ use crate::{
     node::Node,
 };
 
-/// How long a node that starts with its cluster waits until it is a ready member. Nodes may be started one
-/// after the other by hand.
+/// How long a node that starts with its cluster waits to become a ready member. This leaves time to
+/// start nodes one by one by hand.
 const READY: Duration = Duration::from_secs(60);
 
-/// Waits until this node is a ready member. One that joins gets a copy of shard 0 first, which takes as long as
-/// that is large: were it given up, the next start would begin it anew, and never end either.
+/// Waits until this node is a ready member. A joining node first receives a copy of shard 0, which
+/// takes time in proportion to its size. That wait has no limit, because each restart would begin
+/// the copy again and never finish either.
 pub(super) async fn wait_ready(cluster: &Cluster) -> Result<(), ClusterError> {
     loop {
         match cluster.wait_ready(READY).await {
             Err(ClusterError::TimedOut { last, .. }) if is_caught_up_by_another(cluster) => {
-                tracing::info!(last, "this node still joins");
+                tracing::info!(last, "this node is still joining the cluster");
             }
-            // Shards that have a leader must not wait for those that have none: they may need this node's vote.
+            // Shards with a leader must not wait for those without one, because they may need this
+            // node's vote.
             Err(ClusterError::TimedOut { last, .. }) if is_needed(cluster) => {
-                tracing::warn!(last, "this node starts, though not all of its shards are served");
+                tracing::warn!(
+                    last,
+                    "starting although some of this node's shards are unavailable"
+                );
                 return Ok(());
             }
             ready => return ready,
@@ -34,7 +39,8 @@ pub(super) async fn wait_ready(cluster: &Cluster) -> Result<(), ClusterError> {
     }
 }
 
-/// Whether this node is a member whose log works, and some of its groups have a leader.
+/// Returns whether this node is a member with a working log, and at least one of its groups has a
+/// leader.
 fn is_needed(cluster: &Cluster) -> bool {
     let (state, groups) = (cluster.state(), cluster.groups());
     let phase = state.phase_of(cluster.me());
@@ -47,38 +53,45 @@ fn is_caught_up_by_another(cluster: &Cluster) -> bool {
     let (state, group) = (cluster.state(), cluster.groups().group(ShardId(0)));
     let joins = match state.phase_of(cluster.me()) {
         Some(phase) => phase == Phase::Joining,
-        // Where shard 0 is here and the state is not, it cannot be read: waiting does not help.
+        // If shard 0 is present but the cluster state is not, the state is unreadable and waiting
+        // will not help.
         None => group.applied_index.is_none() || state.revision > 0,
     };
     joins && group.leader.is_some_and(|leader| leader != cluster.me())
 }
 
-/// The cluster that a node is to be in.
+/// The cluster that a node starts and joins.
 pub(super) struct Wanted {
     config: Config,
     bootstrap: bool,
 }
 
 impl Node {
-    /// Sets up a node of a cluster, all from its configuration. When it [starts](NodeBuilder::start), it
-    /// joins the cluster, or comes back to it, and waits for up to 60 s until it is a ready member, or for as
-    /// long as a new one gets its copy of shard 0. A member then starts without the shards that have no leader,
-    /// and fails where none has one. Its [shutdown](Node::shutdown) is the cluster's, too. [`Node::builder`] with
-    /// [`NodeBuilder::cluster`] has the two apart, where more is to be said or waited for in between.
+    /// Creates a builder for a cluster node from its configuration.
+    ///
+    /// On [start](NodeBuilder::start), the node joins or rejoins the cluster. It waits up to 60 s
+    /// to become a ready member, or for as long as a new node is receiving its copy of shard 0. A
+    /// member then starts without the shards that have no leader, and fails if none has one.
+    /// [Shutting down](Node::shutdown) the node also shuts down its part of the cluster.
+    ///
+    /// To configure or wait for something between starting the cluster and starting the node, use
+    /// [`Node::builder`] with [`NodeBuilder::cluster`] instead.
     pub fn clustered(config: Config) -> NodeBuilder {
         let dir = config.node.data_dir.clone();
         let wanted = Some(Wanted { config, bootstrap: false });
         NodeBuilder { wanted, ..Self::builder(dir) }
     }
 
-    /// [`Node::clustered`], with the configuration from the file, the variables and the flags that this
-    /// process was started with: `--config node1.toml`, and `--bootstrap` for the
-    /// [first start](NodeBuilder::bootstrap) of a cluster's first node. As usual, `--help` and flags that
-    /// are wrong end the process with a text. An application that has flags of its own flattens
-    /// [`Flags`](crate::config::Flags) into them.
+    /// Like [`Node::clustered`], but loads the configuration from the file, environment variables
+    /// and flags of this process, such as `--config node1.toml`. Pass `--bootstrap` for the [first
+    /// start](NodeBuilder::bootstrap) of a cluster's first node.
+    ///
+    /// As usual, `--help` and invalid flags print a message and exit the process. An application
+    /// with flags of its own should flatten [`Flags`](crate::config::Flags) into them instead.
     ///
     /// # Errors
-    /// [`ClusterError::Config`] with all that is wrong.
+    ///
+    /// Returns [`ClusterError::Config`], which lists all problems, if the configuration is invalid.
     #[cfg(feature = "cli")]
     pub fn from_args() -> Result<NodeBuilder, crate::NodeError> {
         let Args { node, bootstrap } = clap::Parser::parse();
@@ -87,20 +100,22 @@ impl Node {
     }
 }
 
-/// A node of a cluster.
+/// Run a node of a cluster.
 #[cfg(feature = "cli")]
 #[derive(clap::Parser)]
 struct Args {
     #[command(flatten)]
     node: crate::config::Flags,
-    /// Form a new cluster with this node as its first: for the cluster's first start alone.
+    /// Form a new cluster with this node as its first member. Use only for the cluster's first
+    /// start.
     #[arg(long)]
     bootstrap: bool,
 }
 
 impl NodeBuilder {
-    /// With `true`, the node forms a new cluster instead of joining one: to be said once in a cluster's life,
-    /// on one node, as [`Cluster::bootstrap`] has it. Of no use without [`Node::clustered`].
+    /// Sets whether the node forms a new cluster instead of joining one. Pass `true` only once in a
+    /// cluster's life, on one node, as for [`Cluster::bootstrap`]. Has no effect without
+    /// [`Node::clustered`].
     pub fn bootstrap(mut self, bootstrap: bool) -> Self {
         if let Some(wanted) = &mut self.wanted {
             wanted.bootstrap = bootstrap;
@@ -110,7 +125,7 @@ impl NodeBuilder {
 }
 
 impl Wanted {
-    /// Starts the cluster's part of the node.
+    /// Starts the node's cluster component.
     pub(super) async fn join(self, env: Env) -> Result<Cluster, ClusterError> {
         let Self { config, bootstrap } = self;
         match bootstrap {

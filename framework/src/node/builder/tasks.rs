@@ -1,5 +1,5 @@
-//! Tasks: those of which one runs in the cluster, those that run at certain times, projections, and what only
-//! the leader does.
+//! Builder methods that register singletons, schedules, workers, projections and leader-only
+//! handlers.
 
 use std::future::Future;
 
@@ -16,22 +16,26 @@ use crate::{
 };
 
 impl NodeBuilder {
-    /// Adds a singleton: a task of which one runs in the whole cluster, on whichever node owns the shard
-    /// that its name belongs to, so that singletons spread over the nodes. Register it on every node
-    /// that may run it. On one node it simply runs.
+    /// Registers a singleton: a task of which one instance runs in the whole cluster. It runs on
+    /// the owner of the shard that its name hashes to, so singletons are spread across the nodes.
+    /// Register it on every node that may run it. On a single node, it simply runs.
     ///
-    /// It is meant to run for as long as the node does: one that returns, fails or panics is started
-    /// again after 100 ms, doubling up to 10 s.
+    /// A singleton should run for as long as the node does. If it returns, fails or panics, it is
+    /// restarted after 100 ms, doubling up to 10 s.
     ///
-    /// Before the node shuts down, and before the cluster hands the singleton's shard to another node,
-    /// [`Singleton::ending`](crate::Singleton::ending) tells it, and it has time to finish while the shard
-    /// is still this node's: at a shutdown half of [`shutdown_timeout`](Self::shutdown_timeout), otherwise
-    /// 5 s, or a quarter of `timing.operation_timeout_ms` where that is less. When the shard goes after
-    /// that, or is lost without notice, it is dropped at its next `await`.
+    /// Before the node shuts down or the cluster hands the shard to another node,
+    /// [`Singleton::ending`](crate::Singleton::ending) notifies the singleton, which gets a grace
+    /// period while this node still owns the shard. At shutdown, that is half of
+    /// [`shutdown_timeout`](Self::shutdown_timeout). Otherwise it is 5 s or a quarter of
+    /// `timing.operation_timeout_ms`, whichever is less. When the shard then moves, or is lost
+    /// without notice, the singleton is dropped at its next `await`.
     ///
-    /// No two nodes run it at once as long as clocks run at one rate and no process stands still: a
-    /// leader that hears of no quorum stops within its lease, before another one can be elected. What
-    /// must hold without that condition needs [`Singleton::token`](crate::Singleton::token).
+    /// No two nodes run it at once, provided that clocks run at the same rate and no process is
+    /// paused: a leader that loses contact with a quorum stops within its lease, before another can
+    /// be elected. Anything that must hold without those assumptions needs
+    /// [`Singleton::token`](crate::Singleton::token).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::{Node, Singleton};
@@ -62,26 +66,30 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds a task that runs at the times that a cron expression names (in UTC), each time on one node of
-    /// the cluster: on that which owns the shard that its name belongs to. Register it on every node. See
-    /// [`Schedule`] for expressions, and for what becomes of occurrences that were missed.
+    /// Registers a task that runs at the times given by a cron expression, in UTC. Each occurrence
+    /// runs on one node of the cluster: the owner of the shard that the name hashes to. Register it
+    /// on every node. See [`Schedule`] for the expression syntax and the handling of missed
+    /// occurrences.
     ///
-    /// That an occurrence was begun and that it is done is on record, in the cluster, before and after it is
-    /// run. So one that was interrupted, by a crash, a shutdown or a move, is run again from its
-    /// beginning, and one that is done is not. Before a shutdown or a move with notice it has the time to
-    /// finish that a [`singleton`](Self::singleton) has. One that stops early then must return an error: `Ok`
-    /// says that it is done, and nobody runs it again. Whatever it does in the outside world should be
-    /// told apart by [`Occurrence::id`](crate::Occurrence::id), which is the same in each run of it, and
-    /// fenced with [`Occurrence::token`](crate::Occurrence::token).
+    /// The start and the completion of each occurrence are recorded in the cluster, before and
+    /// after it runs. An occurrence interrupted by a crash, shutdown or shard move is therefore run
+    /// again from the beginning, and a completed one is not. Before a shutdown or a planned move,
+    /// it gets the same grace period as a [`singleton`](Self::singleton). If it then stops early,
+    /// it must return an error, because `Ok` marks it as complete and it is never run again.
+    /// Deduplicate its external effects with [`Occurrence::id`](crate::Occurrence::id), which is
+    /// the same in every run, and fence them with [`Occurrence::token`](crate::Occurrence::token).
     ///
-    /// Occurrences of one schedule run one after the other. Of those that come due while one is run,
-    /// the latest follows it. One that fails or panics is run again after 100 ms, doubling up to 5 s,
-    /// until it succeeds or another one is due; then it is given up, with an error in the log. So is one that
-    /// fails where a clock that was far ahead began it, and others are to come before it.
+    /// Occurrences of one schedule run sequentially. Of those that become due while one is running,
+    /// only the latest runs next. An occurrence that fails or panics is retried after 100 ms,
+    /// doubling up to 5 s, until it succeeds or another is due; it is then abandoned and an error
+    /// is logged. A failing occurrence is also abandoned if a clock that was far ahead started it
+    /// and others should run before it.
     ///
-    /// Time is the wall clock of the node that runs it. An occurrence comes early where that clock
-    /// is ahead, and none comes twice where it was set back. A schedule that is new, or has another
-    /// expression than before, counts from when it was started first.
+    /// Times follow the wall clock of the node that runs the task. An occurrence runs early if that
+    /// clock is ahead, and never runs twice if the clock is set back. A new schedule, or one whose
+    /// expression has changed, counts from when it is first started.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::{Node, Occurrence};
@@ -112,11 +120,15 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds workers: tasks `name-0`, `name-1` and so on, `count` of them, each a
-    /// [`singleton`](Self::singleton). They are spread over the shards one after the other, so that no
-    /// shard has two before each has one, and with the shards over the nodes. Register them with the same
-    /// count on every node. Raise the count at will; where it is lowered while nodes are upgraded, the
-    /// last ones go on until the last node is.
+    /// Registers `count` workers named `name-0`, `name-1` and so on, each of which is a
+    /// [`singleton`](Self::singleton). They are assigned to shards round-robin, so no shard gets
+    /// two before every shard has one, and they are spread across the nodes along with the shards.
+    ///
+    /// Register them with the same count on every node. The count can be raised at any time. If it
+    /// is lowered during a rolling upgrade, the surplus workers keep running until the last node is
+    /// upgraded.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::{Node, Singleton};
@@ -148,9 +160,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds a worker for each shard, `name@0` and so on, which runs where the shard's entities do:
-    /// [`Singleton::shard`](crate::Singleton::shard) says which. For work on what the shard has, as its
-    /// log. Otherwise as a [`singleton`](Self::singleton).
+    /// Registers one worker per shard, named `name@0` and so on, which runs on the shard's owner.
+    /// [`Singleton::shard`](crate::Singleton::shard) returns its shard. Use this for work on a
+    /// shard's data, such as its log. Otherwise each worker behaves like a
+    /// [`singleton`](Self::singleton).
     pub fn shard_workers<F>(
         mut self,
         name: &str,
@@ -163,15 +176,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds a [`Projection`]: a [worker in each shard](Self::shard_workers) gives it the shard's events. Register
-    /// it on every node. One that is new begins with the first event that there is.
+    /// Registers a [`Projection`]. A [worker in each shard](Self::shard_workers) feeds it that
+    /// shard's events. Register it on every node. A new projection starts with the first stored
+    /// event.
     pub fn projection<P: Projection>(mut self, projection: P) -> Self {
         self.projected.push((P::NAME, <P::Entity as EventSourced>::KIND));
         self.singletons.push(projection::plan(projection));
         self
     }
 
-    /// Whether all projections get the events of their kinds.
+    /// Checks that each projection's kind is registered and does not delete events.
     pub(super) fn check_projected(&self) -> Result<(), NodeError> {
         self.projected.iter().try_for_each(|&(name, kind)| {
             match self.kinds.iter().find(|entry| entry.kind == kind) {
@@ -182,10 +196,12 @@ impl NodeBuilder {
         })
     }
 
-    /// Adds a handler that only the cluster's leader runs: any node calls it by
-    /// [`Leader::forward`](crate::Leader::forward), the leader also by
-    /// [`Leader::call`](crate::Leader::call). Register it on every node. It is dropped at its next
-    /// `await` when the node ceases to lead.
+    /// Registers a handler that only the cluster leader runs. Any node can call it with
+    /// [`Leader::forward`](crate::Leader::forward), and the leader also with
+    /// [`Leader::call`](crate::Leader::call). Register it on every node. If the node loses
+    /// leadership, a running handler is dropped at its next `await`.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use duractor::{Command, Node, Leadership};

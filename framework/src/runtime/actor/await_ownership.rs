@@ -1,8 +1,8 @@
-//! Before everything: the shard must be this node's. Commands that come in the short time between
-//! the election of this node and its claim of the shard wait here.
+//! The first phase: waiting until this node owns the shard. Commands that arrive between the node's
+//! election and its claim of the shard wait here.
 //!
-//! Next: [`permit`](super::permit). Also here: what an incarnation does when its tenure ends, and how
-//! it makes sure that it has not ended before it answers from memory.
+//! Next phase: [`permit`](super::permit). This module also handles the end of an incarnation's
+//! ownership epoch, and confirms ownership before the incarnation replies from memory.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -23,7 +23,7 @@ use crate::{
     sharding::ownership::{Hold, Joined, Tenure},
 };
 
-/// Waits until the shard is this node's.
+/// Waits until this node owns the shard.
 pub(super) async fn begin<E: EventSourced>(slot: &Slot<E>) -> Result<Tenure, Halt> {
     let Some(hold) = slot.hold() else { return Err(Halt::Deposed) };
     match timeout(CLAIM, hold.tenure()).await {
@@ -33,25 +33,26 @@ pub(super) async fn begin<E: EventSourced>(slot: &Slot<E>) -> Result<Tenure, Hal
 }
 
 impl<E: EventSourced> Incarnation<E> {
-    /// Something may begin: from now on a hand-over waits for this incarnation. Not where the tenure has
-    /// ended: then nothing begins any more, and a hand-over that goes on need not wait to see that.
+    /// Takes an ownership guard before work starts, so that a shard handoff waits for this
+    /// incarnation. Does nothing if the ownership epoch has ended, because no work starts then and
+    /// a handoff need not wait.
     pub(super) fn enter_shard(&mut self) {
         if self.guest.is_none() && self.is_owner() {
-            // Whoever comes here looks at the tenure once more before anything begins.
+            // Callers check the ownership epoch again before they start any work.
             self.guest = Some(Guest::enter(&self.slot.kind.shared, self.slot.shard));
             self.slot.working.store(true, SeqCst);
         }
     }
 
-    /// Nothing is under way, and nothing begins by itself.
+    /// Releases the ownership guard, once nothing is in flight and nothing will start by itself.
     pub(super) fn leave_shard(&mut self) {
         self.slot.working.store(false, SeqCst);
         self.guest = None;
     }
 
-    /// Looks at whether the shard is still this node's under the same epoch. True where it was just
-    /// found out that it is not: the incarnation begins nothing more, and ends when it has heard what
-    /// became of its writes.
+    /// Checks whether this node still owns the shard under the same epoch. Returns true if it has
+    /// just found that it does not. The incarnation then starts nothing new, and ends once it knows
+    /// the outcomes of its writes.
     pub(super) fn check_tenure(&mut self) -> bool {
         let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return false };
         let epoch = self.tenure.epoch;
@@ -60,7 +61,8 @@ impl<E: EventSourced> Incarnation<E> {
         }
         if hold.is_overdue(epoch) {
             let reason =
-                "the shard's owner changed, and the journal did not say in time".to_owned();
+                "the shard's owner changed, and the journal did not report the outcome in time"
+                    .to_owned();
             let error = JournalError::OutcomeUnknown { shard: self.slot.shard, reason };
             if let Some(envelope) = core.take_considered() {
                 self.slot.refuse(envelope, AskError::journal(error.clone()));
@@ -79,7 +81,8 @@ impl<E: EventSourced> Incarnation<E> {
         true
     }
 
-    /// Asks for a confirmation of the epoch where reads wait for one, unless the journal knows it already.
+    /// Requests a confirmation of the epoch if reads are waiting for one, unless the journal has
+    /// already confirmed it.
     pub(super) fn confirm_reads(&mut self) {
         let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return };
         if !core.pipeline().has_unasked() {
@@ -106,7 +109,8 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// Runs a round of confirmations, and those that follow: at once where the journal answers at once.
+/// Runs a confirmation round and any that follow it, synchronously as long as the journal responds
+/// immediately.
 fn confirm(shared: &Arc<Shared>, hold: &Hold, epoch: Term, round: u64) {
     let mut answer = ask(shared, hold, epoch);
     let mut cx = Context::from_waker(Waker::noop());

@@ -1,8 +1,8 @@
-//! What an entity does without being called: its deliveries go out, its reminders come due.
+//! An entity's background work: sending deliveries and firing reminders.
 //!
-//! Beside: [`persisting`](super::persisting), which leaves here the batches whose entity is not on the
-//! agenda yet. Each piece of work is a task of the incarnation's and ends with it; the next incarnation
-//! begins it anew, from what is committed.
+//! [`persisting`](super::persisting) parks a batch here until its entity is in the wakeup index.
+//! Each work item is a task that ends with the incarnation. The next incarnation restarts it from
+//! the committed state.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
@@ -30,17 +30,17 @@ use crate::{
     support::task::{AbortOnDrop, spawn},
 };
 
-/// So many reminders of one entity are handled at once.
+/// The maximum number of reminders that one entity handles concurrently.
 const AT_ONCE: usize = 16;
-/// An entity that ended with work to do comes back after so long.
+/// The delay before waking an entity that stopped with work pending.
 const COME_BACK: Duration = Duration::from_millis(200);
-/// One that left with work for another release is looked at again after so long.
+/// The delay before waking an entity whose remaining work requires another release.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
 
-/// One that left while its work rested is woken after so long.
+/// The delay before waking an entity that was passivated while its work was backing off.
 const REST: Duration = Duration::from_secs(10);
 
-/// An incarnation's work. Takes no memory until there is some.
+/// An incarnation's background work. Allocates nothing until there is some.
 #[derive(Default)]
 pub(super) struct Errands {
     inner: Option<Box<Inner>>,
@@ -48,23 +48,23 @@ pub(super) struct Errands {
 
 #[derive(Default)]
 struct Inner {
-    /// The entity is on the agenda for this time, or earlier.
+    /// The entity is in the wakeup index for this time or earlier.
     entered: Option<Timestamp>,
-    /// It is being entered for this one.
+    /// The time for which a registration in the wakeup index is in flight.
     entering: Option<Timestamp>,
-    /// Batches that wait for that.
+    /// The batches waiting for that registration.
     held: VecDeque<Draft>,
-    /// Up to here deliveries and reminders are committed. Others may never be, and the next incarnation may
-    /// give their numbers again.
+    /// The highest committed delivery and reminder numbers. Later ones may never be committed, and
+    /// the next incarnation may reuse their numbers.
     committed: Given,
     running: BTreeMap<Errand, AbortOnDrop>,
-    /// What is left for another release.
+    /// The work that only another release can handle.
     left: BTreeSet<Errand>,
     turns: Arc<Turns>,
 }
 
 impl Errands {
-    /// Whether a batch need not wait for the agenda.
+    /// Returns whether a batch can be written without waiting for the wakeup index.
     pub(super) fn may_write(&self, due: Option<Timestamp>) -> bool {
         #[cfg(feature = "planted")]
         if crate::support::planted::is(crate::support::planted::Planted::AgendaSkipped) {
@@ -76,7 +76,7 @@ impl Errands {
         }
     }
 
-    /// Whether something goes on.
+    /// Returns whether any work is running or any batch is parked.
     pub(super) fn is_busy(&self) -> bool {
         let busy = |inner: &Inner| !inner.running.is_empty() || !inner.held.is_empty();
         self.inner.as_deref().is_some_and(busy)
@@ -86,7 +86,8 @@ impl Errands {
         self.inner = None;
     }
 
-    /// The entity may not be on the agenda any more: the next batch that needs it enters it.
+    /// Forgets the registration, because the entity may no longer be in the wakeup index. The next
+    /// batch that needs it registers again.
     pub(super) fn enter_anew(&mut self) {
         if let Some(inner) = &mut self.inner {
             inner.entered = None;
@@ -100,9 +101,9 @@ impl Inner {
     }
 }
 
-/// The agenda.
+/// Maintenance of the wakeup index.
 impl<E: EventSourced> Incarnation<E> {
-    /// Keeps a batch until the entity is on the agenda for its time.
+    /// Parks a batch until the entity is in the wakeup index for the batch's due time.
     pub(super) fn hold_back(&mut self, draft: Draft) {
         self.errands.inner.get_or_insert_default().held.push_back(draft);
         self.enter();
@@ -121,7 +122,7 @@ impl<E: EventSourced> Incarnation<E> {
         diary.enter(&self.slot.id, self.slot.shard, Some(due), false, Box::new(done));
     }
 
-    /// The entity is on the agenda, or could not be entered.
+    /// Handles the result of a registration in the wakeup index.
     pub(super) fn entered(&mut self, result: Result<(), AskError>) {
         let Some(inner) = &mut self.errands.inner else { return };
         let due = inner.entering.take();
@@ -145,8 +146,8 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// The shard is not this node's any more. Nothing more is begun, and what waits for the agenda is not
-    /// written: the agenda is on the same shard, and waits for the next owner.
+    /// Stops all background work after this node has lost the shard, and fails the parked batches.
+    /// The wakeup index is on the same shard, so it waits for the next owner too.
     pub(super) fn stop_errands(&mut self) {
         if let Some(inner) = &mut self.errands.inner {
             inner.running.clear();
@@ -157,15 +158,16 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Whether all that it does without being called failed for some time, and waits.
+    /// Returns whether all of the background work has been failing for some time and is backing
+    /// off.
     pub(super) fn only_rests(&self) -> bool {
         let resting = self.slot.resting.load(Relaxed);
         let rests = |inner: &Inner| inner.held.is_empty() && inner.running.len() <= resting;
         self.errands.is_busy() && self.errands.inner.as_deref().is_some_and(rests)
     }
 
-    /// The incarnation leaves memory with everything committed. With `forget` it was asked to stay
-    /// away.
+    /// Updates the wakeup index as the incarnation is passivated with everything committed.
+    /// `forget` means that it asked not to be restarted automatically.
     pub(super) fn leave_agenda(&mut self, forget: bool) {
         let Some(core) = &self.core else { return };
         let forget = forget && self.slot.kind.settings().remember;
@@ -175,7 +177,8 @@ impl<E: EventSourced> Incarnation<E> {
         let (id, shard) = (&self.slot.id, self.slot.shard);
         let Some(diary) = self.slot.kind.shared.diary.get() else { return };
         let has_left = self.errands.inner.as_ref().is_some_and(|it| !it.left.is_empty());
-        // Work that it was asked to leave in the middle of brings it back at once.
+        // If the entity was asked to passivate in the middle of work, it is woken again
+        // immediately.
         if self.only_rests() && !forget {
             diary.later(id, shard, REST);
         } else if has_left && !self.errands.is_busy() {
@@ -187,18 +190,19 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// The incarnation ends before its time: where there may be work, the entity comes back.
+    /// Schedules a wakeup for an incarnation that ends prematurely and may have work pending.
     pub(super) fn come_back(&self) {
         let Some(core) = &self.core else { return };
         let remembered = self.slot.kind.settings().remember;
-        // That there is none may rest on what was never committed, as that the last reminder was handled.
+        // An apparent absence of work may rest on uncommitted events, such as the completion of the
+        // last reminder.
         if !remembered && core.meta().is_empty() {
             return;
         }
         self.wake_again();
     }
 
-    /// It has something to do, and is woken once more.
+    /// Schedules another wakeup, because the entity has work pending.
     pub(super) fn wake_again(&self) {
         if let Some(diary) = self.slot.kind.shared.diary.get() {
             diary.again(&self.slot.id, self.slot.shard, COME_BACK);
@@ -206,25 +210,27 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// Sees to it that an entity comes back after a restart or a move.
+/// Registers an entity to be woken after a restart or a shard move.
 pub(super) async fn remember<E: EventSourced>(slot: &Slot<E>) -> Result<(), Halt> {
     let Some(diary) = slot.kind.shared.diary.get() else { return Ok(()) };
     let (tell, told) = oneshot::channel();
     let done = move |result| {
-        // Nobody waits where the actor was killed.
+        // The receiver has been dropped if the actor was killed.
         let _ = tell.send(result);
     };
     diary.enter(&slot.id, slot.shard, None, true, Box::new(done));
     match told.await.unwrap_or(Err(AskError::ShuttingDown)) {
         Ok(()) => Ok(()),
         Err(AskError::NotOwner { .. }) => Err(Halt::Deposed),
-        Err(error) => Err(Halt::Retry(format!("it could not be put on the agenda: {error}"))),
+        Err(error) => {
+            Err(Halt::Retry(format!("cannot add the entity to the wakeup index: {error}")))
+        }
     }
 }
 
-/// The work.
+/// Execution of background work.
 impl<E: EventSourced> Incarnation<E> {
-    /// Everything up to here is committed: begins what is to be done now.
+    /// Records that everything up to `committed` is committed, and starts the work that is due.
     pub(super) fn follow_up(&mut self, committed: Given) {
         let Some(core) = &self.core else { return };
         let shared = &self.slot.kind.shared;
@@ -241,13 +247,13 @@ impl<E: EventSourced> Incarnation<E> {
         self.plan(now);
     }
 
-    /// It was recovered: all that it has is committed.
+    /// Starts background work after recovery, when all of the state is committed.
     pub(super) fn take_up(&mut self) {
         let given = self.core.as_ref().map(|core| core.meta().given());
         self.follow_up(given.unwrap_or_default());
     }
 
-    /// It was woken: its time has come, or this node took the shard.
+    /// Handles a wakeup, which means that work is due or that this node has taken over the shard.
     pub(super) fn woken(&mut self) {
         let Some(core) = &mut self.core else { return };
         if core.meta().due().is_none() {
@@ -263,7 +269,7 @@ impl<E: EventSourced> Incarnation<E> {
         self.follow_up(Given::default());
     }
 
-    /// A piece of work ended.
+    /// Handles the end of a work item.
     pub(super) fn errand_done(&mut self, errand: Errand, done: Done) {
         if let Some(inner) = &mut self.errands.inner {
             inner.running.remove(&errand);
@@ -274,7 +280,7 @@ impl<E: EventSourced> Incarnation<E> {
         self.follow_up(Given::default());
     }
 
-    /// One delivery to each receiver at a time, so that each gets them in their order.
+    /// Starts at most one delivery per receiver at a time, which preserves their order.
     fn begin_deliveries(&mut self) {
         let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
         let Some(outbox) = core.meta().outbox() else { return };
@@ -315,7 +321,7 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Says when the next reminder is due.
+    /// Schedules a wakeup for the next reminder.
     fn plan(&self, now: Timestamp) {
         let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
         let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
@@ -326,7 +332,7 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// The entity failed on a piece of work: counted, so that it is not tried for ever.
+    /// Counts a crash on a work item, so that it is not retried forever.
     pub(super) fn crashed_on(&self, origin: Option<&Origin>) {
         if let (Some(work), Some(diary)) =
             (origin.and_then(work_of), self.slot.kind.shared.diary.get())
@@ -340,7 +346,7 @@ fn refusal(shard: ShardId, error: AskError) -> JournalError {
     match error {
         AskError::NotOwner { shard, leader } => JournalError::NotLeader { shard, leader },
         error => {
-            let reason = format!("the entity could not be put on the shard's agenda: {error}");
+            let reason = format!("cannot add the entity to the shard's wakeup index: {error}");
             JournalError::Unavailable { shard, reason }
         }
     }

@@ -1,8 +1,7 @@
-//! The snapshot that this node lacks, from another one.
+//! Fetching of a missing snapshot from another node.
 //!
-//! Before: [`replay`](super::replay), which found that events are deleted and no snapshot here makes
-//! up for them. Next: [`replay`](super::replay) once more, from that snapshot. On a single node there is
-//! nobody to ask.
+//! [`replay`](super::replay) leads here when events were deleted and no local snapshot covers them,
+//! and then runs again from the fetched snapshot. A single node has no peers to fetch from.
 
 use duractor_journal::Seq;
 use duractor_snapshot::Retention;
@@ -14,8 +13,8 @@ use crate::{
     sharding::snapshot_replication::Fetched,
 };
 
-/// The state in a snapshot at `least` or later; `reason` is why it is needed. `unread`: this node's store could
-/// not be read, and may have one.
+/// Fetches and decodes a snapshot at `least` or later. `reason` explains why it is needed. `unread`
+/// means that the local store could not be read and may contain one.
 pub(super) async fn fetch<E: EventSourced>(
     slot: &Slot<E>,
     least: Seq,
@@ -27,13 +26,15 @@ pub(super) async fn fetch<E: EventSourced>(
     let keep = slot.kind.settings().keep_snapshots;
     match replicas.fetch(slot.shard, &slot.id, least, keep).await {
         Fetched::Found(found) => {
-            // For the next recovery. This one does not wait for it: the store may verify its file for minutes, or
-            // take no more.
+            // Save it for the next recovery without waiting: the store may spend minutes verifying
+            // its file, or may not accept writes.
             drop(shared.snapshots.save(vec![found.clone()], Retention::newest(keep)));
-            // Where this node's could not be read, there may be an older one that is of use.
+            // If the local store could not be read, it may still contain a usable older snapshot.
             snapshot::decode(slot, &found).map_err(nothing)
         }
-        Fetched::Nothing => Err(nothing(format!("{reason}; no other node has one"))),
-        Fetched::Unknown => Err(Halt::Retry(format!("{reason}; not all other nodes answer"))),
+        Fetched::Nothing => {
+            Err(nothing(format!("{reason}; no other node has a covering snapshot")))
+        }
+        Fetched::Unknown => Err(Halt::Retry(format!("{reason}; some other nodes did not respond"))),
     }
 }

@@ -1,13 +1,13 @@
-//! An entity's life, one phase a file:
+//! The entity actor and its lifecycle, with one phase per file:
 //!
 //! ```text
-//! tenure → permit → snapshot → replay → running ⇄ persisting → stopping
-//!                                ⇅ └──────── quarantine ─────────┘
-//!                              fetch
+//! ownership → permit → snapshot → replay → running ⇄ persisting → stopping
+//!                                   ⇅ └──────── quarantine ─────────┘
+//!                                 fetch
 //! ```
 //!
-//! Here is the actor: ractor's mailbox brings [`Note`]s, and the phases do the rest. What is decided
-//! is decided in [`core`](crate::core); the phases perform it.
+//! This file contains the actor, which receives [`Note`]s from ractor and dispatches them to the
+//! phases. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry them out.
 
 mod await_ownership;
 mod background;
@@ -44,64 +44,65 @@ use crate::{
     sharding::ownership::Tenure,
 };
 
-/// The actor of one entity: one type for all kinds, so that what ractor does is not compiled for each.
+/// The actor of one entity. One type serves all kinds, so that ractor's code is not monomorphized
+/// for each.
 struct EntityActor;
 
-/// An incarnation, as its actor sees it.
+/// A type-erased incarnation, as used by its actor.
 trait Live: Send {
     fn recover(&mut self, myself: ActorRef<Note>) -> BoxFuture<'_, Result<(), ActorProcessingErr>>;
 
-    /// True where it stopped in the middle, for others to have their turn.
+    /// Handles a message. Returns true if it stopped early and the actor should yield.
     fn hear(&mut self, note: Note, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr>;
 }
 
-/// One incarnation, from its spawn to its end.
+/// One incarnation of an entity, from spawn to termination.
 struct Incarnation<E: EventSourced> {
     slot: Arc<Slot<E>>,
     generation: u32,
-    /// None before recovery and after the end.
+    /// `None` before recovery and after the incarnation has ended.
     core: Option<Box<Core<E>>>,
     timers: Vec<Timer<E>>,
     next_timer: u64,
-    /// What it does without being called.
+    /// The entity's background work.
     errands: Errands,
     end: End,
-    /// Set by recovery. Nothing is done under another one.
+    /// The ownership epoch, set by recovery. The incarnation never acts under another.
     tenure: Tenure,
-    /// While something is under way, so that a hand-over waits for its end.
+    /// Held while work is in progress, so that a shard handoff waits for it.
     guest: Option<Guest>,
-    /// Asks for the decision on what is prepared.
+    /// The task that queries the decision on a prepared transaction.
     watch: Option<Watch>,
-    /// Whether it has yet to show that it works.
+    /// Whether the incarnation has not yet completed a command successfully.
     untried: bool,
 }
 
-/// Whether an incarnation takes more commands. If not, it ends once its pipeline is empty.
+/// Whether an incarnation accepts more commands. If not, it ends once its pipeline is empty.
 enum End {
     No,
-    /// A handler asked for it.
+    /// A handler requested passivation.
     Passivate,
-    /// It cannot go on.
+    /// The incarnation failed and cannot continue.
     Crash(String),
-    /// The shard is not this node's any more, or under another epoch.
+    /// This node no longer owns the shard, or owns it under another epoch.
     Deposed,
 }
 
-/// Why recovery gave no state.
+/// The reason why recovery failed.
 #[derive(Debug)]
 enum Halt {
-    /// What is stored does not make a state, and trying again will not help.
+    /// The stored data does not produce a state, and retrying will not help.
     Quarantine(String),
-    /// Events are deleted that no snapshot on this node makes up for: one at `least` or later is
-    /// needed. `unread`: there may be one here, which cannot be read now.
+    /// Events were deleted and no local snapshot covers them; one at `least` or later is needed. If
+    /// `unread` is set, a local one may exist but cannot currently be read.
     Missing { least: Seq, reason: String, unread: bool },
-    /// Reading failed: try again later.
+    /// Reading failed and should be retried later.
     Retry(String),
-    /// The shard is not this node's.
+    /// This node does not own the shard.
     Deposed,
-    /// The shard cannot be served now.
+    /// The shard is temporarily unavailable.
     Refuse(AskError),
-    /// The journal is closed or has stopped for good.
+    /// The journal is closed or has stopped permanently.
     NodeFailed(String),
 }
 
@@ -118,7 +119,7 @@ impl Actor for EntityActor {
         Ok(incarnation)
     }
 
-    /// Recovers. The shard's actor does not wait for this.
+    /// Recovers the entity. The shard's actor does not wait for this.
     async fn post_start(
         &self,
         myself: ActorRef<Note>,
@@ -134,7 +135,8 @@ impl Actor for EntityActor {
         incarnation: &mut Box<dyn Live>,
     ) -> Result<(), ActorProcessingErr> {
         if incarnation.hear(note, &myself)? {
-            // ractor would take the next message at once, and tokio lets it go on for 128 of them.
+            // Otherwise ractor would take the next message immediately, and Tokio would let it
+            // process 128 before yielding.
             yield_now().await;
         }
         Ok(())
@@ -158,7 +160,7 @@ impl<E: EventSourced> Live for Incarnation<E> {
 }
 
 impl<E: EventSourced> Incarnation<E> {
-    /// The phases of recovery.
+    /// Runs the recovery phases.
     async fn read(&mut self) -> Result<Box<Core<E>>, Halt> {
         self.tenure = await_ownership::begin(&self.slot).await?;
         let core = recall(&self.slot).await?;
@@ -204,7 +206,8 @@ impl<E: EventSourced> Incarnation<E> {
                 }
                 Ok(())
             }
-            // What was read is not to be judged where somebody else may have written meanwhile.
+            // The failure is not conclusive, because another owner may have written in the
+            // meantime.
             Err(Halt::Quarantine(_) | Halt::Missing { .. } | Halt::Retry(_))
                 if !self.is_owner() =>
             {
@@ -213,7 +216,8 @@ impl<E: EventSourced> Incarnation<E> {
             Err(Halt::Deposed) => self.deposed(&myself),
             Err(Halt::Refuse(error)) => {
                 if self.slot.vacate_refusing(&error) {
-                    // Whoever woke it waits for a second, and takes it for awake then.
+                    // The task that woke the entity waits one second and then assumes that it is
+                    // awake.
                     self.wake_again();
                 }
                 myself.stop(None);
@@ -234,8 +238,8 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// The state, from what is known of it here already where that helps. The permit ends with this: what
-/// follows may need other entities to recover.
+/// Recovers the state, starting from the cached replica state if possible. The recovery permit is
+/// released on return, because the next steps may require other entities to recover.
 async fn recall<E: EventSourced>(slot: &Slot<E>) -> Result<Box<Core<E>>, Halt> {
     if let Some(known) = slot.kind.shadows.take(&slot.id)
         && !buggify("shadow_unused")
@@ -248,7 +252,8 @@ async fn recall<E: EventSourced>(slot: &Slot<E>) -> Result<Box<Core<E>>, Halt> {
         Err(Halt::Missing { least, reason, unread }) => {
             let core = fetch::fetch(slot, least, (reason, unread)).await?;
             match replay::replay(slot, core, false).await {
-                // More was deleted meanwhile: the next try finds what makes up for it.
+                // More events were deleted in the meantime. The next attempt finds the snapshot
+                // that covers them.
                 Err(Halt::Missing { reason, .. }) => Err(Halt::Retry(reason)),
                 read => read,
             }
@@ -265,8 +270,9 @@ async fn load<E: EventSourced>(slot: &Slot<E>, may_lag: bool) -> Result<Box<Core
             Err(Halt::Missing { least, reason, .. }) if may_have_others => {
                 return Err(Halt::Missing { least, reason, unread: true });
             }
-            // An earlier incarnation may just have saved a snapshot, and then deleted the events up to it:
-            // another look finds it. Where the same is missing again, there is none.
+            // An earlier incarnation may have just saved a snapshot and deleted the events that it
+            // covers, so load again. If the same events are missing a second time, there is no such
+            // snapshot.
             Err(Halt::Missing { least, .. }) if missed != Some(least) => missed = Some(least),
             read => return read,
         }
@@ -274,7 +280,7 @@ async fn load<E: EventSourced>(slot: &Slot<E>, may_lag: bool) -> Result<Box<Core
 }
 
 impl<E: EventSourced> Drop for Incarnation<E> {
-    /// Where the actor was killed, somebody still waits for these answers.
+    /// Fails the outstanding commands, whose callers are still waiting if the actor was killed.
     fn drop(&mut self) {
         self.come_back();
         let Some(mut core) = self.core.take() else { return };

@@ -1,7 +1,7 @@
-//! Leave to recover. Only so many entities of a node recover at once, so that a
-//! rush of commands to sleeping entities does not become a rush of reads.
+//! Recovery permits. They limit the number of concurrent recoveries on a node, so that a burst of
+//! commands to passivated entities does not become a burst of reads.
 //!
-//! Before: [`tenure`](super::tenure). Next: [`snapshot`](super::snapshot).
+//! Previous phase: [`tenure`](super::await_ownership). Next phase: [`snapshot`](super::snapshot).
 
 use std::{pin::pin, time::Duration};
 
@@ -14,29 +14,36 @@ use crate::{
     support::task::deadline,
 };
 
-/// Waits for leave. It lasts until the permit is dropped.
+/// Waits for a recovery permit, which is held until it is dropped.
 ///
-/// Not longer than while a caller has half of the usual time left: that is for reading and answering. Entities
-/// whose callers have gone would otherwise keep their places, and hold up those who come later.
+/// The wait continues only while some caller has at least half of the default timeout left for
+/// reading and replying. Otherwise entities whose callers have timed out would keep their queue
+/// positions and delay later ones.
 ///
-/// The framework's own entities need no leave: users' commands wait for what they answer.
+/// System entities need no permit, because users' commands wait for their replies.
 pub(super) async fn acquire<E: EventSourced>(
     slot: &Slot<E>,
 ) -> Result<Option<OwnedSemaphorePermit>, Halt> {
     if is_reserved(E::KIND) {
         return Ok(None);
     }
-    // Not zero: the loop would never let others run.
+    // With a zero timeout, the loop would never yield.
     let patience = (slot.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
     let mut turn = pin!(slot.kind.shared.permits.clone().acquire_owned());
     loop {
         match timeout(patience, turn.as_mut()).await {
             Ok(Ok(permit)) => return Ok(Some(permit)),
-            Ok(Err(_)) => return Err(Halt::Retry("the node takes no recoveries".to_owned())),
-            // Somebody came later or waits for longer: the entity keeps its place.
+            Ok(Err(_)) => {
+                return Err(Halt::Retry("the node is not accepting recoveries".to_owned()));
+            }
+            // A caller arrived later or has a longer timeout, so the entity keeps its queue
+            // position.
             Err(_) if slot.is_awaited_after(deadline(patience)) => {}
             Err(_) => {
-                let reason = format!("too many entities recover: no turn within {patience:?}");
+                let reason = format!(
+                    "too many entities are recovering; no permit became available within \
+                     {patience:?}"
+                );
                 return Err(Halt::Refuse(AskError::Unavailable { shard: slot.shard, reason }));
             }
         }

@@ -1,6 +1,8 @@
-//! Between the core and the journal: batches out, commits in, and whatever waited for them.
+//! The interface between the state machine and the journal: submits batches, processes commits, and
+//! releases the replies that waited for them.
 //!
-//! Beside: [`running`](super::running). What follows an answer is in [`after`](super::after).
+//! Called from [`running`](super::running). Work that follows a reply is in
+//! [`after`](super::post_commit).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,7 +22,7 @@ use crate::{
 };
 
 impl<E: EventSourced> Incarnation<E> {
-    /// A batch as the journal takes it, under this incarnation's epoch.
+    /// Builds the journal batch under this incarnation's epoch.
     pub(super) fn batch(&self, draft: Draft) -> AppendBatch {
         let Draft { expected, timestamp, request, events, .. } = draft;
         AppendBatch {
@@ -33,7 +35,8 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Hands a batch to the journal, once the entity is on the agenda if it has to be.
+    /// Submits a batch to the journal, first registering the entity in the wakeup index if
+    /// necessary.
     pub(super) fn submit(&mut self, draft: Draft) {
         if self.errands.may_write(draft.due) { self.write(draft) } else { self.hold_back(draft) }
     }
@@ -48,7 +51,7 @@ impl<E: EventSourced> Incarnation<E> {
         shared.journal.submit(batch, Box::new(done));
     }
 
-    /// Takes in what the journal said.
+    /// Processes notices from the journal and from background tasks.
     pub(super) fn resolve(&mut self, notices: Vec<Notice>) {
         for notice in notices {
             let Some(core) = &mut self.core else { return };
@@ -67,17 +70,17 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Gives out the answers that wait no more.
+    /// Sends the replies that are ready.
     pub(super) fn release(&mut self) {
         while let Some(core) = &mut self.core
             && let Some(Released { held, error }) = core.release()
         {
             let Held { until, envelope, after, passivate, snapshot, .. } = held;
-            // The state of a batch that was refused never was.
+            // The state after a rejected batch never existed.
             let snapshot = snapshot.filter(|_| error.is_none());
             match (envelope, error) {
                 (Some(envelope), Some(error)) => {
-                    // The next incarnation would write the same.
+                    // The next incarnation would write the same batch.
                     if matches!(&error, AskError::Journal(error) if is_about_batch(error)) {
                         self.crashed_on(envelope.options().origin.as_deref());
                     }

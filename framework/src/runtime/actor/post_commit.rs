@@ -1,7 +1,7 @@
-//! What follows a commit: side effects, timers and snapshots.
+//! Post-commit work: side effects, timers and snapshots.
 //!
-//! Called from [`persisting`](super::persisting). Tasks that are started here count as work of the
-//! entity, so that it stays in memory and the node's shutdown waits for them.
+//! Called from [`persisting`](super::persisting). Tasks started here count as the entity's work, so
+//! the entity is not passivated and node shutdown waits for them.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -28,22 +28,22 @@ use crate::{
     support::task::{AbortOnDrop, spawn},
 };
 
-/// After so long a timer's command is offered again, where the entity or the node had no room for it.
+/// The delay before a timer's command is retried if the entity or node was busy.
 const BUSY: Duration = Duration::from_millis(100);
 
-/// A state of more bytes is not decoded on the runtime's threads.
+/// States larger than this many bytes are decoded off the runtime's threads.
 const LARGE: usize = 64 << 10;
 
-/// A timer that is running.
+/// A running timer.
 pub(super) struct Timer<E: EventSourced> {
-    /// Tells it from one of the same name that was cancelled.
+    /// Distinguishes the timer from a cancelled one with the same name.
     number: u64,
     name: String,
     command: BoxEnvelope<E>,
     _task: AbortOnDrop,
 }
 
-/// Counts as work of the entity while it lives.
+/// A guard that counts as the entity's work while it lives.
 struct Task<E: EventSourced>(Arc<Slot<E>>);
 
 impl<E: EventSourced> Task<E> {
@@ -60,7 +60,7 @@ impl<E: EventSourced> Drop for Task<E> {
 }
 
 impl<E: EventSourced> Incarnation<E> {
-    /// Does what a command asked for beside events and answer.
+    /// Performs the parts of an effect other than its events and reply.
     pub(super) fn after(&mut self, after: After<E>, revision: Seq) {
         if let Some(committed) = after.kept {
             self.follow_up(committed);
@@ -126,18 +126,18 @@ impl<E: EventSourced> Incarnation<E> {
         self.timers.push(Timer { number, name, command, _task: task });
     }
 
-    /// Puts a timer's command into the mailbox.
+    /// Enqueues a fired timer's command in the mailbox.
     pub(super) fn timer_fired(&mut self, number: u64) {
-        // It may have been cancelled in the meantime.
+        // The timer may have been cancelled in the meantime.
         let Some(at) = self.timers.iter().position(|timer| timer.number == number) else { return };
         let Timer { name, command, .. } = self.timers.remove(at);
         match self.slot.kind.offer(&self.slot.id, command) {
-            // Nobody else would set it again.
+            // Reschedule the timer, because nothing else would.
             Err(Refused { error: AskError::Busy { .. } | AskError::NodeBusy { .. }, envelope }) => {
                 return self.set_timer(name, BUSY, envelope);
             }
             Err(Refused { error, .. }) => {
-                tracing::warn!(entity = %self.slot.id, name, %error, "a timer's command was refused");
+                tracing::warn!(entity = %self.slot.id, name, %error, "a timer's command was rejected");
             }
             Ok(()) => {}
         }
@@ -146,7 +146,7 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Saves a snapshot, and what follows from that: see [`spread`].
+    /// Saves a snapshot, then replicates it and deletes old events; see [`spread`].
     pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
         let Some(core) = &mut self.core else { return };
         core.snapshot_saved(true);
@@ -170,11 +170,16 @@ impl<E: EventSourced> Incarnation<E> {
                 checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
             };
             let checked = match snapshot.state.len() > LARGE {
-                true => shared.env.offload(check).await.unwrap_or(Err("the node ends".into())),
+                true => shared
+                    .env
+                    .offload(check)
+                    .await
+                    .unwrap_or(Err("the node is shutting down".into())),
                 false => check(),
             };
             if let Err(reason) = checked {
-                tracing::error!(entity = %slot.id, reason, "the state would not decode again: no snapshot");
+                tracing::error!(entity = %slot.id, reason, "snapshot skipped: the encoded state \
+                                                            cannot be decoded");
                 slot.tell(generation, Note::Saved);
                 return;
             }
@@ -185,29 +190,31 @@ impl<E: EventSourced> Incarnation<E> {
                         spread(slot, snapshot, *saved, epoch).await;
                     }
                 }
-                // Nor will the next one be, unless the state becomes smaller.
+                // Later snapshots will fail too, unless the state shrinks.
                 Err(error @ SnapshotError::TooLarge { .. }) => {
-                    tracing::error!(entity = %slot.id, %seq, %error, "the state is too large for a snapshot: recoveries take longer and longer");
+                    tracing::error!(entity = %slot.id, %seq, %error, "the state is too large for a snapshot; recovery will get \
+                             progressively slower");
                 }
-                Err(error) => tracing::warn!(entity = %slot.id, %seq, %error, "no snapshot saved"),
+                Err(error) => {
+                    tracing::warn!(entity = %slot.id, %seq, %error, "failed to save a snapshot")
+                }
             }
             slot.tell(generation, Note::Saved);
             drop(counted);
         }));
     }
 
-    /// The next snapshot may be taken.
+    /// Records that a save has finished, so that the next snapshot may be taken.
     pub(super) fn snapshot_saved(&mut self) {
         let Some(core) = &mut self.core else { return };
         core.snapshot_saved(false);
-        // Where a command failed, the state may be half-changed.
+        // After a failed command, the state may be partially changed.
         if matches!(self.end, End::No | End::Passivate) {
             self.save_owed();
         }
     }
 
-    /// Saves the snapshot that the entity wanted while another was being saved, once its events are
-    /// committed.
+    /// Saves the snapshot that was deferred during another save, once its events are committed.
     pub(super) fn save_owed(&mut self) {
         if let Some(core) = &mut self.core {
             core.take_owed();
@@ -216,15 +223,15 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// Whether a snapshot can be used: older ones and events may be deleted because of it.
+/// Checks that a snapshot is usable, because older snapshots and events may be deleted on the
+/// strength of it.
 fn check<E: EventSourced>(slot: &Slot<E>, snapshot: &Snapshot) -> Result<(), String> {
     let rules = &slot.kind.rules;
     let version = snapshot.schema_version;
     image::check::<E>(&rules.entity, &rules.settings, version, &snapshot.state)
 }
 
-/// Sends a snapshot that was saved to the other replicas, and deletes the events that no snapshot
-/// needs.
+/// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.
 async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Saved, epoch: Term) {
     let settings = slot.kind.settings();
     let (to, sharing) = match &slot.kind.shared.replicas {
@@ -232,7 +239,7 @@ async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Save
         Some(replicas) => {
             let shared = replicas.share(slot.shard, snapshot, settings.keep_snapshots, saved).await;
             let Some((to, sharing)) = shared else {
-                tracing::debug!(entity = %slot.id, "no quorum has the snapshot yet");
+                tracing::debug!(entity = %slot.id, "the snapshot has not reached a quorum yet");
                 return;
             };
             (to, Some(sharing))
@@ -247,6 +254,6 @@ async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Save
 async fn delete_events<E: EventSourced>(slot: &Slot<E>, to: Seq, epoch: Term) {
     match slot.kind.shared.journal.delete_to(&slot.id, to, epoch).await {
         Ok(()) => tracing::debug!(entity = %slot.id, %to, "events deleted"),
-        Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "events not deleted"),
+        Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "failed to delete events"),
     }
 }

@@ -1,7 +1,7 @@
-//! The events after the snapshot, through the same `apply` that new events go through.
+//! Replay of the events after the snapshot, through the same `apply` as new events.
 //!
-//! Before: [`snapshot`](super::snapshot). Next: [`running`](super::running), or quarantine: what
-//! cannot be read is never skipped, and missing events are never passed over.
+//! Previous phase: [`snapshot`](super::snapshot). Next phase: [`running`](super::running), or
+//! quarantine, because unreadable or missing events are never skipped.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -23,8 +23,9 @@ use crate::{
     runtime::mailbox::Slot,
 };
 
-/// Brings a state up to the newest event. With `may_lag` this node's replica may be behind the snapshot, as
-/// snapshots are shared as soon as their events are committed: then that state is the newest here.
+/// Replays a state up to the newest event. With `may_lag`, the local replica may be behind the
+/// snapshot, because snapshots are replicated as soon as their events are committed. The snapshot
+/// is then the newest local state.
 pub(super) async fn replay<E: EventSourced>(
     slot: &Slot<E>,
     mut core: Box<Core<E>>,
@@ -44,14 +45,15 @@ pub(super) async fn replay<E: EventSourced>(
         }
     }
     if core.seq() == base {
-        // Nothing after the snapshot: is it the end, or is what follows deleted?
+        // No events follow the snapshot. Check whether the stream ends here or later events were
+        // deleted.
         let head = journal.head(&slot.id).await.map_err(halt)?;
-        // Beside a replica that follows, events may have come since.
+        // On a follower, new events may have arrived since the replay.
         let is_whole = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
         if !is_whole {
             let reason = format!(
-                "it has events up to {}, those up to {} are deleted, and the newest usable \
-                 snapshot is at {base}",
+                "the entity has events up to {}, those up to {} are deleted, and the newest \
+                 usable snapshot is at {base}",
                 head.last_seq, head.deleted_to
             );
             return Err(Halt::Missing { least: head.deleted_to, reason, unread: false });
@@ -60,7 +62,7 @@ pub(super) async fn replay<E: EventSourced>(
     Ok(core)
 }
 
-/// Takes in one record, which must be the next.
+/// Applies one record, which must be the next in sequence.
 fn take<E: EventSourced>(
     core: &mut Core<E>,
     record: EventRecord,
@@ -86,7 +88,8 @@ fn take<E: EventSourced>(
         Ok(Ok(())) => {
             if let Some(request) = record.request {
                 let (id, at) = (request.id, record.timestamp);
-                // A copy: the reply is a part of all that was read at once, which would stay in memory with it.
+                // Copy the reply, because it is a slice of the whole read buffer and would keep
+                // that buffer in memory.
                 let reply = Bytes::copy_from_slice(&request.reply);
                 core.replay_request(Answered { id, seq, at, reply }, settings);
             }
@@ -98,7 +101,7 @@ fn take<E: EventSourced>(
     Err(Halt::Quarantine(format!("event {seq}: {reason}")))
 }
 
-/// What a failed read means.
+/// Classifies a read error.
 fn halt(error: JournalError) -> Halt {
     match error {
         JournalError::Corrupt(_) => Halt::Quarantine(error.to_string()),
@@ -117,11 +120,11 @@ mod tests {
         system_state::Meta,
     };
 
-    /// Cause: the reply that is remembered for a request was a part of the buffer that the log was read into.
-    /// Consequence: after a restart each entity kept most of what was read for it, megabytes in place of a few
-    /// bytes. Fix: the reply is copied.
+    /// Cause: the reply recorded for a request was a slice of the buffer that the log was read
+    /// into. Consequence: after a restart, each entity retained most of what was read for it,
+    /// megabytes instead of a few bytes. Fix: the reply is copied.
     #[test]
-    fn a_remembered_reply_does_not_keep_what_was_read_with_it() {
+    fn recorded_reply_does_not_retain_read_buffer() {
         let read = Bytes::from(vec![1; 1 << 20]);
         let entity = EntityId::new("sum", "a").unwrap();
         let kept = (Window::default(), Meta::default());

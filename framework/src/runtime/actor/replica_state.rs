@@ -1,7 +1,8 @@
-//! [Shadows](crate::shadow): reading one, looking at it, and taking it over.
+//! Loading, refreshing and reading of [cached replica states](crate::runtime::replica_cache).
 //!
-//! Beside the phases: it uses [`snapshot`](super::snapshot) and [`replay`](super::replay) as recovery
-//! does, and [`recover`](super::Incarnation::recover) takes over what it made.
+//! This is not a lifecycle phase. It uses [`snapshot`](super::snapshot) and
+//! [`replay`](super::replay) as recovery does, and [`recover`](super::Incarnation::recover) takes
+//! over the state that it built.
 
 use duractor_journal::Seq;
 use tokio::time::Instant;
@@ -15,18 +16,21 @@ use crate::{
     runtime::mailbox::Slot,
 };
 
-/// Brings an entity's shadow up to what this node's replica has.
+/// Updates an entity's cached state from the local replica.
 pub(super) async fn refresh<E: EventSourced>(slot: &Slot<E>) {
     let (kind, now) = (&slot.kind, slot.kind.shared.millis(Instant::now()));
     let shadow = kind.shadows.get(&slot.id, now);
     let mut held = shadow.lock().await;
     match read(slot, held.take()).await {
         Ok(core) => *held = Some(core),
-        Err(halt) => tracing::debug!(entity = %slot.id, ?halt, "not made ready"),
+        Err(halt) => {
+            tracing::debug!(entity = %slot.id, ?halt, "failed to refresh the cached replica state")
+        }
     }
 }
 
-/// Lets a command look at the shadow, and answers it. Returns the revision that it saw.
+/// Runs a read-only command against the cached state and sends its reply. Returns the revision that
+/// it read.
 pub(super) async fn look<E: EventSourced>(slot: &Slot<E>, mut envelope: BoxEnvelope<E>) -> Seq {
     let shared = &slot.kind.shared;
     let shadow = slot.kind.shadows.get(&slot.id, shared.millis(Instant::now()));
@@ -45,7 +49,8 @@ pub(super) async fn look<E: EventSourced>(slot: &Slot<E>, mut envelope: BoxEnvel
     revision
 }
 
-/// The state that there is, with the newest events; where that does not do, all of it.
+/// Replays the newest events onto the cached state. If there is none or that fails, recovers from
+/// scratch.
 pub(super) async fn read<E: EventSourced>(
     slot: &Slot<E>,
     known: Option<Box<Core<E>>>,

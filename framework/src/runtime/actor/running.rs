@@ -1,7 +1,7 @@
-//! Handling commands, one after the other, as long as there is room for what they write.
+//! The command loop, which handles commands in order while the pipeline has capacity.
 //!
-//! Before: [`replay`](super::replay). Beside: [`persisting`](super::persisting), which takes what is
-//! to be written and brings back what became of it. Next: [`stopping`](super::stopping).
+//! Previous phase: [`replay`](super::replay). It alternates with [`persisting`](super::persisting),
+//! which submits batches and reports their outcomes. Next phase: [`stopping`](super::stopping).
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::{
     runtime::mailbox::{Note, Work},
 };
 
-/// Steps at one go, and for how long another one is begun; then others get their turn.
+/// The maximum number of steps, and the time slice for starting them, before the actor yields.
 const BURST: usize = 64;
 const TURN: Duration = Duration::from_millis(1);
 
 impl<E: EventSourced> Incarnation<E> {
-    /// Does what the slot has to do. True where there may be more.
+    /// Processes the mailbox. Returns true if more work may remain.
     pub(super) fn run(&mut self, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr> {
         let shared = self.slot.kind.shared.clone();
         let (now, wall) = (Instant::now(), shared.env.clock.now());
@@ -42,12 +42,13 @@ impl<E: EventSourced> Incarnation<E> {
                     let wake = envelope.is_wake();
                     self.command(envelope, now, wall);
                     if wake {
-                        // It counts as under way itself until it is answered.
+                        // The wakeup itself counts as in flight until its reply is released.
                         self.release();
                         self.woken();
                     }
                 }
-                // Looked at once more, as the slot wakes nobody who is awake.
+                // Check once more, because the mailbox does not wake an actor that is already
+                // awake.
                 Work::Nothing if self.check_tenure() => {}
                 Work::Nothing => {
                     self.confirm_reads();
@@ -55,13 +56,13 @@ impl<E: EventSourced> Incarnation<E> {
                 }
             }
             self.release();
-            // Handlers may be slow, and `now` says whose time is over.
+            // Handlers may be slow, and `now` is used to detect expired commands.
             if now.elapsed() >= TURN {
                 break;
             }
         }
         self.confirm_reads();
-        // The slot still counts as awake: nobody else sends this.
+        // The mailbox still considers the actor awake, so nothing else sends this.
         myself.cast(Note::Wake)?;
         Ok(true)
     }
@@ -76,7 +77,8 @@ impl<E: EventSourced> Incarnation<E> {
             return self.slot.refuse(envelope, expired());
         }
         core.short_of(self.slot.kind.shared.journal.shortage(self.slot.shard));
-        // Whatever is logged meanwhile names the command. Where nobody wants that, nothing is formatted.
+        // The span adds the command to everything logged while it is handled. Nothing is formatted
+        // if the span is disabled.
         let span = tracing::debug_span!(
             target: "duractor::command",
             "command",

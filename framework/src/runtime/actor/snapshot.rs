@@ -1,7 +1,7 @@
-//! The newest snapshot that can be used, or a fresh state.
+//! Loading of the newest usable snapshot, or of the initial state if there is none.
 //!
-//! Before: [`permit`](super::permit). Next: [`replay`](super::replay), which also finds out whether
-//! events are missing because a snapshot is.
+//! Previous phase: [`permit`](super::permit). Next phase: [`replay`](super::replay), which also
+//! detects deleted events that no snapshot covers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,8 +18,8 @@ use crate::{
     runtime::mailbox::Slot,
 };
 
-/// Loads it. A snapshot that cannot be used is logged and passed over. Says, too, whether there may be
-/// others, as the store could not read its file: it opens that again.
+/// Loads the newest usable snapshot, logging and skipping unusable ones. Also returns whether other
+/// snapshots may exist because the store could not read its file, which it then reopens.
 pub(super) async fn load<E: EventSourced>(slot: &Slot<E>) -> (Box<Core<E>>, bool) {
     let mut newest = Some(Seq::MAX);
     loop {
@@ -33,12 +33,12 @@ pub(super) async fn load<E: EventSourced>(slot: &Slot<E>) -> (Box<Core<E>>, bool
             Ok(core) => return (core, false),
             Err(reason) => reason,
         };
-        tracing::warn!(entity = %slot.id, seq = %snapshot.seq, reason, "a snapshot is of no use");
+        tracing::warn!(entity = %slot.id, seq = %snapshot.seq, reason, "skipping an unusable snapshot");
         newest = snapshot.seq.0.checked_sub(1).map(Seq);
     }
 }
 
-/// The state in a snapshot, or why it is of no use.
+/// Decodes a snapshot, or returns why it is unusable.
 pub(super) fn decode<E: EventSourced>(
     slot: &Slot<E>,
     snapshot: &Snapshot,
@@ -52,7 +52,7 @@ pub(super) fn decode<E: EventSourced>(
     Ok(Box::new(Core::new(slot.id.clone(), state, snapshot.seq, (window, meta))))
 }
 
-/// The newest snapshot up to this one, where there is one that verifies.
+/// Reads the newest verified snapshot at or before `newest`, if any.
 async fn read<E: EventSourced>(
     slot: &Slot<E>,
     newest: Option<Seq>,
@@ -60,6 +60,6 @@ async fn read<E: EventSourced>(
     let Some(newest) = newest else { return Ok(None) };
     let loaded = slot.kind.shared.snapshots.load(&slot.id, Criteria::up_to(newest)).await;
     loaded.inspect_err(|error| {
-        tracing::warn!(entity = %slot.id, %error, "no snapshot could be read");
+        tracing::warn!(entity = %slot.id, %error, "failed to read a snapshot");
     })
 }

@@ -1,7 +1,8 @@
-//! The end of an incarnation: leaving memory, crashing, being started again.
+//! The end of an incarnation: passivation, crashes and restarts.
 //!
-//! Before: [`running`](super::running). Whether an incarnation may leave is decided under the slot's
-//! lock, so no command is lost: it either keeps the entity here, or starts the next incarnation.
+//! Previous phase: [`running`](super::running). Whether an incarnation may stop is decided under
+//! the mailbox's lock, so no command is lost: a command either keeps the incarnation alive or
+//! starts the next one.
 
 use std::{
     mem,
@@ -20,25 +21,28 @@ use crate::{
     support::task::spawn,
 };
 
-/// For so long an entity that the journal refused waits for this node to hear why. A leadership that is
-/// being transferred takes 10 to 110 ms, and may stay where it was.
+/// How long an entity that the journal rejected waits for this node to learn of the ownership
+/// change. A leadership transfer takes 10 to 110 ms, and leadership may stay on this node.
 const UNTOLD: Duration = Duration::from_millis(50);
 
 impl<E: EventSourced> Incarnation<E> {
-    /// Nothing to do for now. If this incarnation is to end, it does once nothing is under way.
+    /// Handles an empty mailbox. If the incarnation is due to end, it does so once nothing is in
+    /// flight.
     pub(super) fn rest(&mut self, myself: &ActorRef<Note>) -> Result<(), ActorProcessingErr> {
         let Some(core) = &mut self.core else { return Ok(()) };
-        // What it has considered may be in the journal soon: it hears of that, and ends then.
+        // A tentative transaction batch may be about to reach the journal, so wait for its outcome
+        // before ending.
         if !core.pipeline().is_empty() || core.is_considering() {
             return Ok(());
         }
         if let (Some(error), false) = (core.pipeline().failed(), matches!(self.end, End::Deposed)) {
             if is_about_shard(error) {
-                // No fault of the entity's: it is not made to wait longer each time.
+                // The entity is not at fault, so its restart backoff does not grow.
                 self.slot.failures.store(0, Relaxed);
             }
             self.end = match error {
-                // The node is about to hear of it. Until then the next incarnation is told the same.
+                // The node is about to learn of the change. Until then, the next incarnation would
+                // get the same error.
                 JournalError::NotLeader { .. } | JournalError::StaleEpoch { .. } => End::Deposed,
                 error => End::Crash(error.to_string()),
             };
@@ -64,8 +68,8 @@ impl<E: EventSourced> Incarnation<E> {
             }
             End::Deposed => {
                 self.slot.put_back(core.take_stash().into_iter());
-                // Not where only the journal knows of it yet: the next incarnation would be told the
-                // same at once, and so on for ever.
+                // If only the journal knows of the change so far, delay the restart. The next
+                // incarnation would otherwise get the same error immediately, in an endless loop.
                 let untold = self.is_owner() && self.slot.died(self.generation);
                 self.leave(myself);
                 if untold {
@@ -87,22 +91,24 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Leaves memory if nothing is going on: on behalf of the idle timeout or the active limit.
+    /// Passivates the entity if it is idle. Triggered by the idle timeout or the limit on active
+    /// entities.
     pub(super) fn passivate(&mut self, myself: &ActorRef<Note>) {
         let expired = self.core.as_mut().map(|core| core.take_expired(Instant::now()));
         for stashed in expired.into_iter().flatten() {
             self.slot.refuse(stashed, AskError::Expired { entity: self.slot.id.clone() });
         }
-        // What failed for some time waits on the agenda as well as here: one receiver that is away must not keep all
-        // who send to it in memory.
+        // Work that has been failing for some time can wait in the wakeup index instead. One
+        // unavailable receiver must not keep all of its senders in memory.
         let is_idle = self.is_idle() || self.is_calm() && self.only_rests();
         let may_leave = self.is_owner() && is_idle && !self.slot.kind.settings().remember;
         if !may_leave || self.slot.is_busy() {
             return;
         }
-        // Nothing is being saved any more, but that may not be heard yet.
+        // No snapshot is being saved any more, but the notification may not have arrived yet.
         self.save_owed();
-        // Before the slot is free: the next incarnation may enter the agenda at once, and stays on it.
+        // Do this before vacating the mailbox. The next incarnation may register in the wakeup
+        // index immediately, and must stay registered.
         self.leave_agenda(false);
         if self.slot.vacate_if_idle() {
             tracing::debug!(entity = %self.slot.id, "passivated");
@@ -112,19 +118,19 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Whether nothing is under way, and nothing begins by itself.
+    /// Returns whether nothing is in flight and nothing will start by itself.
     fn is_idle(&self) -> bool {
         !self.errands.is_busy() && self.is_calm()
     }
 
-    /// The same, whatever it does without being called.
+    /// Like `is_idle`, but ignores background work.
     fn is_calm(&self) -> bool {
         matches!(self.end, End::No)
             && self.timers.is_empty()
             && self.core.as_ref().is_some_and(|core| core.is_idle())
     }
 
-    /// The node takes no more commands: leave once the queue is empty.
+    /// Stops the incarnation once its queue is empty, because the node accepts no more commands.
     fn close(&mut self, error: &AskError, myself: &ActorRef<Note>) {
         self.save_owed();
         let Some(core) = &mut self.core else { return };
@@ -132,7 +138,7 @@ impl<E: EventSourced> Incarnation<E> {
             self.slot.refuse(envelope, error.clone());
         }
         if core.is_held() {
-            // Nobody decides any more, here. The next owner asks.
+            // The decision can no longer arrive here. The next owner queries it.
             self.slot.refuse_waiting(error);
         }
         if self.slot.vacate_if_empty() {
@@ -140,7 +146,7 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// From here on the slot is not ours.
+    /// Stops the actor. The mailbox no longer belongs to this incarnation.
     fn leave(&mut self, myself: &ActorRef<Note>) {
         self.core = None;
         self.timers.clear();
@@ -151,7 +157,7 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// Whether the shard could not be written to, whichever entity had tried.
+/// Returns whether the error concerns the whole shard instead of this entity.
 fn is_about_shard(error: &JournalError) -> bool {
     matches!(
         error,
@@ -162,7 +168,8 @@ fn is_about_shard(error: &JournalError) -> bool {
     )
 }
 
-/// The actor of this generation ended. Unless it was meant to, another one starts after a while.
+/// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
+/// a backoff.
 pub(super) fn ended<E: EventSourced>(slot: &Arc<Slot<E>>, generation: u32, failure: &str) {
     if !slot.died(generation) {
         return;
@@ -173,7 +180,8 @@ pub(super) fn ended<E: EventSourced>(slot: &Arc<Slot<E>>, generation: u32, failu
     }
     let failures = slot.failures.fetch_add(1, Relaxed);
     let delay = backoff(slot.kind.settings(), failures, shared.env.entropy.next_u64());
-    tracing::warn!(entity = %slot.id, failure, ?delay, "the entity failed and starts again");
+    tracing::warn!(entity = %slot.id, failure, ?delay, "entity failed; restarting it after a \
+                                                        delay");
     let slot = slot.clone();
     spawn(Box::pin(async move {
         tokio::time::sleep(delay).await;
@@ -181,25 +189,25 @@ pub(super) fn ended<E: EventSourced>(slot: &Arc<Slot<E>>, generation: u32, failu
     }));
 }
 
-/// The next incarnation starts when this node has heard who owns the shard, or after a while.
+/// Starts the next incarnation once this node learns who owns the shard, or after a timeout.
 fn start_when_told<E: EventSourced>(slot: &Arc<Slot<E>>, epoch: Term) {
     let slot = slot.clone();
     spawn(Box::pin(async move {
         if let Some(hold) = slot.hold() {
-            // Either is a reason to try.
+            // Retry in either case.
             let _ = timeout(UNTOLD, hold.lost(epoch)).await;
         }
         slot.restart();
     }));
 }
 
-/// How long to wait after so many failures in a row: doubled each time, and spread by half to one
-/// and a half so that many entities do not start again at once.
+/// Returns the restart delay after `failures` consecutive failures: exponential backoff with a
+/// jitter factor of 0.5 to 1.5, so that many entities do not restart at once.
 fn backoff(settings: &EntitySettings, failures: u32, random: u64) -> Duration {
     let doubled = settings.restart_min.saturating_mul(1 << failures.min(20));
     let delay = doubled.min(settings.restart_max);
     let spread = 0.5 + (random >> 11) as f64 / (1u64 << 53) as f64;
-    // `mul_f64` panics where that is more than a `Duration` holds.
+    // `mul_f64` would panic if the result overflowed a `Duration`.
     let spread = Duration::try_from_secs_f64(delay.as_secs_f64() * spread);
     spread.unwrap_or(Duration::MAX).min(settings.restart_max)
 }
@@ -209,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_limit_and_are_spread() {
+    fn backoff_doubles_up_to_limit_with_jitter() {
         let (min, max) = (Duration::from_millis(100), Duration::from_secs(3));
         let settings = EntitySettings::default().restart_backoff(min, max);
         let middle = |failures| backoff(&settings, failures, 1 << 63).as_millis();

@@ -1,8 +1,9 @@
-//! An entity that a transaction holds: what it would write goes to whoever writes all together, and
-//! where it is prepared and hears nothing, it asks what was decided.
+//! The actor's handling of a transaction lock. It passes the entity's tentative batch to the
+//! transaction, which writes all batches atomically. If the entity is prepared and receives no
+//! decision, it queries the coordinator.
 //!
-//! Beside: [`running`](super::running). What is decided is decided in
-//! [`core::transact`](crate::core).
+//! Called from [`running`](super::running). The decisions are made in
+//! [`core::transact`](crate::entity::state_machine).
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,20 +27,20 @@ use crate::{
     support::task::{AbortOnDrop, spawn},
 };
 
-/// How long one question for the decision may take.
+/// The time limit for one query for the decision.
 const ASK: Duration = Duration::from_secs(2);
-/// The first wait before the decision is asked for again; it doubles up to the second.
+/// The initial delay between queries. It doubles up to the maximum below.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Asks for the decision on what is prepared.
+/// The task that queries the decision on a prepared transaction.
 pub(super) struct Watch {
     number: u64,
     _task: AbortOnDrop,
 }
 
 impl<E: EventSourced> Incarnation<E> {
-    /// What may be taken from the mailbox now.
+    /// Returns which commands may currently be taken from the mailbox.
     pub(super) fn room(&self) -> Room {
         let settings = self.slot.kind.settings();
         match &self.core {
@@ -50,10 +51,10 @@ impl<E: EventSourced> Incarnation<E> {
         }
     }
 
-    /// Tells whoever writes all together what this entity would write.
+    /// Sends this entity's tentative batch to the transaction that writes all batches atomically.
     pub(super) fn offer(&mut self, offer: Offer) {
-        // The state that was decided on has batches in it that were refused, or wait for the agenda and may never
-        // be written. Of an entity that only looks the journal would not notice.
+        // The command was evaluated on state that includes rejected batches, or parked ones that
+        // may never be written. The journal would not detect this for a read-only participant.
         let refused = self.core.as_mut().is_some_and(|core| core.pipeline().has_refused());
         if refused || !self.errands.may_write(None) {
             return self.settled(Settled::Aborted);
@@ -63,22 +64,23 @@ impl<E: EventSourced> Incarnation<E> {
         let (slot, generation) = (self.slot.clone(), self.generation);
         let settle = Settle::new(move |settled| slot.notice(generation, Notice::Settled(settled)));
         if let Err(Ready { settle, .. }) = ready.send(Ready { batch, reply, settle }) {
-            // Nobody waits any more, so nothing is written.
+            // The transaction is no longer waiting, so nothing is written.
             settle.settle(Settled::Aborted);
         }
     }
 
-    /// Takes in what became of what was considered.
+    /// Applies the outcome of a single-shard transaction.
     pub(super) fn settled(&mut self, settled: Settled) {
         let Some(core) = &mut self.core else { return };
         if core.settle(&self.slot.kind.rules, settled) && matches!(self.end, End::No) {
-            let reason = "whether a transaction was committed is not known".to_owned();
+            let reason = "the outcome of a transaction is unknown".to_owned();
             self.end = End::Crash(reason);
         }
     }
 
-    /// Sees to it that somebody asks for the decision where the entity is prepared, and nobody does
-    /// where it is not. `recovered`: it has waited already, nobody knows how long.
+    /// Ensures that a task queries the decision if and only if the entity is prepared. If
+    /// `recovered` is set, the entity has already waited for an unknown time, so the task starts
+    /// immediately.
     pub(super) fn watch(&mut self, recovered: bool) {
         let undecided = self.core.as_ref().and_then(|core| core.undecided());
         let number = undecided.as_ref().map(|undecided| undecided.number);
@@ -96,7 +98,7 @@ impl<E: EventSourced> Incarnation<E> {
     }
 }
 
-/// Asks for the decision until it is there; the entity's decision ends this.
+/// Queries the decision repeatedly. The task is aborted once the entity has applied it.
 async fn ask<E: EventSourced>(slot: Arc<Slot<E>>, undecided: Undecided) {
     let Undecided { tx, number, patience } = undecided;
     sleep(patience).await;
@@ -111,11 +113,11 @@ async fn ask<E: EventSourced>(slot: Arc<Slot<E>>, undecided: Undecided) {
         };
         match asked {
             Ok(commit) => {
-                tracing::debug!(entity = %slot.id, id = tx.id, commit, "asked for the decision");
+                tracing::debug!(entity = %slot.id, id = tx.id, commit, "received the transaction's decision from the coordinator");
                 decide(&slot, Step::Decide { tx: tx.clone(), number: Some(number), commit });
             }
             Err(error) => {
-                tracing::debug!(entity = %slot.id, id = tx.id, %error, "no decision yet");
+                tracing::debug!(entity = %slot.id, id = tx.id, %error, "query for the transaction's decision failed; retrying");
             }
         }
         let random = shared.env.entropy.next_u64() % (wait.as_millis() as u64 + 1);
@@ -128,6 +130,7 @@ fn decide<E: EventSourced>(slot: &Arc<Slot<E>>, step: Step<E>) {
     let step = Stepping::boxed(step, "duractor.decide", Options::default(), None);
     if let Err(refused) = slot.kind.offer(&slot.id, step) {
         let error: AskError = refused.into();
-        tracing::debug!(entity = %slot.id, %error, "the decision is not taken yet");
+        tracing::debug!(entity = %slot.id, %error, "the entity did not accept the transaction's \
+                                                    decision; retrying");
     }
 }

@@ -1,7 +1,7 @@
-//! The pieces of work themselves: a delivery on its way, a reminder that is due.
+//! Background work items: sending a delivery and firing a reminder.
 //!
-//! Before: [`errands`](super::errands), which begins them. Each goes on until what came of it is
-//! committed, and is dropped with its incarnation.
+//! [`errands`](super::background) starts them. Each runs until its outcome is committed, and is
+//! dropped with its incarnation.
 
 use std::{
     sync::{
@@ -37,13 +37,14 @@ use crate::{
     support::task::deadline,
 };
 
-/// The first wait before something is tried again; it doubles up to the second.
+/// The initial retry delay. It doubles up to the maximum below.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// One try to deliver waits no longer, however long callers do: it keeps its turn meanwhile.
+/// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
+/// holds a concurrency permit.
 const TRY: Duration = Duration::from_secs(5);
 
-/// What tells a piece of work from others of the entity.
+/// Returns the key that identifies a work item within its entity.
 pub(super) fn work_of(origin: &Origin) -> Option<(u8, u64)> {
     match origin {
         Origin::Delivery { .. } => None,
@@ -52,14 +53,15 @@ pub(super) fn work_of(origin: &Origin) -> Option<(u8, u64)> {
     }
 }
 
-/// The waits between tries.
+/// Exponential backoff between attempts.
 struct Pause(Duration);
 
-/// An entity whose work waits for so long may leave memory meanwhile.
+/// An entity may be passivated while its work backs off for at least this long.
 const LONG: Duration = Duration::from_secs(1);
 
 impl Pause {
-    /// `resting`: the entity may leave while this is long.
+    /// Sleeps and doubles the delay. If `resting` is given, the entity may be passivated during a
+    /// long delay.
     async fn wait(&mut self, resting: Option<&AtomicUsize>) {
         let _rest = resting.filter(|_| self.0 >= LONG).map(Rest::begin);
         sleep(self.0).await;
@@ -67,7 +69,7 @@ impl Pause {
     }
 }
 
-/// Counts as resting while it lives.
+/// A guard that counts a work item as backing off.
 struct Rest<'a>(&'a AtomicUsize);
 
 impl<'a> Rest<'a> {
@@ -83,11 +85,12 @@ impl Drop for Rest<'_> {
     }
 }
 
-/// So many deliveries of one entity are tried at once: for the first time, and again. So those that cannot
-/// be reached hold up nobody else but by their first try.
+/// The maximum number of concurrent delivery attempts per entity, applied separately to first
+/// attempts and retries. An unreachable receiver therefore delays other deliveries only with its
+/// first attempt.
 const AT_ONCE: usize = 16;
 
-/// Whose turn it is.
+/// Concurrency limits for delivery attempts.
 pub(super) struct Turns {
     first: Semaphore,
     again: Semaphore,
@@ -105,7 +108,7 @@ impl Turns {
     }
 }
 
-/// Gives a delivery to its receiver, and notes that it is done, or what came of it.
+/// Sends a delivery to its receiver, and records its completion or outcome.
 pub(super) async fn deliver<E: EventSourced>(
     slot: Arc<Slot<E>>,
     turns: Arc<Turns>,
@@ -121,7 +124,7 @@ pub(super) async fn deliver<E: EventSourced>(
             since: pending.since,
             wants_reply: pending.then.is_some(),
         };
-        // Never closed. Given back before the pause.
+        // The semaphore is never closed. The permit is released before the backoff.
         let turn = turns.of(is_first).acquire().await;
         let (shared, within) = (&slot.kind.shared, (true, deadline(settings.ask_timeout.min(TRY))));
         let carried = carry(shared, &pending.to, &pending.call, Some(origin), within).await;
@@ -135,23 +138,25 @@ pub(super) async fn deliver<E: EventSourced>(
             return Done::Ended;
         }
         let is_final = matches!(error, AskError::Forgotten { .. });
-        // Another node's release may know the command, or this one's soon.
+        // During an upgrade, another node's release may know the command, or the receiver's soon
+        // will.
         let waits = is_unreadable(&error) && slot.kind.shared.mixed.load(Relaxed);
         refused += u32::from(is_refusal(&error) && !waits);
         let (entity, to, command) = (&slot.id, &pending.to, &pending.call.command);
         if is_final || refused >= settings.delivery_attempts {
-            tracing::error!(%entity, %to, command, number, %error, "a delivery is given up");
+            tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
             break Err(short(&error));
         }
-        tracing::warn!(%entity, %to, command, number, %error, "not delivered yet");
-        // How often it was refused is known here alone.
+        tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
+        // The rejection count exists only in memory, so the entity must not be passivated once it
+        // is nonzero.
         pause.wait((refused == 0).then_some(&slot.resting)).await;
     };
     record(&slot, number, &pending, outcome).await
 }
 
-/// Whether trying again is unlikely to help: the receiver was there and did not take it. Until somebody has
-/// mended what is damaged, it is waited for.
+/// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
+/// to help. Damaged data does not count: the sender waits until it is repaired.
 fn is_refusal(error: &AskError) -> bool {
     let is_damaged =
         matches!(error, AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)));
@@ -185,7 +190,7 @@ pub(super) async fn remind<E: EventSourced>(
     handle(&slot, Origin::Reminder { id, given_up: None }, call).await
 }
 
-/// Has the entity handle a command of its own, until it did or it is clear that it cannot.
+/// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
 async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call) -> Done {
     let limit = slot.kind.settings().delivery_attempts;
     let diary = slot.kind.shared.diary.get();
@@ -193,7 +198,7 @@ async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call
         .zip(diary)
         .map_or(0, |(work, diary)| diary.crashes(&slot.id, slot.shard, work));
     if crashes >= limit {
-        return give_up(slot, origin, "its handler fails each time").await;
+        return give_up(slot, origin, "the handler fails on every attempt").await;
     }
     let (mut refused, mut pause) = (0, Pause(RETRY_MIN));
     while let Err(error) = offer(slot, &origin, &call).await {
@@ -202,15 +207,18 @@ async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call
         }
         let (entity, command) = (&slot.id, &call.command);
         if is_unreadable(&error) {
-            tracing::error!(%entity, command, %error, "left for another release");
+            tracing::error!(%entity, command, %error, "this release cannot decode a reminder or \
+                                                       delivery outcome; leaving it for another \
+                                                       release");
             return Done::Left;
         }
         refused += u32::from(is_refusal(&error));
         if refused >= limit {
             return give_up(slot, origin, &short(&error)).await;
         }
-        tracing::warn!(%entity, command, %error, "not handled yet");
-        // An outcome's reply may be here alone.
+        tracing::warn!(%entity, command, %error, "handling a reminder or delivery outcome \
+                                                  failed; retrying");
+        // The reply in a delivery outcome may exist only in memory.
         let rests = refused == 0 && matches!(origin, Origin::Reminder { .. });
         pause.wait(rests.then_some(&slot.resting)).await;
     }
@@ -229,11 +237,11 @@ async fn offer<E: EventSourced>(
     };
     let (tell, told) = oneshot::channel();
     let reply = Away::new(id.clone(), move |answer: Result<Bytes, AskError>| {
-        // Nobody waits where the incarnation has ended.
+        // The receiver has been dropped if the incarnation has ended.
         let _ = tell.send(answer.map(drop));
     });
     let options = Options { origin: Some(Box::new(origin.clone())), ..Options::default() };
-    // Where it cannot be read, `told` says so.
+    // If the command cannot be decoded, `told` receives the error.
     if let Some(envelope) = door(Raw { version, payload, options, reply }) {
         kind.offer(id, envelope)?;
     }
@@ -241,7 +249,8 @@ async fn offer<E: EventSourced>(
 }
 
 async fn give_up<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, reason: &str) -> Done {
-    tracing::error!(entity = %slot.id, ?origin, reason, "given up");
+    tracing::error!(entity = %slot.id, ?origin, reason, "reminder or delivery outcome abandoned; \
+                                                         it will not be retried");
     let given_up = Some(reason.to_owned());
     let origin = match origin {
         Origin::Outcome { number, .. } => Origin::Outcome { number, given_up },
@@ -251,7 +260,7 @@ async fn give_up<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, reason: &
     noted(slot, origin).await
 }
 
-/// Writes that it is done.
+/// Records that a work item is complete.
 async fn noted<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin) -> Done {
     let mut pause = Pause(RETRY_MIN);
     loop {
@@ -264,7 +273,10 @@ async fn noted<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin) -> Done {
         match result {
             Ok(()) => return Done::Ended,
             Err(_) if slot.kind.shared.refusal().is_some() => return Done::Ended,
-            Err(error) => tracing::debug!(entity = %slot.id, %error, "not noted yet"),
+            Err(error) => {
+                tracing::debug!(entity = %slot.id, %error, "failed to record the completion of \
+                                                            background work; retrying")
+            }
         }
         pause.wait(None).await;
     }
@@ -276,10 +288,11 @@ mod tests {
 
     use super::*;
 
-    /// Cause: a full disk counted as a refusal. Consequence: deliveries and reminders were given up for good
-    /// after some minutes. Fix: a journal that takes nothing for now is waited for.
+    /// Cause: a full disk counted as a rejection. Consequence: deliveries and reminders were
+    /// permanently abandoned after a few minutes. Fix: they wait for a journal that temporarily
+    /// accepts no writes.
     #[test]
-    fn a_full_disk_is_no_refusal() {
+    fn full_disk_is_not_a_rejection() {
         let full = JournalError::DiskFull { message: "f".into() };
         assert!(!is_refusal(&AskError::Journal(full)));
         assert!(!is_refusal(&AskError::Journal(JournalError::corrupt("file", 3, "w"))));

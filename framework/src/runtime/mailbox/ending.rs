@@ -1,4 +1,4 @@
-//! How incarnations end, and what becomes of the commands that wait.
+//! The end of an incarnation, and the handling of its queued commands.
 
 use std::{
     collections::VecDeque,
@@ -14,14 +14,15 @@ use tokio::time::Instant;
 use super::{Inner, Phase, Slot};
 use crate::entity::{erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced};
 
-/// The actor decides to leave, and stops.
+/// Transitions that the actor makes before it stops.
 impl<E: EventSourced> Slot<E> {
-    /// Whether a command or other work is under way.
+    /// Returns whether a command or other work is in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.load.load(Relaxed) > 0
     }
 
-    /// Leaves memory if there is nothing at all to do. The caller is the actor, and stops if so.
+    /// Removes the mailbox if there is no work at all. Called by the actor, which stops if this
+    /// returns true.
     pub(crate) fn vacate_if_idle(self: &Arc<Self>) -> bool {
         let mut inner = self.lock();
         if self.is_busy() || !inner.notices.is_empty() {
@@ -31,7 +32,8 @@ impl<E: EventSourced> Slot<E> {
         true
     }
 
-    /// Leaves memory if no command waits. The caller is the actor, and stops if so.
+    /// Removes the mailbox if no command is queued. Called by the actor, which stops if this
+    /// returns true.
     pub(crate) fn vacate_if_empty(self: &Arc<Self>) -> bool {
         let mut inner = self.lock();
         if !inner.queue.is_empty() || !inner.notices.is_empty() {
@@ -41,7 +43,7 @@ impl<E: EventSourced> Slot<E> {
         true
     }
 
-    /// Leaves memory now; commands that wait are for the next incarnation, which starts at once.
+    /// Ends the incarnation now. If commands are queued, the next incarnation starts immediately.
     pub(crate) fn vacate(self: &Arc<Self>) {
         let mut inner = self.lock();
         if inner.queue.is_empty() {
@@ -51,7 +53,8 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// The stored events cannot be made into a state: nobody gets an answer from this entity.
+    /// Quarantines the entity, whose stored events do not produce a state, and rejects all of its
+    /// commands.
     pub(crate) fn quarantine(&self, reason: &str) {
         let reason: Arc<str> = reason.into();
         let queue = {
@@ -67,8 +70,8 @@ impl<E: EventSourced> Slot<E> {
         self.deactivated();
     }
 
-    /// The shard is not this node's, or not any more under the same epoch: leaves memory. Commands
-    /// that wait are refused, or are for the next incarnation where the shard is this node's again.
+    /// Ends the incarnation because its ownership epoch has ended. Queued commands are rejected, or
+    /// passed to the next incarnation if this node owns the shard again.
     pub(crate) fn vacate_deposed(self: &Arc<Self>) {
         let mut inner = self.lock();
         let owned = self.check_owned();
@@ -84,8 +87,8 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// Recovery could not begin in time: leaves memory, and refuses all that waits. True where a wake-up was
-    /// among it.
+    /// Removes the mailbox and rejects all queued commands, because recovery could not start in
+    /// time. Returns whether one of them was a wakeup.
     pub(crate) fn vacate_refusing(self: &Arc<Self>, error: &AskError) -> bool {
         let mut inner = self.lock();
         let refused = mem::take(&mut inner.queue);
@@ -96,7 +99,7 @@ impl<E: EventSourced> Slot<E> {
         was_woken
     }
 
-    /// Whether a caller whose command waits here will still wait at that time.
+    /// Returns whether the caller of any queued command will still be waiting at that time.
     pub(crate) fn is_awaited_after(&self, time: Instant) -> bool {
         let waits = |envelope: &BoxEnvelope<E>| {
             envelope.options().deadline.is_some_and(|deadline| deadline > time)
@@ -104,8 +107,8 @@ impl<E: EventSourced> Slot<E> {
         self.lock().queue.iter().any(waits)
     }
 
-    /// Refuses what nobody waits for any more. Where the entity takes no commands for long, this would keep its
-    /// places here and on the node, and others would have none.
+    /// Rejects the expired commands. If the entity is blocked for a long time, they would otherwise
+    /// use up the capacity of its mailbox and of the node.
     pub(crate) fn refuse_expired(&self) {
         let now = Instant::now();
         let is_expired = |envelope: &BoxEnvelope<E>| envelope.options().is_expired(now);
@@ -116,7 +119,7 @@ impl<E: EventSourced> Slot<E> {
         self.refuse_all(expired, &AskError::Expired { entity: self.id.clone() });
     }
 
-    /// Refuses all that waits.
+    /// Rejects all queued commands.
     pub(crate) fn refuse_waiting(&self, error: &AskError) {
         let refused = mem::take(&mut self.lock().queue);
         self.refuse_all(refused, error);
@@ -141,9 +144,9 @@ impl<E: EventSourced> Slot<E> {
     }
 }
 
-/// What happens to an entity from outside.
+/// Transitions triggered from outside the actor.
 impl<E: EventSourced> Slot<E> {
-    /// The actor of this generation died. True where another is to be started after a while.
+    /// Records that this generation's actor died. Returns whether to start another after a delay.
     pub(crate) fn died(self: &Arc<Self>, generation: u32) -> bool {
         let mut inner = self.lock();
         let alive = matches!(inner.phase, Phase::Starting | Phase::Active(_));
@@ -154,7 +157,7 @@ impl<E: EventSourced> Slot<E> {
         true
     }
 
-    /// The delay is over.
+    /// Restarts the entity after its backoff.
     pub(crate) fn restart(self: &Arc<Self>) {
         self.refuse_expired();
         let mut inner = self.lock();
@@ -165,7 +168,7 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// Ends a quarantine. False where there is none.
+    /// Clears a quarantine. Returns false if the entity was not quarantined.
     pub(crate) fn release(self: &Arc<Self>) -> bool {
         let mut inner = self.lock();
         let quarantined = matches!(inner.phase, Phase::Quarantined(_));
@@ -176,16 +179,16 @@ impl<E: EventSourced> Slot<E> {
         quarantined
     }
 
-    /// The shard has another owner, or another epoch. The actor finds out by itself what that means;
-    /// see [`Kind::evict`](crate::shared::AnyKind::evict) for `refuse`.
+    /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
+    /// See [`Kind::evict`](crate::runtime::node_context::AnyKind::evict) for `refuse`.
     pub(crate) fn evict(self: &Arc<Self>, refuse: Option<&AskError>) {
         let mut inner = self.lock();
         let refused = if refuse.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
-        // What failed under the last owner says nothing of the next.
+        // Failures under the previous owner say nothing about the next.
         self.failures.store(0, Relaxed);
         match inner.phase {
             Phase::Restarting if inner.queue.is_empty() => self.give_up(&mut inner),
-            // Another owner may have mended what was wrong.
+            // Another owner may have repaired the entity.
             Phase::Quarantined(_) => {
                 inner.phase = Phase::Gone;
                 self.kind.remove(self);
@@ -202,8 +205,8 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// The node takes no more commands: finish and leave. With `refuse`, and where no actor is there
-    /// to finish them, the commands that wait are refused.
+    /// Asks the actor to finish and stop, because the node accepts no more commands. Queued
+    /// commands are rejected if `refuse` is set or there is no actor to handle them.
     pub(crate) fn close(self: &Arc<Self>, refuse: bool) {
         let mut inner = self.lock();
         let restarting = matches!(inner.phase, Phase::Restarting);

@@ -1,16 +1,17 @@
-//! Slots: where an entity's commands wait, whichever incarnation will handle them.
+//! Mailboxes, which queue an entity's commands across its incarnations.
 //!
 //! ```text
 //!             push                 open               crash
 //!   Vacant ─────────► Starting ─────────► Active ─────────► Restarting ──► Starting
 //!                        │ poisoned         │ idle
 //!                        ▼                  ▼
-//!                    Quarantined           Gone (out of the directory; a sender makes a new slot)
+//!                    Quarantined           Gone (unregistered; a sender creates a new mailbox)
 //! ```
 //!
-//! The actor's own mailbox carries only [`Note`]s. The commands are in the slot's queue, so an actor
-//! that leaves or dies takes none with it: whether it may leave is decided under the slot's lock,
-//! and the next incarnation goes on with the same queue. A slot has at most one wake-up under way.
+//! The actor's ractor channel carries only [`Note`]s. Commands stay in this mailbox's queue, so an
+//! actor that stops or crashes loses none: whether it may stop is decided under the mailbox's lock,
+//! and the next incarnation continues with the same queue. A mailbox has at most one wakeup in
+//! flight.
 
 mod ending;
 #[cfg(test)]
@@ -47,57 +48,57 @@ use crate::{
     sharding::ownership::{Hold, Reader},
 };
 
-/// Room for commands that an idle entity keeps.
+/// The queue capacity that an idle entity retains.
 const IDLE_CAPACITY: usize = 4;
 
-/// What an entity's actor is told. Small, because the rest is in the slot.
+/// A signal to an entity's actor. It is small, because the data is in the mailbox.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Note {
-    /// Look into the slot.
+    /// Check the mailbox.
     Wake,
-    /// Leave memory, if nothing is going on.
+    /// Passivate if idle.
     Passivate,
     /// The timer with this number is due.
     Timer(u64),
-    /// The snapshot that was being saved is, or cannot be.
+    /// Saving the snapshot has succeeded or failed.
     Saved,
 }
 
-// Local only: never sent to another node.
+// This message is never sent to another node.
 impl ractor::Message for Note {}
 
-/// What became of a piece of an entity's own work.
+/// The outcome of a background work item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Done {
     Ended,
-    /// This release cannot do it.
+    /// This release cannot handle the item.
     Left,
 }
 
-/// What an incarnation hears from the journal.
+/// A notification to an incarnation from the journal or a background task.
 pub(crate) enum Notice {
-    /// What became of the batch whose last event has this sequence number.
+    /// The outcome of the batch whose last event has this sequence number.
     Batch { last: Seq, result: Result<(), JournalError> },
-    /// What became of this round of confirmations, for which reads wait.
+    /// The outcome of a confirmation round that reads are waiting for.
     Confirmed { round: u64, result: Result<(), JournalError> },
-    /// Whether the entity is on the agenda.
+    /// The outcome of a registration in the wakeup index.
     Entered(Result<(), AskError>),
-    /// A piece of work ended.
+    /// A background work item ended.
     Errand(Errand, Done),
-    /// What became of what the entity considered for a transaction.
+    /// The outcome of the entity's single-shard transaction.
     Settled(Settled),
 }
 
-/// What an actor can take from its slot.
+/// Which commands an actor can take from its mailbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
     Nothing,
-    /// Steps of transactions: the entity is held, or has no room for what commands write.
+    /// Only transaction steps, because the entity is locked or its pipeline is full.
     Steps,
     All,
 }
 
-/// What an actor does next.
+/// An actor's next piece of work.
 pub(crate) enum Work<E: EventSourced> {
     Notices(Vec<Notice>),
     Command(BoxEnvelope<E>),
@@ -105,7 +106,7 @@ pub(crate) enum Work<E: EventSourced> {
     Nothing,
 }
 
-/// A command that was not taken, and why.
+/// A rejected command and the reason.
 pub(crate) struct Refused<E: EventSourced> {
     pub(crate) error: AskError,
     pub(crate) envelope: BoxEnvelope<E>,
@@ -117,42 +118,43 @@ impl<E: EventSourced> From<Refused<E>> for AskError {
     }
 }
 
-/// All entities of one kind on a node.
+/// The registry of all entities of one kind on a node.
 pub(crate) struct Kind<E: EventSourced> {
     pub(crate) rules: Rules<E>,
     pub(crate) shared: Arc<Shared>,
-    /// Looked up; iterated only to close all, in the order of ids.
+    /// Used for lookups. It is iterated only to close all mailboxes, and then in id order.
     pub(crate) slots: DashMap<EntityId, Arc<Slot<E>>>,
     pub(crate) active: AtomicUsize,
     pub(crate) shadows: Shadows<E>,
     idle: Mutex<Idle<Slot<E>>>,
 }
 
-/// One entity's place in memory.
+/// One entity's mailbox and lifecycle state.
 pub(crate) struct Slot<E: EventSourced> {
     pub(crate) id: EntityId,
     pub(crate) shard: ShardId,
     pub(crate) kind: Arc<Kind<E>>,
     inner: Mutex<Inner<E>>,
-    /// Commands that wait or are under way, and tasks that work for the entity. Grows only under
-    /// the lock.
+    /// The number of queued and in-flight commands, plus the tasks working for the entity.
+    /// Incremented only under the lock.
     load: AtomicU32,
-    /// Whether it ends as soon as a hand-over begins: something is under way or may begin by itself, or
-    /// the next owner may serve what this one does not.
+    /// Whether the entity must stop as soon as a shard handoff begins: work is in flight or may
+    /// start by itself, or the next owner may be able to serve what this one cannot.
     pub(crate) working: AtomicBool,
     /// When commands were last handled, by [`Shared::millis`].
     pub(crate) usage: Usage,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub(crate) failures: AtomicU32,
-    /// Pieces of its own work that failed for some time, and wait: they do not keep it in memory.
+    /// The number of background work items that are in a long backoff. They do not keep the entity
+    /// in memory.
     pub(crate) resting: AtomicUsize,
 }
 
 struct Inner<E: EventSourced> {
     phase: Phase,
-    /// Counts the incarnations.
+    /// The incarnation counter.
     generation: u32,
-    /// Whether a [`Note::Wake`] is under way, or the actor is looking into the slot.
+    /// Whether a [`Note::Wake`] is in flight or the actor is processing the mailbox.
     awake: bool,
     queue: VecDeque<BoxEnvelope<E>>,
     notices: Vec<Notice>,
@@ -183,7 +185,7 @@ impl<E: EventSourced> Kind<E> {
         &self.rules.settings
     }
 
-    /// Nobody locks a slot while holding this.
+    /// Locks the idle tracker. Never lock a mailbox while holding this guard.
     pub(crate) fn idle(&self) -> MutexGuard<'_, Idle<Slot<E>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -215,11 +217,12 @@ impl<E: EventSourced> Slot<E> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<E>> {
-        // No user code runs under the lock, so a panic there leaves nothing half-done.
+        // No user code runs under the lock, so a panic cannot leave it inconsistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a command, and wakes or starts the entity. Gives it back where the slot was given up.
+    /// Enqueues a command, and wakes or starts the entity. Returns the command if this mailbox has
+    /// been removed.
     pub(crate) fn push(
         self: &Arc<Self>,
         envelope: BoxEnvelope<E>,
@@ -236,13 +239,16 @@ impl<E: EventSourced> Slot<E> {
             }
             _ => {}
         }
-        // Under the lock: whoever closes all slots, or gives up a shard, either finds this command or has closed before.
+        // Check under the lock, so that a shutdown or shard loss either sees this command or has
+        // already happened.
         let taken = shared.check_open().and_then(|()| self.check_owned());
-        // A decision makes room, where all wait for it.
+        // A transaction's decision bypasses the limits, because it unblocks the commands that wait
+        // for it.
         let room = || if envelope.is_decision() { Ok(()) } else { self.check_room() };
         if let Err(error) = taken.and_then(|()| room()) {
             if matches!(inner.phase, Phase::Vacant) {
-                // Made for this command alone: keep nothing of what is refused.
+                // The mailbox was created only for this command, so a rejection must not leave it
+                // behind.
                 inner.phase = Phase::Gone;
                 self.kind.remove(self);
             }
@@ -261,7 +267,8 @@ impl<E: EventSourced> Slot<E> {
         Ok(None)
     }
 
-    /// This node's part in the entity's shard. `None` before the node has started.
+    /// Returns this node's ownership state for the entity's shard, or `None` before the node has
+    /// started.
     pub(crate) fn hold(&self) -> Option<&Hold> {
         self.kind.shared.shard(self.shard).map(|shard| &shard.hold)
     }
@@ -276,41 +283,42 @@ impl<E: EventSourced> Slot<E> {
             return Err(AskError::Busy { entity: self.id.clone(), waiting });
         }
         let open = self.kind.shared.ledger.counts().open();
-        // What the framework's entities are asked is a part of commands that were taken before: refused, it
-        // would fail those.
+        // Commands to system entities belong to commands that were already accepted, and rejecting
+        // them would fail those.
         if open >= self.kind.shared.max_open && !is_reserved(E::KIND) {
             return Err(AskError::NodeBusy { open });
         }
         Ok(())
     }
 
-    /// Begins the next incarnation.
+    /// Starts the next incarnation.
     fn start(self: &Arc<Self>, inner: &mut Inner<E>) {
         inner.phase = Phase::Starting;
         inner.generation += 1;
         inner.awake = false;
         inner.notices.clear();
         if let Some(shard) = self.kind.shared.shard(self.shard) {
-            // It fails only once the shard's actor is gone, and then the node is, too.
+            // This fails only if the shard's actor has stopped, which means that the node has too.
             let _ = shard.actor.cast(ShardMessage::Start(self.clone()));
         }
     }
 }
 
-/// What the actor of the current incarnation does.
+/// Operations for the current incarnation's actor.
 impl<E: EventSourced> Slot<E> {
     pub(crate) fn generation(&self) -> u32 {
         self.lock().generation
     }
 
-    /// Recovery is done: from now on senders wake this actor.
+    /// Marks recovery as complete. Senders wake this actor from now on.
     pub(crate) fn open(&self, actor: ActorRef<Note>) {
         let mut inner = self.lock();
         inner.phase = Phase::Active(actor);
         inner.wake();
     }
 
-    /// The next thing to do; commands only where there is room for what they write.
+    /// Returns the next piece of work. Commands are returned only if the actor has capacity for
+    /// them.
     pub(crate) fn next(&self, room: Room) -> Work<E> {
         let mut inner = self.lock();
         if !inner.notices.is_empty() {
@@ -331,7 +339,7 @@ impl<E: EventSourced> Slot<E> {
         Work::Nothing
     }
 
-    /// Hears from the journal, on whatever thread.
+    /// Delivers a notice to an incarnation. May be called from any thread.
     pub(crate) fn notice(&self, generation: u32, notice: Notice) {
         let mut inner = self.lock();
         if inner.generation == generation {
@@ -340,7 +348,7 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// Puts commands back to the head of the queue, in their order.
+    /// Puts commands back at the head of the queue, preserving their order.
     pub(crate) fn put_back(&self, envelopes: impl DoubleEndedIterator<Item = BoxEnvelope<E>>) {
         let mut inner = self.lock();
         let at = inner.steps();
@@ -349,39 +357,40 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// Answers a command. It no longer counts against the mailbox.
+    /// Sends a command's reply. The command no longer counts against the mailbox limit.
     pub(crate) fn finish(&self, envelope: BoxEnvelope<E>) {
-        // First, so that a caller that asks again at once finds its place free.
+        // Decrement first, so that a caller that immediately sends another command finds capacity.
         self.load.fetch_sub(1, Relaxed);
         match envelope.send() {
             Some(sent) => self.kind.shared.ledger.finish(sent),
-            None => tracing::error!(entity = %self.id, "a command was given no answer"),
+            None => tracing::error!(entity = %self.id, "a command finished without a reply"),
         }
     }
 
-    /// Refuses a command.
+    /// Rejects a command.
     pub(crate) fn refuse(&self, mut envelope: BoxEnvelope<E>, error: AskError) {
         envelope.refuse(error);
         self.finish(envelope);
     }
 
-    /// A task begins that works for the entity: it counts as a command, and the entity is not idle.
+    /// Registers a task that works for the entity. It counts as a command, so the entity is not
+    /// idle.
     pub(crate) fn begin_task(&self) {
         let _inner = self.lock();
         self.load.fetch_add(1, Relaxed);
         self.kind.shared.enter();
     }
 
-    /// Such a task ended.
+    /// Deregisters a task that has ended.
     pub(crate) fn end_task(&self) {
         self.load.fetch_sub(1, Relaxed);
         self.kind.shared.leave();
     }
 }
 
-/// What an entity is told from outside.
+/// Signals to the entity from outside its actor.
 impl<E: EventSourced> Slot<E> {
-    /// Tells the actor something, if it is that of this generation.
+    /// Signals the actor if it belongs to this generation.
     pub(crate) fn tell(&self, generation: u32, note: Note) -> bool {
         let inner = self.lock();
         match &inner.phase {
@@ -390,15 +399,15 @@ impl<E: EventSourced> Slot<E> {
         }
     }
 
-    /// Whether an incarnation runs or is being started.
+    /// Returns whether an incarnation is running or starting.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.lock().phase, Phase::Starting | Phase::Active(_))
     }
 
-    /// Asks the actor to leave memory, if nothing is going on.
+    /// Asks the actor to passivate if it is idle.
     pub(crate) fn ask_to_leave(&self) {
         if let Phase::Active(actor) = &self.lock().phase {
-            // It fails only where the actor has died.
+            // This fails only if the actor has died.
             let _ = actor.cast(Note::Passivate);
         }
     }
@@ -417,12 +426,12 @@ impl<E: EventSourced> Reader for Slot<E> {
 }
 
 impl<E: EventSourced> Inner<E> {
-    /// How many steps of transactions wait: they are at the head of the queue.
+    /// Returns the number of queued transaction steps, which are at the head of the queue.
     fn steps(&self) -> usize {
         self.queue.iter().take_while(|envelope| envelope.is_step()).count()
     }
 
-    /// Puts a command to the end of the queue, and a step to the end of the steps.
+    /// Appends a command to the queue, or inserts a transaction step after the other steps.
     fn add(&mut self, envelope: BoxEnvelope<E>) {
         if envelope.is_step() {
             let at = self.steps();
@@ -431,12 +440,13 @@ impl<E: EventSourced> Inner<E> {
         self.queue.push_back(envelope);
     }
 
-    /// Wakes the actor unless that is under way, or there is none: it looks when it is ready.
+    /// Wakes the actor unless a wakeup is in flight. If there is no actor yet, it checks the queue
+    /// once it is ready.
     fn wake(&mut self) {
         if let Phase::Active(actor) = &self.phase
             && !self.awake
         {
-            // It fails only where the actor has died, and then the next one looks.
+            // This fails only if the actor has died, and then the next one checks the queue.
             self.awake = actor.cast(Note::Wake).is_ok();
         }
     }

@@ -1,5 +1,5 @@
-//! Moments that no caller can bring about at will: a slot that is given up while somebody sends, an
-//! entity that is asked to leave while it works.
+//! Tests of races that callers cannot trigger on demand, such as a mailbox being removed during a
+//! send or a passivation request reaching a busy entity.
 
 use std::future::IntoFuture;
 
@@ -26,7 +26,7 @@ struct World {
     slot: Arc<Slot<Sum>>,
 }
 
-/// A node with one entity in memory.
+/// Starts a node with one active entity.
 async fn world() -> World {
     let journal = MemoryJournal::new(1, Limits::default());
     let node = Node::builder("not used")
@@ -42,16 +42,17 @@ async fn world() -> World {
     World { journal, node, one, slot }
 }
 
-/// Lets everything run that can run without time passing.
+/// Runs every task that can make progress without advancing time.
 async fn settle() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
     }
 }
 
-/// Real threads: the sender has found the slot and waits for its lock when the slot is given up.
+/// Uses real threads: the sender has found the mailbox and is waiting for its lock when the mailbox
+/// is removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_for_a_slot_that_was_just_given_up_goes_to_the_next() {
+async fn command_for_removed_mailbox_goes_to_its_replacement() {
     let World { node, one, slot, .. } = world().await;
     let ask = {
         let mut inner = slot.lock();
@@ -68,9 +69,10 @@ async fn a_command_for_a_slot_that_was_just_given_up_goes_to_the_next() {
     node.kill().await;
 }
 
-/// More commands wait than are handled at one go, so the actor hears of leaving between them.
+/// More commands are queued than fit in one turn, so the actor sees the passivation request between
+/// turns.
 #[tokio::test(start_paused = true)]
-async fn an_entity_does_not_leave_while_commands_wait() {
+async fn entity_does_not_passivate_with_queued_commands() {
     let World { node, one, slot, .. } = world().await;
     let asks: Vec<_> = (0..200).map(|_| one.ask(Get).into_future()).collect();
     slot.ask_to_leave();
@@ -81,15 +83,15 @@ async fn an_entity_does_not_leave_while_commands_wait() {
     }
     slot.ask_to_leave();
     settle().await;
-    assert!(!slot.is_active(), "now nothing waits");
+    assert!(!slot.is_active(), "the mailbox is empty, so the entity should passivate");
     node.kill().await;
 }
 
-/// Cause: after 64 commands an entity told itself to go on, and was given that at once, up to 128 times.
-/// Consequence: one that was asked much held up everybody else on its thread, as who writes what it decided.
-/// Fix: others have their turn in between.
+/// Cause: after 64 commands an entity sent itself a message to continue and received it
+/// immediately, up to 128 times. Consequence: a busy entity starved the other tasks on its thread,
+/// including the one that writes its events. Fix: the entity yields between turns.
 #[tokio::test(start_paused = true)]
-async fn an_entity_that_is_asked_much_lets_others_have_their_turn() {
+async fn busy_entity_yields_to_other_tasks() {
     let World { node, one, slot, .. } = world().await;
     settle().await;
     for _ in 0..1000 {
@@ -97,14 +99,14 @@ async fn an_entity_that_is_asked_much_lets_others_have_their_turn() {
     }
     tokio::task::yield_now().await;
     let waiting = slot.lock().queue.len();
-    assert!((1000 - 64..1000).contains(&waiting), "{waiting} wait");
+    assert!((1000 - 64..1000).contains(&waiting), "{waiting} commands are queued");
     settle().await;
     assert_eq!(slot.lock().queue.len(), 0);
     node.kill().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_does_not_leave_while_a_commit_is_under_way() {
+async fn entity_does_not_passivate_with_commit_in_flight() {
     let World { journal, node, one, slot } = world().await;
     journal.hold();
     let ask = one.ask(Add(1)).into_future();
@@ -118,9 +120,9 @@ async fn an_entity_does_not_leave_while_a_commit_is_under_way() {
     node.kill().await;
 }
 
-/// The commit that makes the entity leave comes before that of a batch after it.
+/// The batch that triggers passivation commits before a later batch does.
 #[tokio::test(start_paused = true)]
-async fn a_passivation_waits_for_what_was_handled_after_it() {
+async fn passivation_waits_for_later_commands() {
     let World { journal, node, one, slot } = world().await;
     journal.hold();
     let leave = one.ask(AddAndLeave(1)).into_future();
@@ -139,11 +141,11 @@ async fn a_passivation_waits_for_what_was_handled_after_it() {
     node.kill().await;
 }
 
-/// Cause: when the next owner of a shard was known, its entities were woken one after the other to leave
-/// memory, and what each had not begun was sent on in its turn. Consequence: callers waited for thousands
-/// that rest. Fix: those are left alone for a while.
+/// Cause: once a shard's next owner was known, its entities were woken one by one to stop, and each
+/// forwarded its queued commands only when its turn came. Consequence: callers waited behind
+/// thousands of idle entities. Fix: idle entities are stopped later.
 #[tokio::test(start_paused = true)]
-async fn who_rests_is_not_woken_when_commands_are_sent_on() {
+async fn forwarding_commands_does_not_wake_idle_entities() {
     let World { node, one, slot, .. } = world().await;
     let two = node.entity::<Sum>("two").unwrap();
     assert_eq!(two.ask(Get).await.unwrap(), 0);
@@ -164,11 +166,11 @@ async fn who_rests_is_not_woken_when_commands_are_sent_on() {
     node.kill().await;
 }
 
-/// Cause: who follows the shards' owners had all entities of a lost shard leave memory before it looked at the next one.
-/// Consequence: where there were very many, singletons of the next one ran on beside those of its new owner. Fix: a task
-/// does it.
+/// Cause: the ownership watcher stopped all entities of a lost shard before handling the next
+/// shard. Consequence: with very many entities, the next shard's singletons kept running alongside
+/// those of its new owner. Fix: a separate task stops the entities.
 #[tokio::test(start_paused = true)]
-async fn a_lost_shard_does_not_wait_for_the_entities_of_another() {
+async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let World { node, slot, .. } = world().await;
     settle().await;
     let kind: Arc<dyn AnyKind> = slot.kind.clone();
@@ -176,8 +178,8 @@ async fn a_lost_shard_does_not_wait_for_the_entities_of_another() {
     let mut follower = follower.unwrap();
     assert!(!slot.lock().awake);
     follower.take(slot.shard, Ownership::Other { leader: None });
-    assert!(slot.hold().unwrap().epoch().is_none(), "singletons hear of it at once");
-    assert!(!slot.lock().awake, "entities are told later");
+    assert!(slot.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
+    assert!(!slot.lock().awake, "entities are notified later");
     settle().await;
     assert!(!slot.is_active());
     node.kill().await;

@@ -1,4 +1,4 @@
-//! The agenda of a shard, as an entity of that shard: who is to be woken, and when.
+//! A shard's wakeup index, stored as an entity of that shard: which entities to wake, and when.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,20 @@ use crate::{
     },
 };
 
-/// The kind of these entities.
+/// The entity kind of wakeup indexes.
 const KIND: &str = "duractor.agenda";
-/// A snapshot every so many events at least; more entries make them rarer.
+/// The minimum number of events between snapshots. The interval grows with the number of entries.
 const SNAPSHOT_EVERY: u64 = 1024;
-/// Commands that wait for an agenda: it serves all entities of its shard.
+/// The mailbox capacity. It is large because one index serves all entities of its shard.
 const MAILBOX: usize = 1 << 16;
 
-/// The agenda of a shard, where there are `shards`.
+/// Returns the id of a shard's wakeup index, given the total number of shards.
 pub(crate) fn agenda_of(shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
     entity_in(KIND, "", shard, shards)
 }
 
-/// The entity of a kind that stands for a shard, and is in it: the first of some keys that begin with `prefix`.
+/// Returns the entity of a kind that represents a shard: the first in a sequence of keys starting
+/// with `prefix` that hashes to that shard.
 pub(crate) fn entity_in(
     kind: &str,
     prefix: &str,
@@ -46,12 +47,12 @@ pub(crate) fn entity_in(
 
 pub(crate) struct Agenda;
 
-/// What is known of one entity. Stored: its fields stay in this order.
+/// The index entry of one entity. Stored, so the field order must not change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// When it is to be woken.
+    /// When to wake the entity.
     pub(crate) due: Option<Timestamp>,
-    /// It is to be started by whoever takes the shard.
+    /// Whether each new owner of the shard must start the entity.
     pub(crate) remembered: bool,
 }
 
@@ -65,7 +66,7 @@ pub(crate) enum Noted {
     Left { entity: EntityId },
 }
 
-/// See that the entity is woken then, or earlier.
+/// Requests that the entity be woken no later than `due`.
 #[derive(Debug, Clone, Command)]
 #[command(name = "enter", reply = ())]
 pub(crate) struct Enter {
@@ -74,7 +75,7 @@ pub(crate) struct Enter {
     pub(crate) remember: bool,
 }
 
-/// The entity need not be woken before that, or not at all.
+/// Records that the entity needs no wakeup before `due`, or none at all.
 #[derive(Debug, Clone, Command)]
 #[command(name = "leave", reply = ())]
 pub(crate) struct Leave {
@@ -114,7 +115,7 @@ impl EventSourced for Agenda {
     }
 }
 
-/// Writes only what changes something.
+/// Sets an entry, writing an event only if it changes.
 fn set(entries: &Entries, entity: EntityId, entry: Entry) -> Effect<Agenda, ()> {
     let known = entries.get(&entity).copied().unwrap_or_default();
     if known == entry {
@@ -150,21 +151,21 @@ mod tests {
     use crate::entity::golden;
 
     #[test]
-    fn each_shard_has_its_own() {
+    fn each_shard_has_its_own_index() {
         for shards in [1, 12, 256] {
             for shard in (0..shards).map(ShardId) {
                 assert_eq!(agenda_of(shard, shards).unwrap().shard(shards), shard);
             }
         }
-        // Golden: it is where clusters have their agendas.
+        // Golden value: existing clusters store their wakeup indexes under these ids.
         assert_eq!(agenda_of(ShardId(3), 12).unwrap().to_string(), AGENDA_3_OF_12);
     }
 
     const AGENDA_3_OF_12: &str = "duractor.agenda/3-1";
 
-    /// So many fit into a snapshot as `docs/messages.md` says.
+    /// Checks the entry size behind the snapshot capacity stated in `docs/messages.md`.
     #[test]
-    fn an_entry_takes_ten_bytes_beside_kind_and_key() {
+    fn entry_takes_ten_bytes_plus_kind_and_key() {
         let entry = Entry { due: Some(Timestamp(1_800_000_000_000)), remembered: true };
         let of = |n: u32| (EntityId::new("device", &format!("{n:036}")).unwrap(), entry);
         let bytes = |count: u32| {
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn events_keep_their_bytes() {
+    fn stored_format_is_stable() {
         let entity = || EntityId::new("k", "1").unwrap();
         let due = Some(Timestamp(300));
         golden::<Noted>(&[

@@ -1,21 +1,22 @@
-//! The agendas: which entities of a shard have something to do without being called, and when.
+//! Wakeup indexes, which record the entities of a shard that have background work and when it is
+//! due.
 //!
 //! ```text
-//! an entity ── enter ──► Agenda (an entity of the shard, in the journal) ──► its Book (in memory)
-//!     ▲                                                                         │ due
-//!     └──────────────────────────── wake ◄──────────────────────────────────────┘
+//! entity ── enter ──► wakeup index (an entity of the shard, in the journal) ──► queue (in memory)
+//!    ▲                                                                            │ due
+//!    └─────────────────────────────────── wake ◄──────────────────────────────────┘
 //! ```
 //!
-//! An entity's entry is committed *before* the batch that makes it needed, and removed some time after
-//! it is not needed any more: a wake-up too many harms nothing, one too few loses work. So whoever
-//! takes the shard, after a crash, a move or a restart, reads in the agenda whom to wake. An entity
-//! that is entered already for an early enough time writes nothing.
+//! An entity's entry is committed *before* the batch that needs it, and is removed some time after
+//! it is no longer needed: an extra wakeup is harmless, but a missed one loses work. After a crash,
+//! a move or a restart, the shard's owner reads the index to find the entities to wake. An entity
+//! whose entry is already early enough writes nothing.
 //!
-//! | | |
+//! | Module | Contents |
 //! |---|---|
-//! | `entity.rs` | the agenda in the journal |
-//! | `book.rs` | when to wake whom; pure |
-//! | `keeper.rs` | reads the agenda when the shard is this node's, and wakes |
+//! | `entity.rs` | the index, stored in the journal |
+//! | `scheduler.rs` | the in-memory queue of wakeups; pure |
+//! | `task.rs` | the task that reads the index while this node owns the shard, and wakes entities |
 
 mod entity;
 mod scheduler;
@@ -51,7 +52,7 @@ use crate::{
     },
 };
 
-/// The agendas of a node's shards.
+/// The wakeup indexes of a node's shards.
 pub(crate) struct Agendas {
     shared: Weak<Shared>,
     kind: Weak<Kind<Agenda>>,
@@ -59,7 +60,7 @@ pub(crate) struct Agendas {
     shards: Vec<OfShard>,
 }
 
-/// One shard's.
+/// The wakeup state of one shard.
 struct OfShard {
     agenda: EntityId,
     book: Mutex<Book>,
@@ -101,7 +102,7 @@ impl Agendas {
         of.changed.notify_one();
     }
 
-    /// Gives the shard's agenda a command. `done` hears what became of it.
+    /// Sends a command to the shard's wakeup index. `done` receives the result.
     fn ask<C: Command>(&self, shard: ShardId, command: C, done: Entered)
     where
         Agenda: Handle<C>,
@@ -169,8 +170,9 @@ impl Diary for Agendas {
         let id = entity.clone();
         let done = move |result: Result<(), AskError>| {
             if let Err(error) = result {
-                // It is woken once more some time, and leaves then.
-                tracing::debug!(entity = %id, %error, "not taken off the agenda");
+                // The entity will be woken once more, and its entry is removed then.
+                tracing::debug!(entity = %id, %error, "failed to remove the entity from the \
+                                                       wakeup index");
             }
         };
         self.ask(shard, leave, Box::new(done));

@@ -1,4 +1,4 @@
-//! When to wake whom: the entries of one shard on the node that owns it. No clocks, no tasks.
+//! The in-memory wakeup queue of one shard on its owner. It uses no clocks or tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,28 +7,28 @@ use std::{
 
 use duractor_journal::{EntityId, Timestamp};
 
-/// An entity that was woken is looked at again after so long, unless it said that it is done: for what
-/// nobody thought of.
+/// The delay after which a woken entity is checked again, unless it reported that it is done. A
+/// safety net for unforeseen cases.
 const LOOK_AGAIN: u64 = 30_000;
-/// The first wait after an entity could not be woken; it doubles up to the second.
+/// The base delay after a failed wakeup. It doubles with each failure, up to `RETRY_MAX`.
 const RETRY_MIN: u64 = 100;
 const RETRY_MAX: u64 = 30_000;
-/// Of so many pieces of work of one entity it is counted how often it failed on them.
+/// The maximum number of work items per entity whose crashes are counted.
 const MAX_CRASHES: usize = 64;
-/// Wall clocks jump, so that no wait for one is longer than this.
+/// The longest wait for a wall-clock time, because wall clocks can jump.
 const LOOK_AT_CLOCK: Duration = Duration::from_secs(5);
 
-/// The plan for one entity. Times of `again` are milliseconds since the node's start.
+/// The wakeup times of one entity. `again` is in milliseconds since the node started.
 #[derive(Debug, Default)]
 struct Plan {
     due: Option<Timestamp>,
     again: Option<u64>,
     failures: u32,
-    /// How often it failed on a piece of work.
+    /// The number of crashes per work item.
     crashes: BTreeMap<(u8, u64), u32>,
 }
 
-/// The entities that are to be woken.
+/// The entities to wake.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     plans: BTreeMap<EntityId, Plan>,
@@ -55,46 +55,47 @@ impl Book {
         self.plans.get(id).map_or((None, None), |plan| (plan.due, plan.again))
     }
 
-    /// It is due then and not earlier.
+    /// Sets the entity's due time.
     pub(super) fn plan(&mut self, id: &EntityId, due: Timestamp) {
         let (_, again) = self.of(id);
         self.change(id, Some(due), again);
     }
 
-    /// It has nothing to do before that, and need not be looked at.
+    /// Sets the entity's due time and cancels any recheck.
     pub(super) fn rest(&mut self, id: &EntityId, due: Timestamp) {
         self.change(id, Some(due), None);
     }
 
-    /// It is due then, or earlier.
+    /// Sets the entity's due time, unless it is already due earlier.
     pub(super) fn enter(&mut self, id: &EntityId, due: Timestamp) {
         let (known, again) = self.of(id);
         self.change(id, Some(known.map_or(due, |known| known.min(due))), again);
     }
 
-    /// It is to be woken at that time of the node's clock, or earlier.
+    /// Schedules a recheck at `at` on the node's clock, unless one is scheduled earlier.
     pub(super) fn again(&mut self, id: &EntityId, at: u64) {
         let (due, again) = self.of(id);
         self.change(id, due, Some(again.map_or(at, |again| again.min(at))));
     }
 
-    /// It need not be looked at before that time of the node's clock, unless it is due.
+    /// Moves the recheck to `at` on the node's clock. The due time still applies.
     pub(super) fn later(&mut self, id: &EntityId, at: u64) {
         let (due, _) = self.of(id);
         self.change(id, due, Some(at));
     }
 
-    /// It is done.
+    /// Removes an entity that has no more work.
     pub(super) fn remove(&mut self, id: &EntityId) {
         self.change(id, None, None);
         self.plans.remove(id);
     }
 
-    /// Those that are to be woken now. The caller says what came of it.
+    /// Removes and returns up to `max` entities to wake now. The caller reports each result with
+    /// `woken`.
     pub(super) fn take(&mut self, wall: Timestamp, now: u64, max: usize) -> Vec<EntityId> {
         let again = self.again.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| id);
         let due = self.due.iter().take_while(|(due, _)| *due <= wall).map(|(_, id)| id);
-        // What is newly due comes first: many that come back must not hold it up.
+        // Newly due entities come first, so that a large number of rechecks cannot delay them.
         let taken: BTreeSet<_> = due.chain(again).take(max).cloned().collect();
         for id in &taken {
             let (due, _) = self.of(id);
@@ -103,7 +104,7 @@ impl Book {
         taken.into_iter().collect()
     }
 
-    /// It was woken, or could not be.
+    /// Records whether a wakeup succeeded, and schedules the recheck or retry.
     pub(super) fn woken(&mut self, id: &EntityId, well: bool, now: u64) {
         let Some(plan) = self.plans.get_mut(id) else { return };
         let wait = if well {
@@ -116,14 +117,14 @@ impl Book {
         self.again(id, now + wait);
     }
 
-    /// How long nothing is to be done; `None`: until something changes.
+    /// Returns how long to wait before checking again, or `None` to wait for a change.
     pub(super) fn wait(&self, wall: Timestamp, now: u64) -> Option<Duration> {
         let again = self.again.first().map(|(at, _)| Duration::from_millis(at.saturating_sub(now)));
         let due = self.due.first().map(|(due, _)| due.since(wall).min(LOOK_AT_CLOCK));
         [again, due].into_iter().flatten().min()
     }
 
-    /// It failed on a piece of work once more. Returns how often that was.
+    /// Records another crash on a work item, and returns the count.
     pub(super) fn crashed(&mut self, id: &EntityId, work: (u8, u64)) -> u32 {
         let crashes = &mut self.plans.entry(id.clone()).or_default().crashes;
         let count = crashes.entry(work).or_default();
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_due_is_woken_once() {
+    fn due_entity_is_woken_once() {
         let mut book = Book::default();
         book.enter(&id("a"), Timestamp(50));
         book.enter(&id("b"), Timestamp(70));
@@ -160,13 +161,17 @@ mod tests {
         assert_eq!(book.take(Timestamp(50), 0, 9), [id("a")]);
         assert_eq!(book.take(Timestamp(50), 0, 9), []);
         book.plan(&id("a"), Timestamp(90));
-        assert_eq!(book.take(Timestamp(90), 0, 1), [id("b")], "as many as there is room for");
+        assert_eq!(
+            book.take(Timestamp(90), 0, 1),
+            [id("b")],
+            "at most `max` entities are returned"
+        );
         assert_eq!(book.take(Timestamp(90), 0, 1), [id("a")]);
         assert_eq!(book.wait(Timestamp(90), 0), None);
     }
 
     #[test]
-    fn who_could_not_be_woken_is_tried_again_ever_later() {
+    fn failed_wakeup_is_retried_with_backoff() {
         let mut book = Book::default();
         book.enter(&id("a"), Timestamp(0));
         let mut now = 0;
@@ -184,10 +189,10 @@ mod tests {
         assert!(book.plans.is_empty() && book.wait(Timestamp(1), now).is_none());
     }
 
-    /// Cause: an entity that was woken was looked at again after 30 s, whatever it said when it left memory. Consequence:
-    /// one with a reminder each day was woken twice a minute.
+    /// Cause: a woken entity was rechecked after 30 s, regardless of what it reported when it was
+    /// passivated. Consequence: an entity with a daily reminder was woken twice a minute.
     #[test]
-    fn who_rests_is_not_woken_before_it_is_due() {
+    fn resting_entity_is_not_woken_before_due() {
         let mut book = Book::default();
         book.enter(&id("a"), Timestamp(5));
         assert_eq!(book.take(Timestamp(5), 0, 9), [id("a")]);
@@ -197,10 +202,11 @@ mod tests {
         assert_eq!(book.take(Timestamp(86_400_000), 10 * LOOK_AGAIN, 9), [id("a")]);
     }
 
-    /// Cause: the look that follows each wake-up stayed planned where an entity asked for a later one.
-    /// Consequence: one with a reminder that this release cannot read was in memory nearly all the time.
+    /// Cause: the recheck after each wakeup stayed scheduled when an entity asked for a later one.
+    /// Consequence: an entity with a reminder that this release cannot decode was in memory almost
+    /// all the time.
     #[test]
-    fn who_is_to_be_looked_at_later_is_woken_before_only_where_it_is_due() {
+    fn postponed_entity_is_woken_early_only_if_due() {
         let mut book = Book::default();
         book.enter(&id("a"), Timestamp(5));
         assert_eq!(book.take(Timestamp(5), 0, 9), [id("a")]);
@@ -213,9 +219,9 @@ mod tests {
         assert_eq!(book.take(Timestamp(90), 20 * LOOK_AGAIN, 9), [id("a")]);
     }
 
-    /// A clock that jumped back must not make a reminder wait for hours without a look.
+    /// A clock that jumped back must not leave a reminder unchecked for hours.
     #[test]
-    fn the_clock_is_looked_at_often() {
+    fn wall_clock_is_polled_regularly() {
         let mut book = Book::default();
         book.enter(&id("a"), Timestamp(3_600_000));
         assert_eq!(book.wait(Timestamp(0), 0), Some(LOOK_AT_CLOCK));

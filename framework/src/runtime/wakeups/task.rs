@@ -1,4 +1,4 @@
-//! The keeper of a shard's agenda: runs where the shard is owned, and wakes who is due.
+//! The wakeup task of a shard, which runs on the shard's owner and wakes the entities that are due.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,23 +18,23 @@ use crate::{
     },
 };
 
-/// So many entities of a shard are woken at once.
+/// The maximum number of concurrent wakeups per shard.
 const AT_ONCE: usize = 32;
-/// For so long one of them is waited for before others get its place.
+/// How long one wakeup counts toward the concurrency limit.
 const AT_MOST: Duration = Duration::from_secs(1);
-/// The wait between two attempts to read the agenda.
+/// The delay between attempts to read the wakeup index.
 const READ_AGAIN: Duration = Duration::from_millis(100);
 
-/// The epoch under which a shard is owned whose agenda has nothing: looked up while the node starts, so
-/// that one which is up reads nothing by itself that is not needed.
+/// Returns the ownership epoch if this node owns the shard and its wakeup index has never been
+/// written. Called during startup, so that a started node makes no unnecessary reads of its own.
 pub(crate) async fn nothing_in(shared: &Shared, agendas: &Agendas, shard: ShardId) -> Option<Term> {
     let epoch = shared.shard(shard)?.hold.epoch()?;
     let head = shared.journal.head(&agendas.of(shard)?.agenda).await.ok()?;
     (head.last_seq == Seq::ZERO).then_some(epoch)
 }
 
-/// Keeps a shard's agenda whenever this node owns the shard, until the node shuts down. `nothing` as
-/// [`nothing_in`] says.
+/// Runs a shard's wakeups whenever this node owns the shard, until the node shuts down. `nothing`
+/// is the result of [`nothing_in`].
 pub(crate) async fn keep(
     shared: Arc<Shared>,
     agendas: Arc<Agendas>,
@@ -56,7 +56,7 @@ pub(crate) async fn keep(
             () = hold.lost(epoch) => {}
             () = run(&shared, &agendas, of, nothing == Some(epoch)) => {}
         }
-        // What was planned is for the next owner to read.
+        // The next owner rebuilds the queue from the index.
         *of.book() = Book::default();
     }
 }
@@ -69,7 +69,7 @@ async fn run(shared: &Shared, agendas: &Agendas, of: &OfShard, is_empty: bool) {
         match read(shared, agendas, of).await {
             Ok(entries) => break entries,
             Err(error) => {
-                tracing::debug!(agenda = %of.agenda, %error, "the agenda is not read yet");
+                tracing::debug!(agenda = %of.agenda, %error, "failed to read the wakeup index; will retry");
                 sleep(READ_AGAIN).await;
             }
         }
@@ -90,7 +90,7 @@ async fn run(shared: &Shared, agendas: &Agendas, of: &OfShard, is_empty: bool) {
     wake(shared, agendas, of).await;
 }
 
-/// The planted bugs of this module.
+/// Applies this module's planted bugs.
 #[cfg(feature = "planted")]
 fn spoil(mut entry: super::entity::Entry) -> super::entity::Entry {
     use crate::support::planted::{Planted, is};
@@ -101,7 +101,7 @@ fn spoil(mut entry: super::entity::Entry) -> super::entity::Entry {
     entry
 }
 
-/// What the agenda says. It is not brought into memory where it never had an entry.
+/// Reads the index's entries, without loading an index that has never been written.
 async fn read(shared: &Shared, agendas: &Agendas, of: &OfShard) -> Result<Entries, AskError> {
     let head = shared.journal.head(&of.agenda).await;
     let head = head.map_err(|error: JournalError| AskError::journal(error))?;
@@ -112,7 +112,7 @@ async fn read(shared: &Shared, agendas: &Agendas, of: &OfShard) -> Result<Entrie
     look(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
 }
 
-/// Wakes who is due, for ever.
+/// Wakes entities as they become due. Never returns.
 async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
     let mut waking = FuturesUnordered::new();
     loop {
@@ -131,7 +131,7 @@ async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
             biased;
             Some((id, result)) = waking.next(), if !waking.is_empty() => {
                 if let Err(error) = &result {
-                    tracing::debug!(entity = %id, %error, "not woken");
+                    tracing::debug!(entity = %id, %error, "failed to wake the entity; will retry");
                 }
                 let now = shared.millis(Instant::now());
                 of.book().woken(&id, result.is_ok(), now);
@@ -142,7 +142,7 @@ async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
     }
 }
 
-/// Brings an entity into memory, where it looks for what it has to do.
+/// Loads an entity so that it checks for pending work.
 fn start(
     agendas: &Agendas,
     id: &duractor_journal::EntityId,
@@ -156,7 +156,8 @@ fn start(
     };
     let (tell, woken) = oneshot::channel();
     kind.wake(id, tell);
-    // What waits for longer, as where a transaction holds the entity, does so beside the others.
+    // A slower wakeup, such as of an entity locked by a transaction, continues outside the
+    // concurrency limit.
     async move {
         let woken = timeout(AT_MOST, woken).await;
         woken.map_or(Ok(()), |woken| woken.unwrap_or(Err(AskError::ShuttingDown)))

@@ -1,4 +1,4 @@
-//! Taking permits of a lock or a semaphore, and the guard of what was taken.
+//! Acquisition of lock and semaphore permits, and the guard that holds them.
 
 use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
@@ -16,14 +16,14 @@ use super::{
 };
 use crate::{AskError, RequestId, runtime::entity_ref::EntityRef, support::task::deadline};
 
-/// One question to an entity waits for so long in its queue; who waits longer asks again, and keeps its
-/// place. Not longer: a question can be lost in the moment in which a link breaks and comes up again, and
-/// nobody tells its caller.
+/// The time limit for one request that waits in an entity's queue. A caller that waits longer
+/// repeats the request and keeps its position. The limit is short because a request can be lost
+/// silently while a link reconnects.
 const LEG: Duration = Duration::from_secs(5);
-/// So long an answer may take where nobody waits for others.
+/// The time limit for a request that does not wait for other sessions.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// A lock or a semaphore, as a session uses it.
+/// A session's handle to a lock or semaphore.
 pub(super) struct Seat<F: Flavor> {
     session: Session,
     entity: EntityRef<Permits<F>>,
@@ -38,27 +38,27 @@ impl<F: Flavor> Clone for Seat<F> {
     }
 }
 
-/// Who holds a lock, or permits of a semaphore.
+/// A holder of a lock or of semaphore permits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HolderInfo {
-    /// Whose it is.
+    /// The holding session.
     pub session: SessionId,
     /// The session's label.
     pub label: String,
-    /// The session's node; `None` where that is no member of a cluster.
+    /// The session's node, or `None` if that node is not a cluster member.
     pub node: Option<Member>,
     /// The fencing token.
     pub token: u64,
-    /// How many permits: 1 of a lock.
+    /// The number of permits held. Always 1 for a lock.
     pub permits: u32,
-    /// Since when, by the wall clock of the node that gave it.
+    /// When the permits were granted, by the wall clock of the granting node.
     pub since: Timestamp,
 }
 
-/// What a try came to.
+/// The outcome of one acquisition attempt.
 enum Tried {
     Got(Guard),
-    /// Again, with another ticket: the lease was lost meanwhile.
+    /// The lease was lost during the attempt, so retry with a new ticket.
     Again,
     Failed(CoordinationError),
 }
@@ -79,8 +79,8 @@ impl<F: Flavor> Seat<F> {
         self.entity.id()
     }
 
-    /// Takes permits; waits for at most so long, where that is given. `None` where they are taken and
-    /// `wait` is zero.
+    /// Acquires permits, waiting for at most `wait` if it is set. Returns `None` if `wait` is zero
+    /// and the permits are not available.
     pub(super) async fn acquire(
         &self,
         permits: u32,
@@ -98,7 +98,7 @@ impl<F: Flavor> Seat<F> {
             let tried = self.try_once(permits, at_once, until);
             let tried = match until {
                 None => tried.await,
-                // What was wanted is given back when the try is dropped.
+                // Dropping the attempt releases its ticket.
                 Some(until) => timeout_at(until, tried).await.map_err(|_| late())?,
             };
             match tried {
@@ -112,7 +112,7 @@ impl<F: Flavor> Seat<F> {
         }
     }
 
-    /// With one ticket.
+    /// Makes one attempt with a single ticket.
     async fn try_once(&self, permits: u32, at_once: bool, until: Option<Instant>) -> Tried {
         let inner = &self.session.inner;
         let Some(wanted) = inner.want(self.shard, self.id(), &self.give_back()) else {
@@ -120,7 +120,7 @@ impl<F: Flavor> Seat<F> {
             return Tried::Failed(CoordinationError::TooManyTickets { name, limit });
         };
         let mut since = None;
-        // It goes on from question to question: to find a circle takes longer than one of them.
+        // Deadlock detection spans requests, because finding a cycle takes longer than one request.
         let mut deadlock = pin!(self.deadlock(wanted.ticket, wanted.since_ms));
         loop {
             match inner.leased(self.shard, wanted.ticket.era, since).await {
@@ -134,7 +134,8 @@ impl<F: Flavor> Seat<F> {
                 cycle = &mut deadlock => {
                     return Tried::Failed(CoordinationError::Deadlock { cycle });
                 }
-                // Its place in the queue is given back, so that nobody waits behind it.
+                // Returning releases the queue position, so that other sessions do not wait behind
+                // it.
                 error = inner.closed() => return Tried::Failed(error),
             };
             match asked {
@@ -143,7 +144,8 @@ impl<F: Flavor> Seat<F> {
                 }
                 Ok(Acquired::Token(_) | Acquired::GivenUp) => return Tried::Again,
                 Ok(Acquired::NoLease) => {
-                    // A renewal of this very moment counts as new, so none is sent until the clock moves on.
+                    // A renewal sent at this same instant would count as new, so none is sent until
+                    // the clock advances.
                     if since == Some(Instant::now()) {
                         sleep(PAUSE).await;
                     }
@@ -154,8 +156,8 @@ impl<F: Flavor> Seat<F> {
                     return Tried::Again;
                 }
                 Ok(refused) => return Tried::Failed(self.refused(refused)),
-                // Its place in the queue is kept, or a new owner of the shard gives it another one. This
-                // future is dropped when the time is over.
+                // The queue position is kept, unless the shard has a new owner, which assigns a new
+                // one. This future is dropped when the timeout expires.
                 Err(error) if !at_once && inner.asks_again(&error) => sleep(PAUSE).await,
                 Err(error) => return Tried::Failed(error.into()),
             }
@@ -177,8 +179,8 @@ impl<F: Flavor> Seat<F> {
         until: Option<Instant>,
     ) -> Result<Acquired, AskError> {
         let inner = &self.session.inner;
-        // Its place is kept beyond the next time that it asks, also where one question is lost, and not for much
-        // longer: it may die.
+        // Keep the queue position until after the next request, even if one request is lost. Do not
+        // keep it much longer, because the session may die.
         let place = 3 * LEG;
         let left = until.map_or(place, |until| until.saturating_duration_since(Instant::now()));
         let (number, era) = (wanted.ticket.number, wanted.ticket.era);
@@ -194,7 +196,8 @@ impl<F: Flavor> Seat<F> {
             node: inner.node,
         };
         let mut ask = self.entity.ask(acquire).timeout(left.min(LEG));
-        // A repeat gets what the ticket got: it may be repeated whatever became of it.
+        // A repeated request gets the same result for the ticket, so it is safe to retry after any
+        // outcome.
         if let Ok(id) = RequestId::new(&format!("{}-{era}-{number}", inner.id)) {
             ask = ask.request_id(id);
         }
@@ -249,13 +252,14 @@ impl<F: Flavor> Seat<F> {
     }
 }
 
-/// A lock, or permits of a semaphore, that are held. Dropping it gives them back in the background;
-/// [`release`](Self::release) waits until that is done and says whether they were held until then.
+/// A held lock or held semaphore permits. Dropping the guard releases them in the background.
+/// [`release`](Self::release) waits for the release and reports whether they were held the whole
+/// time.
 ///
-/// Check [`is_held`](Self::is_held) before each step that needs the lock, end with
-/// [`lost`](Self::lost), and send the [`token`](Self::token) along to whatever is protected: only that
-/// helps where this process stands still after the check.
-#[must_use = "what is held is given back when this is dropped"]
+/// Check [`is_held`](Self::is_held) before each step that needs the lock, stop working when
+/// [`lost`](Self::lost) completes, and pass the [`token`](Self::token) to the protected resource.
+/// Only the token protects against this process being paused after the check.
+#[must_use = "dropping the guard releases the lock or permits"]
 pub struct Guard {
     wanted: Wanted,
     entity: EntityId,
@@ -271,35 +275,39 @@ impl fmt::Debug for Guard {
 }
 
 impl Guard {
-    /// The name of what is held.
+    /// Returns the name of the lock or semaphore.
     #[must_use]
     pub fn name(&self) -> &str {
         self.entity.key()
     }
 
-    /// The fencing token, 1 or more: every later holder, of whatever session, on whatever node, has a
-    /// higher one. Have what is protected remember the highest that it has seen, and refuse lower ones.
+    /// Returns the fencing token, which is at least 1. Every later holder, in any session on any
+    /// node, gets a higher token. The protected resource should remember the highest token that it
+    /// has seen and reject lower ones.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// How many permits these are: 1 of a lock.
+    /// Returns the number of permits held. Always 1 for a lock.
     #[must_use]
     pub fn permits(&self) -> u32 {
         self.permits
     }
 
-    /// Whether it is held for sure now. Once false it stays so, even if nobody else has taken it yet.
-    /// Asks nobody: it looks at the monotonic clock, and counts from when the last renewal that was
-    /// acknowledged was sent, so it is false before the owner gives anything to another session. It
-    /// holds as long as clocks run at about one rate (a tenth is to spare).
+    /// Returns whether the lock or permits are certainly still held. Once false, it stays false,
+    /// even if no other session has acquired them yet.
+    ///
+    /// This is a local check against the monotonic clock. It counts from when the last acknowledged
+    /// renewal was sent, so it becomes false before the shard's owner grants anything to another
+    /// session. This assumes that the clocks run at about the same rate, with a margin of 10%.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.left().is_some()
     }
 
-    /// For how much longer it is held for sure, if nothing more is heard; `None` where it may be lost.
+    /// Returns how much longer the lock or permits are certain to be held without another renewal,
+    /// or `None` if they may have been lost.
     #[must_use]
     pub fn left(&self) -> Option<Duration> {
         let Wanted { session, shard, ticket, .. } = &self.wanted;
@@ -307,20 +315,23 @@ impl Guard {
         Some(until.saturating_duration_since(Instant::now()))
     }
 
-    /// Waits until it may be lost: until [`is_held`](Self::is_held) is false. For a `select!` beside the
-    /// work that needs it. That is also when the node shuts down, which then waits for up to a second until
-    /// it is given back.
+    /// Waits until the lock or permits may have been lost, that is, until
+    /// [`is_held`](Self::is_held) is false. Use it in a `select!` alongside the protected work. It
+    /// also completes when the node shuts down; the node then waits up to one second for the
+    /// release.
     pub async fn lost(&self) {
         self.wanted.session.lost(self.wanted.shard, self.wanted.ticket.era).await;
     }
 
-    /// Gives it back, and returns when others can have it. Where the future is dropped before, that goes on in
-    /// the background.
+    /// Releases the lock or permits, and returns once other sessions can acquire them. If the
+    /// future is dropped, the release continues in the background.
     ///
     /// # Errors
-    /// [`CoordinationError::Lost`] where it was not held all the time until now: what was done under it
-    /// may have happened beside another holder. [`CoordinationError::Ask`] where its entity could not be
-    /// reached within 5 seconds: it is tried on in the background.
+    ///
+    /// - [`CoordinationError::Lost`] if they were not held continuously until now. The protected
+    ///   work may have overlapped with another holder's.
+    /// - [`CoordinationError::Ask`] if the entity could not be reached within 5 seconds. The
+    ///   release is retried in the background.
     pub async fn release(self) -> Result<(), CoordinationError> {
         let name = self.name().to_owned();
         match self.wanted.give_back(ANSWER).await {

@@ -1,8 +1,8 @@
-//! Barriers: the entity, and the way in.
+//! Barriers: the entity and the public handle.
 //!
-//! Who arrives is an event, so that whoever asks again arrives once, and a barrier that opened stays
-//! open for all its parties, whatever moves or dies. Waiting is not: whoever arrived asks until it knows
-//! what became of its generation.
+//! Each arrival is an event. A party that retries is therefore counted once, and an opened barrier
+//! stays open for all of its parties across shard moves and crashes. Waiting is not stored: an
+//! arrived party polls until it learns the outcome of its generation.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,20 +25,21 @@ use crate::{
     RequestId, runtime::entity_ref::EntityRef, support::task::deadline,
 };
 
-/// The most parties that a barrier may have.
+/// The maximum number of parties of a barrier.
 pub const MAX_PARTIES: u32 = 1_000;
-/// The outcomes of so many generations are kept for parties that have not heard of them yet.
+/// The number of past generations whose outcomes are kept for parties that have not yet learned
+/// them.
 const KEPT: usize = 64;
-/// One question waits for so long; whoever waits longer asks again. Not longer: a question or its answer can be
-/// lost, and nobody tells its caller.
+/// The time limit for one request. A party that waits longer repeats the request. The limit is
+/// short because a request or its reply can be lost silently.
 const LEG: Duration = Duration::from_secs(5);
-/// Who waits looks whether a party has died, so often in the time of a lease.
+/// The number of checks for dead parties per lease duration, while parties are waiting.
 const LOOKS: u32 = 4;
 const LOOK_MIN: Duration = Duration::from_millis(20);
-/// The name of the timer for it.
+/// The name of the timer for that check.
 const LOOK: &str = "look";
 
-/// The entity.
+/// The barrier entity.
 pub(crate) struct Barriers {
     warden: Arc<Warden>,
 }
@@ -49,22 +50,22 @@ impl Barriers {
     }
 }
 
-/// Who has arrived.
+/// The state of a barrier.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gathering {
-    /// The generation that gathers, from 0.
+    /// The current generation, starting at 0.
     generation: u64,
-    /// How many it needs; 0 before anybody has arrived.
+    /// The number of parties required, or 0 before the first arrival.
     parties: u32,
-    /// Who has arrived, and the lease's duration in milliseconds.
+    /// The arrived parties, each with its lease duration in milliseconds.
     arrived: BTreeMap<Ticket, u64>,
-    /// Of earlier generations: who had arrived, and whether it opened.
+    /// For each earlier generation, its parties and whether it opened.
     past: BTreeMap<u64, (Vec<Ticket>, bool)>,
 }
 
 impl Gathering {
-    /// What became of a party: its generation, and whether that opened. `None` where it gathers still, or
-    /// the party is not known.
+    /// Returns the outcome of a party's generation, or `None` if that generation is still waiting
+    /// or the party is unknown.
     fn outcome(&self, party: Ticket) -> Option<Outcome> {
         let of = |(generation, (parties, opened)): (&u64, &(Vec<Ticket>, bool))| {
             let outcome = if *opened { Outcome::Opened } else { Outcome::Broken };
@@ -89,7 +90,7 @@ pub(crate) enum Gathered {
     /// A party arrived.
     #[event(name = "Arrived")]
     Arrived { session: u128, era: u32, number: u64, parties: u32, ttl_ms: u64 },
-    /// All were there.
+    /// All parties arrived.
     #[event(name = "Opened")]
     Opened {},
     /// A party gave up or died.
@@ -97,7 +98,7 @@ pub(crate) enum Gathered {
     Broken {},
 }
 
-/// Arrives, and waits for the others.
+/// Registers a party's arrival.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Arrive", reply = Outcome)]
 pub(crate) struct Arrive {
@@ -108,7 +109,7 @@ pub(crate) struct Arrive {
     pub(crate) ttl_ms: u64,
 }
 
-/// Gives up. Replies whether the generation is broken by it.
+/// Withdraws a party. Replies whether this broke the generation.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Leave", reply = bool)]
 pub(crate) struct Leave {
@@ -117,7 +118,7 @@ pub(crate) struct Leave {
     pub(crate) number: u64,
 }
 
-/// Waits for what becomes of a party that has arrived.
+/// Waits for the outcome of an arrived party's generation.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Await", reply = Outcome)]
 pub(crate) struct Await {
@@ -126,24 +127,24 @@ pub(crate) struct Await {
     pub(crate) number: u64,
 }
 
-/// Looks whether a party has died, on behalf of the others.
+/// Checks for dead parties on behalf of the waiting ones.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Sweep", reply = ())]
 pub(crate) struct Sweep {}
 
-/// What became of a party. New ones are added at the end.
+/// The outcome for a party. Add new variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    /// It is counted, and others are missing.
+    /// The party is counted, but others have not arrived yet.
     Waits,
     Opened(u64),
     Broken(u64),
     NoLease,
     LeaseOver,
     GivenUp,
-    /// Others gather for so many.
+    /// The parties already waiting use this different size.
     OtherSize(u32),
-    /// It has not arrived.
+    /// The party has not arrived.
     Unknown,
 }
 
@@ -169,7 +170,7 @@ impl EventSourced for Barriers {
             .snapshot_every(200)
             .keep_snapshots(2)
             .delete_events(true)
-            // A repeat is recognised by its ticket.
+            // Duplicates are recognized by their ticket.
             .dedup_count(0)
             .stash(2 * MAX_PARTIES as usize)
             .mailbox(4 * MAX_PARTIES as usize)
@@ -178,7 +179,7 @@ impl EventSourced for Barriers {
 }
 
 impl Barriers {
-    /// Whether a party that has arrived is dead.
+    /// Returns whether any arrived party has died.
     fn has_dead(&self, gathering: &Gathering, cx: &Context) -> bool {
         let dead = |tenancy: &mut Tenancy, now| {
             let lives = |(party, ttl_ms): (&Ticket, &u64)| {
@@ -207,7 +208,7 @@ impl Handle<Arrive> for Barriers {
             Some(Standing::Over) => return Effect::reply(Outcome::LeaseOver),
             Some(Standing::GivenUp) => return Effect::reply(Outcome::GivenUp),
         }
-        // Those who died break their generation; whoever comes now begins the next.
+        // A dead party breaks its generation, and this arrival starts the next one.
         let broken = self.has_dead(gathering, cx);
         let (mut events, mut before) = (Vec::new(), gathering.arrived.len());
         if broken {
@@ -265,14 +266,15 @@ impl Handle<Sweep> for Barriers {
     fn handle(&self, gathering: &Gathering, _: Sweep, cx: &Context) -> Effect<Self, ()> {
         self.warden.with(cx.id(), |tenancy, _| tenancy.looked(cx.id()));
         let broken = self.has_dead(gathering, cx).then_some(Gathered::Broken {});
-        // Whoever still waits asks for the next look.
+        // The unstashed waiters schedule the next sweep.
         Self::persist_all(broken.into_iter().collect()).unstash().no_reply()
     }
 }
 
-/// A barrier of the cluster, as a session uses it: so many parties wait for each other, and then all go
-/// on; after that it can be used again. Made by [`Node::barrier`](crate::Node::barrier) or
-/// [`Session::barrier`]. Cheap to clone.
+/// A session's handle to a cluster-wide barrier. A fixed number of parties wait for each other and
+/// then all proceed, after which the barrier can be reused.
+///
+/// Created by [`Node::barrier`](crate::Node::barrier) or [`Session::barrier`]. Cheap to clone.
 #[derive(Clone)]
 pub struct Barrier {
     session: Session,
@@ -282,15 +284,16 @@ pub struct Barrier {
 }
 
 impl Session {
-    /// The barrier of this name for so many parties, 1 to 1000, for this session. All who use it say the
-    /// same number.
+    /// Returns this session's handle to the named barrier. `parties` must be from 1 to 1,000, and
+    /// the same for all users of the barrier.
     ///
     /// # Errors
-    /// [`CoordinationError::Invalid`]; [`CoordinationError::Ask`]: there can be no such barrier, or the
-    /// node is gone.
+    ///
+    /// - [`CoordinationError::Invalid`] if `parties` is out of range.
+    /// - [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn barrier(&self, name: &str, parties: u32) -> Result<Barrier, CoordinationError> {
         if !(1..=MAX_PARTIES).contains(&parties) {
-            let (name, reason) = (name.to_owned(), "1 to 1000 parties are possible");
+            let (name, reason) = (name.to_owned(), "a barrier must have 1 to 1000 parties");
             return Err(CoordinationError::Invalid { name, wanted: parties, reason });
         }
         let entity = self.inner.entity::<Barriers>(name)?;
@@ -301,28 +304,33 @@ impl Session {
 }
 
 impl Barrier {
-    /// Its name.
+    /// Returns the barrier's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.entity.id().key()
     }
 
-    /// Arrives, and waits until all parties have. Returns the generation: how often the barrier was used
-    /// before. A session that waits twice at once counts as two parties.
+    /// Arrives at the barrier and waits until all parties have arrived. Returns the generation,
+    /// which is the number of earlier uses of the barrier. Two concurrent waits of one session
+    /// count as two parties.
+    ///
+    /// Dropping the future breaks the generation, as does the death of a party's session.
     ///
     /// # Errors
-    /// [`CoordinationError::Timeout`]: not all came in time; the generation is broken by it, so that all
-    /// who wait hear [`CoordinationError::Broken`], and the next to arrive begins another one. It is said when
-    /// the barrier has heard of it, which takes a moment. Where all were there by then, this one has passed, too.
-    /// [`AskError::OutcomeUnknown`] where the barrier does not answer for a second or two: this party may still
-    /// be counted, and the others may pass. A generation is broken as well where the future is dropped, or a
-    /// party's session dies.
-    /// [`CoordinationError::OtherSize`] where others gather for another number.
+    ///
+    /// - [`CoordinationError::Timeout`] if not all parties arrived in time. This breaks the
+    ///   generation, and the next arrival starts a new one. The error is returned only once the
+    ///   barrier has recorded the timeout, which takes a moment. If all parties have arrived by
+    ///   then, this party passes too.
+    /// - [`CoordinationError::Broken`] if another party timed out, dropped its future or died.
+    /// - [`AskError::OutcomeUnknown`] if the barrier does not reply for a second or two. This party
+    ///   may still be counted, and the others may pass.
+    /// - [`CoordinationError::OtherSize`] if the waiting parties use a different size.
     pub async fn wait(&self, timeout: Duration) -> Result<u64, CoordinationError> {
         self.session.inner.check()?;
         let begun = Instant::now();
         let until = deadline(timeout);
-        // What was begun is taken back when this is dropped.
+        // Dropping this withdraws the arrival.
         let mut wanted = self.want()?;
         let arrived = async {
             tokio::select! {
@@ -332,7 +340,7 @@ impl Barrier {
             }
         };
         match timeout_at(until, arrived).await {
-            // What was heard last, when the time was over, says nothing of what was asked before.
+            // An error at the deadline says nothing about the outcome of earlier requests.
             Ok(Err(CoordinationError::Ask(_))) if Instant::now() >= until => {}
             // Nor does the end of the session.
             Ok(Err(CoordinationError::SessionEnded)) => {}
@@ -352,14 +360,15 @@ impl Barrier {
                 Err(CoordinationError::Timeout { name, waited: begun.elapsed() })
             }
             Err(error) => {
-                let reason = format!("it gave up, and the barrier does not answer: {error}");
+                let reason =
+                    format!("the party stopped waiting, but the barrier did not reply: {error}");
                 Err(AskError::OutcomeUnknown { shard: self.shard, reason }.into())
             }
         }
     }
 
-    /// Returns the generation where all had come before the barrier heard of it; an error where that is not
-    /// known.
+    /// Withdraws the party. Returns the generation if all parties arrived before the withdrawal, or
+    /// an error if the outcome is unknown.
     async fn give_up(&self, wanted: Wanted) -> Result<Option<u64>, AskError> {
         let party = wanted.ticket;
         wanted.give_back(TRY).await?;
@@ -379,16 +388,16 @@ impl Barrier {
                 inner.check()?;
             }
             let outcome = match (leased, may_be_heard) {
-                // The lease was lost: where it had arrived, its generation breaks.
+                // The lease was lost. If the party had arrived, its generation breaks.
                 (false, false) => Ok(Outcome::Unknown),
-                // Or all had come before.
+                // Alternatively, all parties may have arrived before the lease was lost.
                 (false, true) => self.outcome(wanted.ticket, until).await,
                 (true, _) => self.ask(wanted, until).await,
             };
             let outcome = match outcome {
                 Ok(Outcome::Waits) => self.outcome(wanted.ticket, until).await?,
                 Ok(outcome) => outcome,
-                // This future is dropped when the time is over.
+                // This future is dropped when the timeout expires.
                 Err(error) if inner.asks_again(&error) => {
                     may_be_heard = true;
                     sleep(PAUSE).await;
@@ -433,14 +442,14 @@ impl Barrier {
         let ttl_ms = self.session.inner.ttl.as_millis() as u64;
         let arrive = Arrive { session: session.0, era, number, parties: self.parties, ttl_ms };
         let ask = self.entity.ask(arrive).timeout(left(until).min(LEG));
-        // A repeat arrives once: it may be repeated whatever became of it.
+        // A repeated arrival counts once, so it is safe to retry after any outcome.
         match RequestId::new(&format!("{session}-{era}-{number}")) {
             Ok(id) => ask.request_id(id).await,
             Err(_) => ask.await,
         }
     }
 
-    /// Asks until it is known what became of the generation.
+    /// Polls until the outcome of the party's generation is known.
     async fn outcome(&self, party: Ticket, until: Instant) -> Result<Outcome, AskError> {
         let Ticket { session, era, number } = party;
         loop {
@@ -451,8 +460,8 @@ impl Barrier {
                 Err(error @ (AskError::ShuttingDown | AskError::NodeFailed { .. })) => {
                     return Err(error);
                 }
-                // It changes nothing, so it may be asked however often.
-                Err(error) => tracing::debug!(%error, "what became of a barrier is asked again"),
+                // The request is read-only, so it can be retried any number of times.
+                Err(error) => tracing::debug!(%error, "barrier outcome request failed; retrying"),
             }
             sleep(LOOK_MIN).await;
         }

@@ -1,15 +1,17 @@
-//! Deadlocks: sessions that wait for each other in a circle.
+//! Deadlock detection: finds cycles of sessions that wait for each other.
 //!
-//! A session that waits for a lock for some time follows the circle by itself: from the lock to its
-//! holder, which says at every renewal what it waits for, from there to that lock's holder, and so on. If
-//! it comes back to itself, all that it saw was not seen at one instant, and may be no deadlock. So it
-//! looks again, until it sees the same tickets hold and wait by words that were said after the first look
-//! was over: a ticket that waits at two instants waits in between, so all of them waited for each other at
-//! the end of the first look, and that does not end by itself. Then the one that began to wait last gives
-//! up.
+//! A session that has waited for a lock for some time traverses the wait-for graph itself. It goes
+//! from the lock to its holder, which reports what it waits for with every renewal, from there to
+//! that lock's holder, and so on.
 //!
-//! Only locks are followed, and only sessions that say what they wait for: of several tasks in one
-//! session, one may wait while another goes on and releases.
+//! A path that leads back to the session was not observed atomically, so it may not be a deadlock.
+//! The session therefore repeats the traversal until it sees the same holding and waiting tickets
+//! in reports made after the first traversal ended. A ticket that waits at two instants also waits
+//! between them, so the whole cycle existed at the end of the first traversal, and it cannot
+//! resolve itself. The session that began waiting last then aborts.
+//!
+//! Only locks are followed, and only sessions that report what they wait for. If several tasks
+//! share a session, one may wait while another continues and releases the lock.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,31 +23,31 @@ use super::{
     session::Inner,
 };
 
-/// So long a lock is waited for before anything is suspected.
+/// How long a session waits for a lock before deadlock detection starts.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The longest circle that is found.
+/// The maximum length of a detectable cycle.
 const MAX_LENGTH: usize = 16;
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// A holder on the way, and what it waits for.
+/// A holder on the path, and what it waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Step {
     /// The lock that is held.
     lock: String,
     holder: Ticket,
     label: String,
-    /// What the holder waits for: which lock, by which ticket, since when.
+    /// The lock that the holder waits for, the waiting ticket, and when the wait began.
     wait: Option<(String, u64, u64)>,
 }
 
-/// A circle, and whether all that it rests on was said after a certain instant.
+/// A cycle, and whether all reports behind it were made after a given instant.
 struct Circle {
     steps: Vec<Step>,
     fresh: bool,
 }
 
-/// Ends when the session, which waits for this lock by this ticket, is in a deadlock and is to give up;
-/// with who holds what.
+/// Completes when the session, waiting for `lock` with `ticket`, is deadlocked and must abort.
+/// Returns a description of each holder in the cycle.
 pub(super) async fn found(
     session: &Inner,
     lock: &str,
@@ -76,7 +78,8 @@ fn text(step: &Step) -> String {
     format!("{name} holds {lock:?}")
 }
 
-/// Whether this one began to wait last of all in a circle, of which it is the last holder.
+/// Returns whether this session, the last holder in `steps`, was the last in the cycle to begin
+/// waiting.
 fn is_youngest(steps: &[Step], me: (u64, SessionId, u64)) -> bool {
     let waits = steps.iter().filter_map(|step| {
         let (_, ticket, since_ms) = step.wait.as_ref()?;
@@ -85,8 +88,8 @@ fn is_youngest(steps: &[Step], me: (u64, SessionId, u64)) -> bool {
     waits.into_iter().all(|other| other <= me)
 }
 
-/// Follows holders from a lock that is waited for by `mine`, as long as they wait for others, until it
-/// comes back to the session.
+/// Follows the chain of waiting holders from the lock that `mine` waits for. Returns the cycle if
+/// the chain leads back to this session.
 async fn look(session: &Inner, lock: &str, mine: Ticket, seen: Option<Instant>) -> Option<Circle> {
     let mut way = Circle { steps: Vec::new(), fresh: seen.is_some() };
     let mut known = BTreeSet::new();
@@ -104,7 +107,7 @@ async fn look(session: &Inner, lock: &str, mine: Ticket, seen: Option<Instant>) 
             way.steps.push(step);
             return Some(way);
         }
-        // It goes round without the session: others will find that.
+        // This cycle does not include this session. Its own members will detect it.
         if !known.insert(ticket.session) {
             return None;
         }
@@ -118,10 +121,10 @@ async fn look(session: &Inner, lock: &str, mine: Ticket, seen: Option<Instant>) 
     None
 }
 
-/// Whether the session, which waits by `mine`, waits for itself where it is the holder.
+/// Returns whether the session's own ticket `holder` blocks its waiting ticket `mine`.
 fn closes(holder: Ticket, mine: Ticket, wanted: bool) -> bool {
-    // What it waits for it may hold already: the answer is on its way, or was lost. And what it does not want
-    // any more is on its way back, or ends with its lease.
+    // The waiting ticket may already be the holder, with the reply in flight or lost. A ticket that
+    // is no longer wanted is being released, or ends with its lease.
     holder != mine && wanted
 }
 
@@ -133,19 +136,19 @@ fn is_lock((kind, ..): &Waits) -> bool {
 mod tests {
     use super::*;
 
-    /// Cause: a lock's answer was lost, or it was held by a ticket that had been given up. Consequence: the
-    /// session, which asked again, found itself as the holder, and took that for a deadlock. Found by the
-    /// simulation of whole nodes.
+    /// Cause: a lock's reply was lost, or the lock was held by an abandoned ticket. Consequence: on
+    /// retrying, the session found itself as the holder and reported a deadlock. Found by the
+    /// whole-node simulation.
     #[test]
-    fn a_session_waits_for_itself_only_by_what_it_holds_and_wants() {
+    fn self_deadlock_requires_another_wanted_ticket() {
         let ticket = |number| Ticket { session: SessionId(5), era: 0, number };
         assert!(closes(ticket(1), ticket(2), true));
-        assert!(!closes(ticket(2), ticket(2), true), "its own answer is on its way");
-        assert!(!closes(ticket(1), ticket(2), false), "given up");
+        assert!(!closes(ticket(2), ticket(2), true), "the ticket's own reply is in flight");
+        assert!(!closes(ticket(1), ticket(2), false), "the holding ticket was abandoned");
     }
 
     #[test]
-    fn the_one_that_began_to_wait_last_gives_up() {
+    fn youngest_waiter_aborts() {
         let step = |session, since_ms| Step {
             lock: "a".into(),
             holder: Ticket { session: SessionId(session), era: 0, number: 1 },
@@ -153,10 +156,10 @@ mod tests {
             wait: Some(("b".into(), 2, since_ms)),
         };
         let me = SessionId(5);
-        assert!(is_youngest(&[], (1, me, 2)), "it waits for itself");
+        assert!(is_youngest(&[], (1, me, 2)), "the session waits for itself");
         assert!(is_youngest(&[step(7, 10), step(8, 11)], (12, me, 2)));
         assert!(!is_youngest(&[step(7, 10), step(8, 13)], (12, me, 2)));
-        // One of two that began at once.
+        // If two sessions began waiting at the same time, exactly one aborts.
         assert!(
             is_youngest(&[step(4, 12)], (12, me, 2)) != is_youngest(&[step(6, 12)], (12, me, 2))
         );

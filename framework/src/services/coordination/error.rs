@@ -1,4 +1,4 @@
-//! What can go wrong with locks, semaphores and barriers.
+//! Errors of locks, semaphores and barriers.
 
 use std::time::Duration;
 
@@ -6,93 +6,94 @@ use duractor_journal::Effect as TookEffect;
 
 use crate::entity::error::AskError;
 
-/// Why a lock, a semaphore's permits or a barrier could not be had.
+/// An error from a lock, semaphore or barrier operation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum CoordinationError {
-    /// Others had it all the time that the caller was ready to wait, or nobody could be asked for it.
-    #[error("{name:?} was not free within {waited:?}")]
+    /// The timeout expired, because other sessions held the resource throughout or because its
+    /// shard was unreachable.
+    #[error("{name:?} did not become available within {waited:?}")]
     Timeout {
-        /// Of what.
+        /// The name of the lock, semaphore or barrier.
         name: String,
-        /// How long it was waited for.
+        /// How long the caller waited.
         waited: Duration,
     },
-    /// As many sessions as may wait for it do.
-    #[error("too many wait for {name:?}: at most {limit} may")]
+    /// The wait queue is full.
+    #[error("the wait queue of {name:?} is full (limit: {limit})")]
     TooManyWait {
-        /// For what.
+        /// The name of the lock or semaphore.
         name: String,
-        /// The bound.
+        /// The maximum number of waiters.
         limit: usize,
     },
-    /// The session holds and waits for as much as one may.
-    #[error("the session has {limit} tickets in {name:?}'s shard, and may not have more")]
+    /// The session has reached its limit of held and pending acquisitions.
+    #[error("the session has reached its limit of {limit} tickets in the shard of {name:?}")]
     TooManyTickets {
-        /// What it wanted.
+        /// The name of the requested lock, semaphore or barrier.
         name: String,
-        /// The bound.
+        /// The maximum number of tickets.
         limit: usize,
     },
-    /// As many sessions have a lease in the shard as may, and this one has none there.
-    #[error("{limit} sessions have leases in the shard, and no more may")]
+    /// The shard has reached its limit of leases, and this session has none there.
+    #[error("the shard has reached its limit of {limit} sessions with leases")]
     TooManySessions {
-        /// The bound.
+        /// The maximum number of sessions.
         limit: usize,
     },
-    /// The semaphore or barrier was used with another size, and is in use.
-    #[error("{name:?} has the size {actual}, and not {wanted}, while it is in use")]
+    /// The semaphore or barrier is in use with a different size.
+    #[error("{name:?} is in use with size {actual}, not {wanted}")]
     OtherSize {
-        /// Its name.
+        /// The name of the semaphore or barrier.
         name: String,
-        /// Its size.
+        /// The size in use.
         actual: u32,
-        /// What the caller took it for.
+        /// The size that the caller gave.
         wanted: u32,
     },
-    /// A size, or a number of permits, that cannot be.
-    #[error("{name:?} cannot have {wanted}: {reason}")]
+    /// The size or number of permits is invalid.
+    #[error("invalid count {wanted} for {name:?}: {reason}")]
     Invalid {
-        /// Its name.
+        /// The name of the semaphore or barrier.
         name: String,
-        /// What was wanted.
+        /// The requested value.
         wanted: u32,
-        /// What is wrong.
+        /// Why the value is invalid.
         reason: &'static str,
     },
-    /// It was lost: the session's lease ran out, because no renewal reached the shard's owner in time.
-    /// Others may have had it since.
-    #[error("{name:?} was lost: the session's lease ran out")]
+    /// The session's lease expired because no renewal reached the shard's owner in time. Other
+    /// sessions may have held the lock or permits since.
+    #[error("{name:?} was lost because the session's lease expired")]
     Lost {
-        /// What was lost.
+        /// The name of the lock or semaphore.
         name: String,
     },
-    /// Sessions wait for each other in a circle, and this one began to wait last.
-    #[error("a deadlock: {}", .cycle.join(" -> "))]
+    /// Sessions wait for each other in a cycle, and this session began waiting last.
+    #[error("deadlock detected: {}", .cycle.join(" -> "))]
     Deadlock {
-        /// Who holds what the one before it waits for, from what this session waits for to what it holds
-        /// itself; for people.
+        /// A human-readable description of the cycle, from the lock that this session waits for to
+        /// the one that it holds. Each entry holds the lock that the previous one waits for.
         cycle: Vec<String>,
     },
-    /// A party of the barrier gave up or died, so nobody passes.
-    #[error("the barrier {name:?} is broken: a party gave up or died")]
+    /// A party stopped waiting or died, so no party passes the barrier.
+    #[error("barrier {name:?} is broken: a party stopped waiting or died")]
     Broken {
-        /// Its name.
+        /// The name of the barrier.
         name: String,
-        /// Which use of it.
+        /// The generation that broke.
         generation: u64,
     },
-    /// The session has ended, or its node is shut down.
+    /// The session has ended, or its node has shut down.
     #[error("the session has ended")]
     SessionEnded,
-    /// The entity behind it did not answer, or there can be none of that name.
+    /// The underlying entity did not reply, or the name is invalid.
     #[error(transparent)]
     Ask(#[from] AskError),
 }
 
 impl CoordinationError {
-    /// Whether something may have taken effect. An acquisition that failed has none that lasts: what it
-    /// may have got is given back in the background, at the latest when a lease has passed.
+    /// Returns whether the operation may have taken effect. A failed acquisition has no lasting
+    /// effect: anything that it acquired is released in the background, within one lease duration.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {

@@ -1,18 +1,18 @@
-//! Who holds and who waits: sessions, their leases, and tickets.
+//! Identifiers of sessions and their tickets.
 
 use std::fmt;
 
 use duractor_journal::env::Entropy;
 use serde::{Deserialize, Serialize};
 
-/// A session: something on one node that takes locks, and loses all of them when it dies. Drawn at
-/// random, and never used again.
+/// The id of a session. A session lives on one node, acquires locks, and loses all of them when it
+/// dies. Ids are random and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SessionId(pub(crate) u128);
 
 impl SessionId {
-    /// A new one.
+    /// Generates a random id.
     pub(crate) fn draw(entropy: &dyn Entropy) -> Self {
         Self((u128::from(entropy.next_u64()) << 64) | u128::from(entropy.next_u64()))
     }
@@ -30,9 +30,9 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// One wish of a session to hold something: it waits, holds, and ends. A session numbers its tickets
-/// from 1; `era` counts the leases that it had with the shard: what it held under an earlier one is
-/// lost.
+/// The id of one acquisition by a session, from waiting through holding to release. A session
+/// numbers its tickets from 1. `era` counts the session's leases in the shard; anything held under
+/// an earlier lease is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     pub(crate) session: SessionId,

@@ -1,14 +1,14 @@
-//! The owner's side of leases: which sessions live, which of their tickets count, who waits for what.
-//! Decisions only; the clock is given.
+//! The shard owner's lease table: live sessions, their valid tickets, and wait queues. Pure; the
+//! caller supplies the time.
 //!
-//! All of it is in the memory of the node that owns the shard, and begins anew with every tenure. What
-//! survives is who holds what: that is in the entities. So a new owner knows the holders and not their
-//! leases, and gives each of them a full one, counted from when it began. A session that goes on with a
-//! lease later than that, and is not known by then, has stood still, and its clock with it.
+//! The table lives in the owner's memory and starts empty in every ownership epoch. Only the
+//! holders are durable, in the entities. A new owner therefore knows the holders but not their
+//! leases, and grants each a full lease counted from the start of its epoch. An unknown session
+//! that tries to continue a lease after that must have been paused, along with its clock.
 //!
-//! A session has one lease in a shard, for all that it holds there. It renews it by saying which of its
-//! tickets it still wants. Whatever it holds and does not want any more is free: an acquisition whose
-//! caller gave up cannot leak, whichever message was lost.
+//! A session has one lease per shard, which covers everything that it holds there. Each renewal
+//! lists the tickets that the session still wants, and anything held by an unlisted ticket is free.
+//! An abandoned acquisition therefore cannot leak, whichever message was lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,66 +20,67 @@ use tokio::time::Instant;
 
 use super::ids::{SessionId, Ticket};
 
-/// The most that a lease is given for.
+/// The maximum lease duration.
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(3600);
-/// Sessions that one shard knows at once; more are refused.
+/// The maximum number of sessions per shard. Further sessions are rejected.
 pub(crate) const MAX_SESSIONS: usize = 65_536;
-/// Tickets of one session that are known to be given up between two renewals; of more, the oldest are
-/// forgotten, and free when the session renews next.
+/// The maximum number of abandoned tickets remembered per session between renewals. Beyond this,
+/// the oldest are forgotten, and are freed by the session's next renewal.
 const MAX_GIVEN_UP: usize = 4096;
-/// So many times its duration a lease that ran out is still known, where there is room: a session whose clock is
-/// slow is to hear that it is over.
+/// How long an expired lease is remembered if there is capacity, in multiples of its duration. This
+/// lets a session with a slow clock learn that its lease has expired.
 const FORGET: u32 = 4;
-/// Once there are so many leases, and then whenever there are twice as many, old ones are forgotten.
+/// The number of leases at which old ones are first pruned. Pruning repeats whenever the number
+/// doubles.
 const PRUNE_MIN: usize = 64;
 
-/// What a session says when it renews.
+/// A session's renewal request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Renewal {
     pub(crate) session: SessionId,
     pub(crate) era: u32,
     pub(crate) ttl: Duration,
-    /// The number of the ticket that it will draw next: it says nothing of this one and later ones. 0 where
-    /// it begins a lease: it holds nothing yet.
+    /// The session's next ticket number. The renewal says nothing about this or later tickets. 0 if
+    /// the session is starting a lease and holds nothing yet.
     pub(crate) next: u64,
-    /// Those before it that it wants.
+    /// The tickets below `next` that the session still wants.
     pub(crate) wanted: BTreeSet<u64>,
     pub(crate) waits: Vec<Wait>,
 }
 
-/// That a session waits for something, wherever that is.
+/// A session's wait for an entity in any shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub(crate) entity: EntityId,
     pub(crate) ticket: u64,
-    /// When it began by its node's wall clock, in milliseconds: an order among waiters, and nothing
-    /// else.
+    /// When the wait began, in milliseconds by the wall clock of the session's node. Used only to
+    /// order waiters.
     pub(crate) since_ms: u64,
 }
 
-/// What became of a renewal.
+/// The outcome of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Renewed {
     Yes,
-    /// The lease ran out before: what it held may be others'.
+    /// The lease had already expired, so other sessions may hold what it held.
     Over,
-    /// As many sessions as may be are known.
+    /// The session limit has been reached.
     Full,
 }
 
-/// Whether a ticket may get something.
+/// Whether a ticket is eligible to acquire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Good,
-    /// Its session has no lease here: it is to renew, and come again.
+    /// The session has no lease here. It must renew and retry.
     Unknown,
-    /// Its lease is over.
+    /// The ticket's lease has expired.
     Over,
-    /// Its session does not want it any more.
+    /// The session has abandoned the ticket.
     GivenUp,
 }
 
-/// One that waits for an entity.
+/// An entry in an entity's wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub(crate) ticket: Ticket,
@@ -93,16 +94,16 @@ struct Lease {
     renewed: Instant,
     next: u64,
     wanted: BTreeSet<u64>,
-    /// Those that were given up since it was renewed.
+    /// The tickets abandoned since the last renewal.
     given_up: BTreeSet<u64>,
     waits: Vec<Wait>,
-    /// It was decided that it ran out, or its session has ended: nothing brings it back.
+    /// Whether the lease was declared expired or its session has ended. This is permanent.
     over: bool,
 }
 
 impl Lease {
-    /// That of a session that ended before it renewed here. It is known for as long as what was held when the
-    /// tenure began may count.
+    /// Creates a tombstone for a session that ended before it renewed here. It is kept for as long
+    /// as anything held at the start of the ownership epoch may still be valid.
     fn ended(since: Instant) -> Self {
         Self {
             era: u32::MAX,
@@ -126,20 +127,20 @@ impl Lease {
     }
 }
 
-/// One shard's leases, in one tenure of its owner.
+/// The leases of one shard during one ownership epoch.
 pub(crate) struct Tenancy {
     pub(crate) epoch: Term,
-    /// No earlier than the tenure's begin.
+    /// An instant no earlier than the start of the ownership epoch.
     since: Instant,
     leases: BTreeMap<SessionId, Lease>,
-    /// With so many leases old ones are forgotten.
+    /// The number of leases at which old ones are next pruned.
     prune_at: usize,
     queues: BTreeMap<EntityId, Vec<Waiter>>,
-    /// When entities look next for who has died.
+    /// When each entity next sweeps for dead sessions.
     looks: BTreeMap<EntityId, Instant>,
     #[cfg(feature = "planted")]
     pub(crate) given: u64,
-    /// How often it was asked whether a ticket holds something.
+    /// The number of calls to `holds`.
     #[cfg(test)]
     pub(crate) asked: std::cell::Cell<usize>,
 }
@@ -171,8 +172,9 @@ impl Tenancy {
             }
             false
         } else if self.has_room(now) {
-            // Whatever was held when the tenure began may be others' by now. The release before this one says a
-            // number also where it begins a lease: it takes this for the end of one, and begins the next.
+            // Anything held at the start of the epoch may belong to other sessions by now. The
+            // previous release sends a nonzero `next` even for a new lease; it treats the rejection
+            // as an expiry and starts another lease.
             next > 0 && now >= self.since + ttl
         } else {
             return Renewed::Full;
@@ -180,7 +182,7 @@ impl Tenancy {
         let given_up = BTreeSet::new();
         let lease = Lease { era, ttl, renewed: now, next, wanted, given_up, waits, over };
         let mut before = self.leases.insert(session, lease);
-        // Said on the way of a renewal that was sent before.
+        // Keep the tickets that were abandoned while this renewal was in flight.
         if let (Some(before), Some(lease)) = (&mut before, self.leases.get_mut(&session)) {
             lease.given_up = before.given_up.split_off(&next);
         }
@@ -190,8 +192,9 @@ impl Tenancy {
     fn has_room(&mut self, now: Instant) -> bool {
         if self.leases.len() >= self.prune_at {
             let is_full = self.leases.len() >= MAX_SESSIONS;
-            // Nobody holds anything by one that ran out, whether it is known or not. What an ended session
-            // held may count again for a while: that harms less than a full shard.
+            // An expired lease holds nothing, whether or not it is remembered. Forgetting an ended
+            // session may make its holdings valid again for a while, which is less harmful than a
+            // full shard.
             self.leases.retain(|_, lease| {
                 lease.is_alive(now) || (!is_full && now < lease.renewed + lease.ttl * FORGET)
             });
@@ -200,7 +203,7 @@ impl Tenancy {
         self.leases.len() < MAX_SESSIONS
     }
 
-    /// A session ends: nothing that it holds counts any more, under whichever lease.
+    /// Ends a session, invalidating everything that it holds under any lease.
     pub(crate) fn end(&mut self, now: Instant, session: SessionId) {
         if let Some(lease) = self.leases.get_mut(&session) {
             (lease.era, lease.over) = (u32::MAX, true);
@@ -209,7 +212,7 @@ impl Tenancy {
         }
     }
 
-    /// A session does not want a ticket any more.
+    /// Records that a session has abandoned a ticket.
     pub(crate) fn give_up(&mut self, entity: &EntityId, ticket: Ticket) {
         self.unqueue(entity, ticket);
         if let Some(lease) = self.leases.get_mut(&ticket.session)
@@ -225,7 +228,7 @@ impl Tenancy {
         }
     }
 
-    /// Whether a ticket that holds nothing may get something.
+    /// Returns whether a ticket that holds nothing is eligible to acquire.
     pub(crate) fn standing(&self, now: Instant, ticket: Ticket) -> Standing {
         let Some(lease) = self.leases.get(&ticket.session) else { return Standing::Unknown };
         if lease.era < ticket.era {
@@ -237,8 +240,9 @@ impl Tenancy {
         if lease.wants(ticket.number) { Standing::Good } else { Standing::GivenUp }
     }
 
-    /// Whether a ticket that holds something still does; `ttl` is its lease's. Of a session that has not
-    /// renewed here, it does for a full lease from the tenure's begin.
+    /// Returns whether a holding ticket is still valid. `ttl` is its lease duration. If the session
+    /// has not renewed here, the ticket is valid for a full lease from the start of the ownership
+    /// epoch.
     pub(crate) fn holds(&self, now: Instant, ticket: Ticket, ttl: Duration) -> bool {
         #[cfg(test)]
         self.asked.set(self.asked.get() + 1);
@@ -258,7 +262,8 @@ impl Tenancy {
         }
     }
 
-    /// What a ticket held is given to others: its lease, if that is why, is over for good.
+    /// Records that a ticket's permits are being reassigned. If the cause is an expired lease, the
+    /// expiry becomes permanent.
     pub(crate) fn evict(&mut self, now: Instant, ticket: Ticket) {
         if let Some(lease) = self.leases.get_mut(&ticket.session)
             && lease.era == ticket.era
@@ -268,7 +273,7 @@ impl Tenancy {
         }
     }
 
-    /// What a session waits for, and how long ago it said so.
+    /// Returns what a session waits for, and the age of that report.
     pub(crate) fn waits(&self, now: Instant, session: SessionId) -> (Vec<Wait>, Duration) {
         match self.leases.get(&session) {
             Some(lease) if lease.is_alive(now) => {
@@ -279,10 +284,12 @@ impl Tenancy {
     }
 }
 
-/// Looks for the dead: a timer of an entity, which each new one replaces.
+/// Scheduling of sweeps for dead sessions. Each entity has one sweep timer, and setting it replaces
+/// the previous one.
 impl Tenancy {
-    /// An entity is to look after so long at the latest. Whether it must set its timer for that: not where it
-    /// looks earlier, so that those who come all the time do not put it off for ever.
+    /// Schedules a sweep within `after`, and returns whether the entity must set its timer. Returns
+    /// false if an earlier sweep is scheduled, so that a steady stream of requests cannot postpone
+    /// it indefinitely.
     pub(crate) fn look(&mut self, now: Instant, entity: &EntityId, after: Duration) -> bool {
         let at = now + after;
         if self.looks.get(entity).is_some_and(|next| now < *next && *next <= at) {
@@ -292,29 +299,31 @@ impl Tenancy {
         true
     }
 
-    /// It looks now.
+    /// Records that the entity's scheduled sweep has run.
     pub(crate) fn looked(&mut self, entity: &EntityId) {
         self.looks.remove(entity);
     }
 }
 
-/// Queues: who waits for an entity, in the order in which they came.
+/// The FIFO wait queue of each entity.
 impl Tenancy {
-    /// Those before a ticket that are still to be served: before all that it is not among them.
+    /// Returns the number of live waiters ahead of a ticket, or of all live waiters if the ticket
+    /// is not queued.
     pub(crate) fn ahead(&mut self, now: Instant, entity: &EntityId, ticket: Ticket) -> usize {
         self.prune(now, entity);
         let queue = self.queues.get(entity).map_or(&[][..], Vec::as_slice);
         queue.iter().position(|waiter| waiter.ticket == ticket).unwrap_or(queue.len())
     }
 
-    /// Whether a ticket waits already, behind others that are still to be served.
+    /// Returns whether a ticket is already queued behind a live waiter.
     pub(crate) fn is_behind(&self, now: Instant, entity: &EntityId, ticket: Ticket) -> bool {
         let queue = self.queues.get(entity).map_or(&[][..], Vec::as_slice);
         let place = queue.iter().position(|waiter| waiter.ticket == ticket).unwrap_or(0);
         queue[..place].iter().any(|waiter| self.is_waiting(now, waiter))
     }
 
-    /// Puts a ticket at the end, unless it waits already. False where `most` wait.
+    /// Appends a ticket to the queue unless it is already queued. Returns false if `most` tickets
+    /// are waiting.
     pub(crate) fn queue(
         &mut self,
         now: Instant,
@@ -325,11 +334,11 @@ impl Tenancy {
     ) -> bool {
         let queue = self.queues.entry(entity.clone()).or_default();
         if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.ticket == ticket) {
-            // Who asks again waits on.
+            // A repeated request extends the wait.
             waiter.until = waiter.until.max(now + wait);
             return true;
         }
-        // While others hold it nobody else looks who of them has died.
+        // Nothing else prunes dead waiters while the permits are held.
         if queue.len() >= most && self.waiting(now, entity) >= most {
             return false;
         }
@@ -347,13 +356,13 @@ impl Tenancy {
         }
     }
 
-    /// How many wait.
+    /// Returns the number of live waiters.
     pub(crate) fn waiting(&mut self, now: Instant, entity: &EntityId) -> usize {
         self.prune(now, entity);
         self.queues.get(entity).map_or(0, Vec::len)
     }
 
-    /// Leaves out whose time is over, and whose session has died or wants it no more.
+    /// Removes waiters that have timed out, died or abandoned their ticket.
     fn prune(&mut self, now: Instant, entity: &EntityId) {
         let Some(mut queue) = self.queues.remove(entity) else { return };
         queue.retain(|waiter| self.is_waiting(now, waiter));
@@ -379,10 +388,10 @@ mod tests {
         EntityId::new("duractor.lock", "door").unwrap()
     }
 
-    /// Cause: a waiter that asked again, as all do every few seconds, kept the end of its first wait. Consequence: it
-    /// lost its place to those who came after it.
+    /// Cause: a waiter that repeated its request, as all do every few seconds, kept the deadline of
+    /// its first request. Consequence: it lost its position to later arrivals.
     #[test]
-    fn who_asks_again_keeps_its_place() {
+    fn repeated_request_keeps_queue_position() {
         let begin = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), begin);
         for session in [ONE, TWO] {
@@ -399,19 +408,22 @@ mod tests {
         assert_eq!(tenancy.ahead(at, &entity(), second), 1);
     }
 
-    /// Cause: each new question set the timer anew. Consequence: where questions came all the time nobody looked for
-    /// the dead.
+    /// Cause: each new request reset the timer. Consequence: under a steady stream of requests, the
+    /// sweep for dead sessions never ran.
     #[test]
-    fn questions_do_not_put_off_a_look() {
+    fn requests_do_not_postpone_sweep() {
         let begin = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), begin);
         let (second, entity) = (Duration::from_secs(1), entity());
         assert!(tenancy.look(begin, &entity, 4 * second));
         assert!(!tenancy.look(begin + second, &entity, 4 * second));
-        assert!(tenancy.look(begin + second, &entity, second), "an earlier one");
+        assert!(tenancy.look(begin + second, &entity, second), "an earlier sweep resets the timer");
         tenancy.looked(&entity);
         assert!(tenancy.look(begin + second, &entity, 4 * second));
-        assert!(tenancy.look(begin + 9 * second, &entity, 4 * second), "its timer is gone");
+        assert!(
+            tenancy.look(begin + 9 * second, &entity, 4 * second),
+            "the scheduled time has passed"
+        );
     }
 
     fn ticket(session: SessionId, era: u32, number: u64) -> Ticket {
@@ -428,17 +440,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_owner_gives_a_full_lease() {
+    fn new_owner_grants_full_lease() {
         let start = Instant::now();
         let tenancy = Tenancy::new(Term(1), start);
         let held = ticket(ONE, 0, 1);
         assert!(tenancy.holds(at(start, 9), held, TTL));
         assert!(!tenancy.holds(at(start, 10), held, TTL));
-        assert_eq!(tenancy.standing(start, held), Standing::Unknown, "it gets nothing new");
+        assert_eq!(
+            tenancy.standing(start, held),
+            Standing::Unknown,
+            "the session cannot acquire anything new"
+        );
     }
 
     #[test]
-    fn a_lease_is_renewed_until_it_is_over_and_then_never() {
+    fn expired_lease_cannot_be_renewed() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         let held = ticket(ONE, 0, 1);
@@ -449,20 +465,21 @@ mod tests {
         assert!(!tenancy.holds(at(start, 28), held, TTL));
         assert_eq!(tenancy.renew(at(start, 28), renewal(ONE, 0, 2, &[1])), Renewed::Over);
         assert_eq!(tenancy.renew(at(start, 28), renewal(ONE, 1, 3, &[2])), Renewed::Yes);
-        assert!(!tenancy.holds(at(start, 29), held, TTL), "a new era does not bring it back");
+        assert!(!tenancy.holds(at(start, 29), held, TTL), "a new era does not revive the ticket");
         assert!(tenancy.holds(at(start, 29), ticket(ONE, 1, 2), TTL));
         assert_eq!(tenancy.standing(at(start, 29), held), Standing::Over);
     }
 
-    /// Cause: a machine stood still for longer than a lease, and its clock with it. Its session renewed its lease at an
-    /// owner that knew none of it, and had given its lock to another. Consequence: both held the lock, for as long as
-    /// both renewed. Fix: it hears that its lease is over.
+    /// Cause: a machine and its clock were paused for longer than a lease. Its session then renewed
+    /// at an owner that did not know the lease and had granted the lock to another session.
+    /// Consequence: both held the lock for as long as both renewed. Fix: the renewal is rejected as
+    /// expired.
     #[test]
-    fn a_holder_that_stood_still_does_not_go_on() {
+    fn paused_holder_cannot_resume_lease() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(2), start);
         let moved = tenancy.renew(at(start, 9), renewal(ONE, 0, 2, &[1]));
-        assert_eq!(moved, Renewed::Yes, "whoever lives has renewed by then");
+        assert_eq!(moved, Renewed::Yes, "a live session renews within one lease");
         for _ in 0..2 {
             let late = tenancy.renew(at(start, 10), renewal(TWO, 0, 2, &[1]));
             assert_eq!(late, Renewed::Over);
@@ -472,11 +489,11 @@ mod tests {
         assert_eq!(tenancy.renew(at(start, 10), renewal(SessionId(3), 0, 0, &[])), Renewed::Yes);
     }
 
-    /// Cause: leases that had run out were forgotten only where there were as many as may be, and even then counted
-    /// for four times their duration. Consequence: they filled the memory, and then shut out new sessions. Fix: they
-    /// are forgotten as leases grow in number, and at once where there is no room.
+    /// Cause: expired leases were pruned only at the session limit, and even then were kept for
+    /// four times their duration. Consequence: they filled memory and then locked out new sessions.
+    /// Fix: they are pruned as the table grows, and immediately when it is full.
     #[test]
-    fn dead_sessions_make_room() {
+    fn expired_leases_are_pruned() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         let new = |number: usize| renewal(SessionId(number as u128), 0, 0, &[]);
@@ -493,24 +510,31 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_wanted_any_more_is_free() {
+    fn unwanted_tickets_are_freed() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         assert_eq!(tenancy.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
         assert!(!tenancy.holds(start, ticket(ONE, 0, 1), TTL));
         assert!(tenancy.holds(start, ticket(ONE, 0, 2), TTL));
-        assert!(tenancy.holds(start, ticket(ONE, 0, 3), TTL), "drawn after the renewal was sent");
+        assert!(
+            tenancy.holds(start, ticket(ONE, 0, 3), TTL),
+            "the ticket was issued after the renewal was sent"
+        );
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         tenancy.give_up(&entity, ticket(ONE, 0, 3));
         assert_eq!(tenancy.standing(start, ticket(ONE, 0, 3)), Standing::GivenUp);
         assert_eq!(tenancy.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
-        assert_eq!(tenancy.standing(start, ticket(ONE, 0, 3)), Standing::GivenUp, "an older word");
+        assert_eq!(
+            tenancy.standing(start, ticket(ONE, 0, 3)),
+            Standing::GivenUp,
+            "the renewal is stale"
+        );
         assert_eq!(tenancy.renew(start, renewal(ONE, 0, 9, &[2, 3])), Renewed::Yes);
         assert_eq!(tenancy.standing(start, ticket(ONE, 0, 3)), Standing::Good);
     }
 
     #[test]
-    fn who_is_dead_or_late_is_not_waited_for() {
+    fn dead_waiters_are_skipped() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
@@ -526,15 +550,16 @@ mod tests {
         assert_eq!(tenancy.ahead(start, &entity, second), 1);
         assert_eq!(tenancy.ahead(start, &entity, third), 2, "a newcomer is last");
         assert_eq!(tenancy.renew(at(start, 5), renewal(TWO, 0, 2, &[1])), Renewed::Yes);
-        assert_eq!(tenancy.ahead(at(start, 10), &entity, second), 0, "the first has died");
+        assert_eq!(tenancy.ahead(at(start, 10), &entity, second), 0, "the first waiter has died");
         tenancy.end(at(start, 10), TWO);
         assert_eq!(tenancy.waiting(at(start, 10), &entity), 0);
     }
 
-    /// Cause: only who found a lock free looked who of its queue had died. Consequence: while it was held,
-    /// dead waiters filled the queue, and live ones were refused. Fix: who finds it full looks, too.
+    /// Cause: dead waiters were pruned only when a request found the lock free. Consequence: while
+    /// the lock was held, they filled the queue and live waiters were rejected. Fix: a request that
+    /// finds the queue full also prunes it.
     #[test]
-    fn dead_waiters_take_nobodys_place() {
+    fn dead_waiters_do_not_fill_queue() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         let (first, second) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1));
@@ -545,22 +570,27 @@ mod tests {
         assert!(!tenancy.queue(at(start, 9), &entity(), (second, 1), wait, 1));
         assert!(
             tenancy.queue(at(start, 10), &entity(), (second, 1), wait, 1),
-            "the first has died"
+            "the first waiter has died"
         );
     }
 
-    /// Cause: a new owner knew no lease of a session that ended before it renewed there. Consequence: what it
-    /// held counted for a full lease. Fix: it is known from then on that the session has ended.
+    /// Cause: a new owner had no lease for a session that ended before renewing there. Consequence:
+    /// its holdings stayed valid for a full lease. Fix: the owner remembers that the session has
+    /// ended.
     #[test]
-    fn a_session_that_ends_before_it_renews_holds_nothing() {
+    fn session_ended_before_renewal_holds_nothing() {
         let start = Instant::now();
         let mut tenancy = Tenancy::new(Term(1), start);
         let held = ticket(ONE, 7, 1);
         assert!(tenancy.holds(start, held, TTL));
         tenancy.end(start, ONE);
         assert!(!tenancy.holds(start, held, TTL));
-        assert_eq!(tenancy.renew(start, renewal(ONE, 7, 2, &[1])), Renewed::Over, "an older word");
-        // Such leases shut nobody out.
+        assert_eq!(
+            tenancy.renew(start, renewal(ONE, 7, 2, &[1])),
+            Renewed::Over,
+            "the renewal is stale"
+        );
+        // Tombstones do not lock out new sessions.
         for number in 1..MAX_SESSIONS {
             tenancy.end(start, SessionId(number as u128 + 9));
         }

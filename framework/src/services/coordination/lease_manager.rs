@@ -1,4 +1,4 @@
-//! A node's leases: one [`Tenancy`] for each shard that it owns.
+//! A node's lease manager, with one [`Tenancy`] for each shard that it owns.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::lease::Tenancy;
 use crate::runtime::node_context::Shared;
 
-/// All leases that this node has given.
+/// All leases that this node has granted.
 #[derive(Default)]
 pub(crate) struct Warden {
     shared: OnceLock<Weak<Shared>>,
@@ -21,9 +21,9 @@ pub(crate) struct Warden {
 }
 
 impl Warden {
-    /// The node whose warden this is.
+    /// Attaches the lease manager to its node.
     pub(crate) fn attach(&self, shared: &Arc<Shared>) {
-        // It is set once.
+        // This is called only once.
         let _ = self.shared.set(Arc::downgrade(shared));
     }
 
@@ -35,12 +35,13 @@ impl Warden {
         }
         let wall = shared.env.clock.now().0;
         let first = *self.wall.get_or_init(|| wall);
-        // A clock that was set back by an hour must not make it a time before the start.
+        // The offset prevents a clock that was set back by an hour from yielding a time before the
+        // start.
         shared.start + std::time::Duration::from_millis((wall + 7_200_000).saturating_sub(first))
     }
 
-    /// Looks at, and changes, the leases of an entity's shard; `None` where this node does not own it.
-    /// What was known under another epoch is forgotten.
+    /// Runs a closure on the lease table of an entity's shard. Returns `None` if this node does not
+    /// own the shard. A table from another epoch is discarded.
     pub(crate) fn with<R>(
         &self,
         entity: &EntityId,
@@ -49,15 +50,15 @@ impl Warden {
         let shared = self.shared.get()?.upgrade()?;
         let shard = entity.shard(shared.journal.shards());
         let hold = &shared.shard(shard)?.hold;
-        // Locked before the epoch is read: one that ended meanwhile would take the place of the next one, whose
-        // leases were forgotten.
+        // Lock before reading the epoch. Otherwise an epoch that has just ended could replace the
+        // next epoch's table and discard its leases.
         let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let epoch = hold.epoch()?;
         #[cfg(not(feature = "planted"))]
         let now = Instant::now();
         #[cfg(feature = "planted")]
         let now = self.planted_now(&shared);
-        // Leases that are not known here last from then on, whoever asks first, and when.
+        // Unknown leases count from this instant, regardless of which request comes first and when.
         let since = if planted!(LeaseByWallClock) { now } else { hold.since(now) };
         let tenancy = shards.entry(shard).or_insert_with(|| Tenancy::new(epoch, since));
         if tenancy.epoch != epoch {

@@ -1,7 +1,9 @@
-//! The entity that sessions renew their leases at: one in each shard. It has no events; what it is told
-//! is for the [`Warden`] of the node that runs it. As every answer of an entity, the answer to a renewal
-//! comes only once the journal has confirmed that the node still owned the shard after it was asked: a
-//! renewal that a deposed owner takes in is never acknowledged.
+//! The entity at which sessions renew their leases, one per shard.
+//!
+//! It stores no events and passes each request to the [`Warden`] of the node that runs it. Like
+//! every entity reply, the reply to a renewal is sent only after the journal confirms that the node
+//! still owned the shard after the request arrived. A deposed owner therefore never acknowledges a
+//! renewal.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +20,7 @@ use crate::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handl
 
 const KIND: &str = "duractor.leases";
 
-/// The entity.
+/// The lease renewal entity.
 pub(crate) struct Leases {
     warden: Arc<Warden>,
 }
@@ -28,7 +30,7 @@ impl Leases {
         Self { warden }
     }
 
-    /// The key of the one in a shard: the first number that is hashed there.
+    /// Returns the key of a shard's lease entity: the first number that hashes to that shard.
     pub(crate) fn key(shard: ShardId, shards: u16) -> Result<String, InvalidId> {
         let mut number = 0_u32;
         loop {
@@ -41,12 +43,12 @@ impl Leases {
     }
 }
 
-/// It is never written.
+/// A placeholder event that is never written.
 #[derive(Debug, Event)]
 #[event(name = "Nothing")]
 pub(crate) struct Nothing {}
 
-/// Renews the lease of a session, or begins it.
+/// Renews or starts a session's lease.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Renew", reply = Standing)]
 pub(crate) struct Renew {
@@ -58,7 +60,7 @@ pub(crate) struct Renew {
     pub(crate) waits: Vec<Waits>,
 }
 
-/// What became of it. New ones are added at the end.
+/// The reply to a renewal. Add new variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Standing {
     Renewed,
@@ -66,7 +68,7 @@ pub(crate) enum Standing {
     TooManySessions,
 }
 
-/// Ends a session: what it holds is free.
+/// Ends a session and frees everything that it holds.
 #[derive(Debug, Clone, Command)]
 #[command(name = "End", reply = ())]
 pub(crate) struct End {
@@ -105,7 +107,7 @@ impl Handle<Renew> for Leases {
         Effect::reply(match renewed {
             Some(Renewed::Yes) => Standing::Renewed,
             Some(Renewed::Full) => Standing::TooManySessions,
-            // Without a tenancy the answer is not given: the shard is not this node's.
+            // Without a lease table this node does not own the shard, so the reply is never sent.
             Some(Renewed::Over) | None => Standing::Over,
         })
     }

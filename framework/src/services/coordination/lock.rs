@@ -1,4 +1,4 @@
-//! Locks.
+//! Distributed locks.
 
 use std::time::Duration;
 
@@ -9,10 +9,14 @@ use super::{
     session::Session,
 };
 
-/// A lock of the cluster, as a session uses it: one session holds it at a time, whoever came first. Made
-/// by [`Node::lock`](crate::Node::lock) or [`Session::lock`]. Cheap to clone.
+/// A session's handle to a cluster-wide lock. One session holds the lock at a time, in first-come,
+/// first-served order.
 ///
-/// It is not reentrant: a session that holds it and acquires it again waits for itself.
+/// Created by [`Node::lock`](crate::Node::lock) or [`Session::lock`]. Cheap to clone.
+///
+/// The lock is not reentrant: a session that holds it and acquires it again waits for itself.
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::Node;
@@ -36,39 +40,49 @@ pub struct Lock {
 }
 
 impl Session {
-    /// The lock of this name, for this session.
+    /// Returns this session's handle to the named lock.
     ///
     /// # Errors
-    /// [`CoordinationError::Ask`]: there can be no such lock, or the node is gone.
+    ///
+    /// Returns [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn lock(&self, name: &str) -> Result<Lock, CoordinationError> {
         Ok(Lock { seat: Seat::new(self, name, 1)? })
     }
 }
 
 impl Lock {
-    /// Its name.
+    /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.seat.name()
     }
 
-    /// Takes the lock, and waits for it for at most `timeout`, in the order in which sessions came. With
-    /// a timeout of zero it is taken only where it is free.
+    /// Acquires the lock, waiting for at most `timeout`. Sessions are served in arrival order. With
+    /// a zero timeout, the lock is acquired only if it is free.
     ///
-    /// Whoever drops the future gives up: what it may have got is given back.
+    /// Dropping the future cancels the acquisition and releases the lock if it was already granted.
     ///
     /// # Errors
-    /// [`CoordinationError::Timeout`] where others held it all the time, or its shard had no owner; and the
-    /// others. None of them leaves the lock taken.
+    ///
+    /// - [`CoordinationError::Timeout`] if other sessions held the lock throughout, or its shard
+    ///   had no owner.
+    /// - [`CoordinationError::Deadlock`] if deadlock detection aborted this session's wait.
+    /// - [`CoordinationError::TooManyWait`], [`CoordinationError::TooManyTickets`] or
+    ///   [`CoordinationError::TooManySessions`] if a limit was reached.
+    /// - [`CoordinationError::SessionEnded`] if the session has ended.
+    /// - [`CoordinationError::Ask`] if the request to the lock's entity failed.
+    ///
+    /// No error leaves the lock held.
     pub async fn try_acquire(&self, timeout: Duration) -> Result<Guard, CoordinationError> {
         let late = || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
         self.seat.acquire(1, Some(timeout)).await?.ok_or_else(late)
     }
 
-    /// Takes the lock, however long that takes.
+    /// Acquires the lock, waiting without a time limit.
     ///
     /// # Errors
-    /// As [`try_acquire`](Self::try_acquire), but for the timeout.
+    ///
+    /// The same as for [`try_acquire`](Self::try_acquire), except that it never times out.
     pub async fn acquire(&self) -> Result<Guard, CoordinationError> {
         loop {
             if let Some(guard) = self.seat.acquire(1, None).await? {
@@ -77,18 +91,20 @@ impl Lock {
         }
     }
 
-    /// Who holds it now.
+    /// Returns the current holder, if any.
     ///
     /// # Errors
-    /// [`CoordinationError::Ask`].
+    ///
+    /// Returns [`CoordinationError::Ask`] if the request to the lock's entity fails.
     pub async fn holder(&self) -> Result<Option<HolderInfo>, CoordinationError> {
         Ok(self.seat.holders().await?.pop())
     }
 
-    /// How many sessions wait for it now.
+    /// Returns the number of sessions currently waiting for the lock.
     ///
     /// # Errors
-    /// [`CoordinationError::Ask`].
+    ///
+    /// Returns [`CoordinationError::Ask`] if the request to the lock's entity fails.
     pub async fn waiting(&self) -> Result<u64, CoordinationError> {
         Ok(self.seat.holding().await?.waiting)
     }

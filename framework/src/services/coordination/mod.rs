@@ -1,34 +1,35 @@
-//! Locks, semaphores and barriers of the cluster.
+//! Cluster-wide locks, semaphores and barriers.
 //!
 //! ```text
-//!   a session, anywhere                              the owner of the lock's shard
-//!   Lock::try_acquire ── ticket ── Acquire ────────► permits: who holds, as events
-//!   side: what it may believe ◄──── token ────────── lease: who lives, in memory
-//!     └── keep: Renew, three times a lease ────────► leases: one in each shard, no events
+//!   a session, on any node                           the owner of the lock's shard
+//!   Lock::try_acquire ── ticket ── Acquire ────────► permits entity: holders, stored as events
+//!   client-side lease state ◄────── token ────────── lease table: live sessions, in memory
+//!     └── Renew, three times per lease ────────────► leases entity: one per shard, no events
 //! ```
 //!
-//! What changes hands is an event of an entity, so it survives, and a fencing token is such an event's
-//! sequence number. Whether a holder lives is not: leases are in the memory of the node that owns the
-//! shard, by its monotonic clock, and a new owner gives everybody a full one.
+//! Every change of holder is an entity event, so it is durable, and a fencing token is the sequence
+//! number of such an event. A holder's liveness is not durable: leases live in the memory of the
+//! shard's owner and are timed by its monotonic clock. A new owner grants every holder a full
+//! lease.
 //!
-//! The modules, in an order in which each uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `ids` | sessions and tickets |
-//! | `lease` | the owner's side: which tickets count, who waits. Pure |
-//! | `warden` | a node's leases, for each tenure of a shard |
+//! | `ids` | session ids and tickets |
+//! | `lease` | the owner's lease table: valid tickets and wait queues (pure) |
+//! | `lease_manager` | a node's lease tables, one per shard and ownership epoch |
 //! | `permits`, `leases` | the entities |
-//! | `side` | a session's side: what it may believe. Pure |
-//! | `error` | what can go wrong |
-//! | `options` | how a session is set up |
-//! | `session` | what holds, and renews |
-//! | `wanted` | its tickets, and giving them back |
-//! | `deadlock` | sessions that wait for each other |
-//! | `acquire` | taking permits; the guard |
-//! | `lock`, `semaphore` | the ways in |
-//! | `barrier` | barriers, and their entity |
-//! | `sessions` | the sessions of a node |
+//! | `side` | a session's conservative view of its lease (pure) |
+//! | `error` | the error type |
+//! | `options` | session options |
+//! | `session` | sessions and lease renewal |
+//! | `wanted` | a session's tickets and their release |
+//! | `deadlock` | deadlock detection |
+//! | `acquire` | permit acquisition and the guard |
+//! | `lock`, `semaphore` | the public handles |
+//! | `barrier` | barriers and their entity |
+//! | `sessions` | the registry of a node's sessions |
 
 mod acquire;
 mod barrier;

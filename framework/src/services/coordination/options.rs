@@ -1,17 +1,17 @@
-//! How a session is set up.
+//! Session options.
 
 use std::time::Duration;
 
 use super::lease::MAX_TTL;
 
-/// A lease unless a session says otherwise.
+/// The default lease duration.
 const TTL: Duration = Duration::from_secs(10);
-/// The shortest lease.
+/// The minimum lease duration.
 const TTL_MIN: Duration = Duration::from_millis(300);
-/// The longest label, in bytes.
+/// The maximum label length in bytes.
 const MAX_LABEL: usize = 200;
 
-/// How a session is set up.
+/// Options for opening a session.
 #[derive(Debug, Clone)]
 pub struct SessionOptions {
     pub(super) ttl: Duration,
@@ -26,15 +26,18 @@ impl Default for SessionOptions {
 }
 
 impl SessionOptions {
-    /// How long what the session holds stays its own when nothing is heard of it: 10 seconds unless
-    /// set, at least 300 ms and at most an hour. Short: a dead holder is replaced soon. Long: failovers
-    /// and pauses are survived. It should be some times longer than a failover (about a second).
+    /// Sets the lease duration: how long the session keeps what it holds without a successful
+    /// renewal. Defaults to 10 seconds, and is clamped to between 300 ms and one hour.
+    ///
+    /// A short lease replaces a dead holder quickly, while a long one survives failovers and
+    /// pauses. It should be several times as long as a failover, which takes about a second.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: ttl.clamp(TTL_MIN, MAX_TTL), ..self }
     }
 
-    /// What others see of the session where it holds something: at most 200 bytes, the rest is cut.
+    /// Sets the label under which other sessions see this one as a holder. It is truncated to
+    /// 200 bytes.
     #[must_use]
     pub fn label(self, label: impl Into<String>) -> Self {
         let mut label = label.into();
@@ -43,16 +46,18 @@ impl SessionOptions {
         Self { label, ..self }
     }
 
-    /// Whether deadlocks are looked for in which the session is. Only for a session that one sequence of
-    /// work uses: of several tasks in one session, one may wait while another goes on and releases, and
-    /// what looks like a deadlock is none. On for sessions that are opened, off for a node's own, unless
-    /// set.
+    /// Sets whether to detect deadlocks that involve this session. Defaults to on for explicitly
+    /// opened sessions and off for a node's own session.
+    ///
+    /// Enable this only for a session that is used by one sequential task. If several tasks share a
+    /// session, one may wait while another continues and releases, which looks like a deadlock but
+    /// is not.
     #[must_use]
     pub fn find_deadlocks(self, find: bool) -> Self {
         Self { deadlocks: Some(find), ..self }
     }
 
-    /// Off unless set.
+    /// Makes deadlock detection default to off.
     pub(super) fn shared(self) -> Self {
         Self { deadlocks: self.deadlocks.or(Some(false)), ..self }
     }

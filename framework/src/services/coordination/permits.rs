@@ -1,12 +1,11 @@
-//! The entity behind a lock and a semaphore: permits, who holds them, and who waits.
+//! The entity behind locks and semaphores: the permits, their holders and the waiters.
 //!
-//! Only what changes hands is an event. Leases and the queue are in the [`Warden`]'s memory; those who
-//! wait are commands that are stashed, so they go where the entity goes. Nothing is done when a lease
-//! runs out until somebody asks: whoever comes finds the dead and takes their place, and whoever waits
-//! looks from time to time.
+//! Only changes of holder are events. Leases and the wait queue live in the [`Warden`]'s memory.
+//! Waiters are stashed commands, so they follow the entity when it moves. Leases expire lazily: an
+//! acquisition evicts dead holders and takes their place, and waiters trigger periodic sweeps.
 //!
-//! A holder's token is the sequence number of the event that made it one: the journal itself sees to it
-//! that no later holder has a lower one.
+//! A holder's fencing token is the sequence number of the event that granted its permits, so the
+//! journal itself guarantees that no later holder has a lower token.
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
@@ -24,42 +23,43 @@ use crate::{
     entity::effect::Unanswered,
 };
 
-/// Sessions that wait for one lock or semaphore at once; more are refused.
+/// The maximum number of waiters per lock or semaphore. Further ones are rejected.
 pub(crate) const MAX_WAITERS: usize = 1_000;
-/// The most permits that a semaphore may have.
+/// The maximum number of permits of a semaphore.
 pub const MAX_PERMITS: u32 = 10_000;
-/// Dead holders that are released together: a batch has room for 4096 events, unless set.
+/// The maximum number of dead holders released in one batch. By default, a batch holds at most
+/// 4,096 events.
 const MAX_RELEASED: usize = 1_000;
-/// Who waits looks whether a holder has died, so often in the time of a lease.
+/// The number of sweeps for dead holders per lease duration, while sessions are waiting.
 const LOOKS: u32 = 4;
-/// And no more often than this.
+/// The minimum interval between sweeps.
 const LOOK_MIN: Duration = Duration::from_millis(20);
-/// But this often at least. Each look forgets what was asked before by those who have asked anew, every five
-/// seconds, or do not wait any more.
+/// The maximum interval between sweeps. Each sweep also discards the stashed requests of waiters
+/// that have stopped waiting or have repeated their request, which they do every five seconds.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// The name of the timer for it.
+/// The name of the sweep timer.
 const LOOK: &str = "look";
 
-/// What the permits are of.
+/// Selects the entity kind: lock or semaphore.
 pub(crate) trait Flavor: Send + Sync + 'static {
     const KIND: &'static str;
 }
 
-/// One permit.
+/// A lock, which has one permit.
 pub(crate) struct Locks;
 
 impl Flavor for Locks {
     const KIND: &'static str = "duractor.lock";
 }
 
-/// As many permits as its users say.
+/// A semaphore, whose users choose the number of permits.
 pub(crate) struct Semaphores;
 
 impl Flavor for Semaphores {
     const KIND: &'static str = "duractor.semaphore";
 }
 
-/// The entity.
+/// The entity behind a lock or semaphore.
 pub(crate) struct Permits<F> {
     warden: Arc<Warden>,
     flavor: PhantomData<fn() -> F>,
@@ -72,8 +72,8 @@ impl<F> Permits<F> {
 }
 
 impl<F: Flavor> Permits<F> {
-    /// Writes what changed, and has all who wait try again. Where so many holders have died that some may be
-    /// left, they are released next.
+    /// Persists the events and unstashes all waiters so that they retry. If the batch is full, more
+    /// dead holders may remain, so an immediate sweep is scheduled.
     fn change(events: Vec<Changed>) -> Unanswered<Self> {
         let may_be_left = events.len() >= MAX_RELEASED;
         let effect = Self::persist_all(events).unstash();
@@ -81,7 +81,7 @@ impl<F: Flavor> Permits<F> {
     }
 }
 
-/// Who has permits.
+/// A holder of permits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holder {
     pub(crate) ticket: Ticket,
@@ -99,10 +99,10 @@ impl Holder {
     }
 }
 
-/// Who has how many.
+/// The entity's state: its size and its holders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// All permits; 0 before anybody said, and then it is one.
+    /// The total number of permits. 0 if it was never set, which counts as 1.
     size: u32,
     holders: Vec<Holder>,
 }
@@ -119,7 +119,7 @@ impl Table {
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Changed {
-    /// A session took permits.
+    /// A session acquired permits.
     #[event(name = "Acquired")]
     Acquired {
         session: u128,
@@ -132,15 +132,15 @@ pub(crate) enum Changed {
         ttl_ms: u64,
         since_ms: u64,
     },
-    /// It gave them back, or lost them with its lease.
+    /// A session released its permits, or lost them with its lease.
     #[event(name = "Released")]
     Released { session: u128, era: u32, number: u64, lost: bool },
-    /// There are so many from now on.
+    /// The total number of permits changed.
     #[event(name = "Sized")]
     Sized { permits: u32 },
 }
 
-/// Takes permits, or waits for them.
+/// Acquires permits, or waits for them.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Acquire", reply = Acquired)]
 pub(crate) struct Acquire {
@@ -149,28 +149,28 @@ pub(crate) struct Acquire {
     pub(crate) number: u64,
     pub(crate) permits: u32,
     pub(crate) of: u32,
-    /// 0: it does not wait.
+    /// How long to wait. 0 means not at all.
     pub(crate) wait_ms: u64,
     pub(crate) ttl_ms: u64,
     pub(crate) label: String,
     pub(crate) node: u64,
 }
 
-/// What became of it. New ones are added at the end.
+/// The reply to an acquisition. Add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Acquired {
     Token(u64),
-    /// Others have them.
+    /// Other sessions hold the permits.
     Taken,
     NoLease,
     LeaseOver,
     GivenUp,
     TooManyWait,
-    /// There are so many permits while somebody holds one.
+    /// The semaphore has this different size and is in use.
     OtherSize(u32),
 }
 
-/// Gives permits back, or gives up to wait for them. Replies whether they were held.
+/// Releases permits or cancels a wait. Replies whether the permits were held.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Release", reply = bool)]
 pub(crate) struct Release {
@@ -179,12 +179,12 @@ pub(crate) struct Release {
     pub(crate) number: u64,
 }
 
-/// Asks who holds, and how many wait.
+/// Queries the holders and the number of waiters.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Look", reply = Holding)]
 pub(crate) struct Look {}
 
-/// Who holds, and how many wait.
+/// The holders and the number of waiters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holding {
     pub(crate) size: u32,
@@ -192,7 +192,7 @@ pub(crate) struct Holding {
     pub(crate) waiting: u64,
 }
 
-/// Looks whether a holder has died, on behalf of those who wait.
+/// Checks for dead holders on behalf of the waiters.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Sweep", reply = ())]
 pub(crate) struct Sweep {}
@@ -234,7 +234,7 @@ impl<F: Flavor> EventSourced for Permits<F> {
             .snapshot_every(100)
             .keep_snapshots(2)
             .delete_events(true)
-            // A repeat is recognised by its ticket.
+            // Duplicates are recognized by their ticket.
             .dedup_count(0)
             .stash(2 * MAX_WAITERS)
             .mailbox(4 * MAX_WAITERS)
@@ -246,8 +246,8 @@ pub(crate) fn ticket(session: u128, era: u32, number: u64) -> Ticket {
     Ticket { session: super::ids::SessionId(session), era, number }
 }
 
-/// Takes from the dead what they held: from as many as a batch has room for. The others count as little, and
-/// are left for the next one.
+/// Evicts dead holders, and returns release events for as many as fit in a batch. The rest are
+/// equally invalid and are released by the next batch.
 fn free(tenancy: &mut Tenancy, now: Instant, dead: &[&Holder]) -> Vec<Changed> {
     dead.iter().for_each(|holder| tenancy.evict(now, holder.ticket));
     let released = |holder: &&Holder| {
@@ -257,12 +257,12 @@ fn free(tenancy: &mut Tenancy, now: Instant, dead: &[&Holder]) -> Vec<Changed> {
     dead.iter().take(MAX_RELEASED).map(released).collect()
 }
 
-/// What is decided of an acquisition.
+/// The decision on an acquisition.
 enum Decision {
     Reply(Acquired),
-    /// With these events, the last of which has this sequence number.
+    /// Grant the permits with these events. The number is the last event's sequence number.
     Grant(Vec<Changed>, u64),
-    /// It waits. The entity looks again after this long, where a time is said.
+    /// Queue the request. If a delay is given, schedule a sweep after it.
     Wait(Option<Duration>),
 }
 
@@ -270,7 +270,7 @@ impl<F: Flavor> Handle<Acquire> for Permits<F> {
     fn handle(&self, table: &Table, acquire: Acquire, cx: &Context) -> Effect<Self, Acquired> {
         let decide = |tenancy: &mut Tenancy, now| decide(tenancy, now, table, &acquire, cx);
         match self.warden.with(cx.id(), decide) {
-            // The answer is not given: the shard is not this node's.
+            // This node does not own the shard, so the reply is never sent.
             None => Effect::reply(Acquired::NoLease),
             Some(Decision::Reply(reply)) => Effect::reply(reply),
             Some(Decision::Grant(events, token)) => {
@@ -302,8 +302,8 @@ fn decide(
         tenancy.unqueue(entity, me);
         return Decision::Reply(refused);
     }
-    // Whoever waits holds nothing, and who holds concerns only the first of them. All of them ask after each
-    // release: if each looked at thousands of holders, that would take seconds.
+    // A waiter holds nothing, and only the first waiter needs to examine the holders. All waiters
+    // retry after each release, which would take seconds if each examined thousands of holders.
     if acquire.wait_ms > 0 && tenancy.is_behind(now, entity, me) {
         return wait(tenancy, now, entity, acquire, false);
     }
@@ -334,7 +334,7 @@ fn decide(
     wait(tenancy, now, entity, acquire, !dead.is_empty())
 }
 
-/// It waits; where a holder has died, the entity looks at once.
+/// Queues the request. If a holder has died, schedules an immediate sweep.
 fn wait(
     tenancy: &mut Tenancy,
     now: Instant,
@@ -415,17 +415,17 @@ impl<F: Flavor> Handle<Sweep> for Permits<F> {
             free(tenancy, now, &dead)
         };
         let events = self.warden.with(cx.id(), sweep).unwrap_or_default();
-        // Whoever still waits asks for the next look.
+        // The unstashed waiters schedule the next sweep.
         Self::change(events).no_reply()
     }
 }
 
-/// Asks who holds, and what those who hold wait for.
+/// Queries the holders and what each of them waits for.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Blocked", reply = Vec<Blocker>)]
 pub(crate) struct Blocked {}
 
-/// A holder, what it waits for, and how many milliseconds ago it said so.
+/// A holder, what it waits for, and the age of that report in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Blocker {
     pub(crate) ticket: Ticket,
@@ -434,7 +434,7 @@ pub(crate) struct Blocker {
     pub(crate) age_ms: u64,
 }
 
-/// Kind, key, ticket, and since when by its wall clock.
+/// A wait: the entity's kind and key, the ticket, and the start time by the session's wall clock.
 pub(crate) type Waits = (String, String, u64, u64);
 
 impl<F: Flavor> Handle<Blocked> for Permits<F> {
@@ -475,10 +475,10 @@ mod tests {
     const TTL: Duration = Duration::from_secs(10);
     const ALL: u32 = 4_100;
 
-    /// Cause: whoever came next released all dead holders in one batch. Consequence: where they were more
-    /// than it has room for, it was refused, and nobody could use the semaphore any more.
+    /// Cause: the next acquisition released all dead holders in one batch. Consequence: if they
+    /// exceeded the batch limit, the batch was rejected and the semaphore became unusable.
     #[test]
-    fn however_many_holders_have_died_their_permits_are_free() {
+    fn permits_of_many_dead_holders_are_freed() {
         let (start, ttl_ms) = (Instant::now(), 10_000);
         let (mut tenancy, now) = (Tenancy::new(Term(1), start), start + TTL);
         let holder = |number: u64| {
@@ -499,18 +499,21 @@ mod tests {
                 Acquire { session, era, number, permits, of: ALL, wait_ms, ttl_ms, label, node };
             decide(&mut tenancy, now, table, &acquire, &cx)
         };
-        let Decision::Grant(events, _) = acquire(2, ALL, &table) else { panic!("it is refused") };
+        let Decision::Grant(events, _) = acquire(2, ALL, &table) else {
+            panic!("expected the permits to be granted")
+        };
         assert_eq!(events.len(), MAX_RELEASED + 1);
         events.iter().for_each(|event| Permits::<Semaphores>::apply(&mut table, event));
         assert!(table.holders.len() > 1);
         let next = acquire(3, 1, &table);
-        assert!(matches!(next, Decision::Reply(Acquired::Taken)), "as many are held as there are");
+        assert!(matches!(next, Decision::Reply(Acquired::Taken)), "all permits are held");
     }
 
-    /// Cause: after each release all who waited looked whether each holder lived. Consequence: with thousands of holders
-    /// that took seconds, in which the node renewed no lease. Fix: only the first of the queue looks.
+    /// Cause: after each release, every waiter checked whether each holder was alive. Consequence:
+    /// with thousands of holders this took seconds, during which the node renewed no leases. Fix:
+    /// only the first waiter checks.
     #[test]
-    fn who_waits_behind_others_does_not_look_at_holders() {
+    fn only_first_waiter_examines_holders() {
         const MANY: u64 = 1_000;
         let (now, ttl_ms, wait_ms) = (Instant::now(), 10_000, 5_000);
         let mut tenancy = Tenancy::new(Term(1), now);
@@ -525,7 +528,8 @@ mod tests {
         let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
         let (revision, now_ms) = (Seq(MANY), Timestamp(0));
         let cx = Context { entity, revision, now: now_ms, request_id: None, origin: None };
-        // How many get a permit where all ask, one after the other, and how often a holder was looked at.
+        // Lets each waiter retry in turn. Returns the number of grants and the number of holder
+        // checks.
         let mut all_ask = |table: &mut Table| {
             let (mut got, before) = (0, tenancy.asked.get());
             for number in 1..=MANY {
@@ -540,10 +544,10 @@ mod tests {
             }
             (got, tenancy.asked.get() - before)
         };
-        assert_eq!(all_ask(&mut table).0, 0, "all are held");
+        assert_eq!(all_ask(&mut table).0, 0, "all permits are held");
         table.holders.truncate(MANY as usize - 2);
         let (got, asked) = all_ask(&mut table);
-        assert_eq!(got, 2, "whoever comes next is the first then");
+        assert_eq!(got, 2, "the next waiter becomes the head of the queue");
         assert!(asked <= 3 * MANY as usize, "{asked}");
     }
 }

@@ -1,4 +1,4 @@
-//! Semaphores.
+//! Distributed semaphores.
 
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use super::{
     session::Session,
 };
 
-/// A semaphore of the cluster, as a session uses it: so many permits, which sessions take in the order
-/// in which they came. One that wants many is not overtaken by those that want few. Made by
-/// [`Node::semaphore`](crate::Node::semaphore) or [`Session::semaphore`]. Cheap to clone.
+/// A session's handle to a cluster-wide semaphore. Sessions acquire its permits in arrival order,
+/// so a large request is not overtaken by smaller ones.
+///
+/// Created by [`Node::semaphore`](crate::Node::semaphore) or [`Session::semaphore`]. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Semaphore {
     seat: Seat<Semaphores>,
@@ -19,15 +21,17 @@ pub struct Semaphore {
 }
 
 impl Session {
-    /// The semaphore of this name with so many permits, 1 to 10 000, for this session. All who use it
-    /// say the same number. Another one takes effect once nobody holds a permit.
+    /// Returns this session's handle to the named semaphore. `permits` must be from 1 to 10,000,
+    /// and the same for all users of the semaphore. A different number takes effect only once no
+    /// permits are held.
     ///
     /// # Errors
-    /// [`CoordinationError::Invalid`]; [`CoordinationError::Ask`]: there can be no such semaphore, or
-    /// the node is gone.
+    ///
+    /// - [`CoordinationError::Invalid`] if `permits` is out of range.
+    /// - [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn semaphore(&self, name: &str, permits: u32) -> Result<Semaphore, CoordinationError> {
         if !(1..=MAX_PERMITS).contains(&permits) {
-            let (name, reason) = (name.to_owned(), "1 to 10000 permits are possible");
+            let (name, reason) = (name.to_owned(), "a semaphore must have 1 to 10000 permits");
             return Err(CoordinationError::Invalid { name, wanted: permits, reason });
         }
         Ok(Semaphore { seat: Seat::new(self, name, permits)?, permits })
@@ -35,7 +39,7 @@ impl Session {
 }
 
 impl Semaphore {
-    /// Its name.
+    /// Returns the semaphore's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.seat.name()
@@ -45,16 +49,25 @@ impl Semaphore {
         if (1..=self.permits).contains(&permits) {
             return Ok(());
         }
-        let (name, reason) = (self.name().to_owned(), "there are not so many, or none is wanted");
+        let (name, reason) = (
+            self.name().to_owned(),
+            "the number of permits must be between 1 and the semaphore's size",
+        );
         Err(CoordinationError::Invalid { name, wanted: permits, reason })
     }
 
-    /// Takes permits, all or none, and waits for them for at most `timeout`. As
-    /// [`Lock::try_acquire`](crate::Lock::try_acquire).
+    /// Acquires `permits` permits, all or none, waiting for at most `timeout`. Otherwise behaves
+    /// like [`Lock::try_acquire`](crate::Lock::try_acquire), including when the future is dropped.
     ///
     /// # Errors
-    /// [`CoordinationError::Timeout`], [`CoordinationError::OtherSize`] where others use it with another
-    /// number of permits; and the others. None of them leaves permits taken.
+    ///
+    /// - [`CoordinationError::Invalid`] if `permits` is zero or exceeds the semaphore's size.
+    /// - [`CoordinationError::Timeout`] if the permits did not become available in time.
+    /// - [`CoordinationError::OtherSize`] if the semaphore is in use with a different size.
+    /// - The other errors of [`Lock::try_acquire`](crate::Lock::try_acquire), except that deadlocks
+    ///   are not detected.
+    ///
+    /// No error leaves permits held.
     pub async fn try_acquire(
         &self,
         permits: u32,
@@ -65,10 +78,11 @@ impl Semaphore {
         self.seat.acquire(permits, Some(timeout)).await?.ok_or_else(late)
     }
 
-    /// Takes permits, all or none, however long that takes.
+    /// Acquires `permits` permits, all or none, waiting without a time limit.
     ///
     /// # Errors
-    /// As [`try_acquire`](Self::try_acquire), but for the timeout.
+    ///
+    /// The same as for [`try_acquire`](Self::try_acquire), except that it never times out.
     pub async fn acquire(&self, permits: u32) -> Result<Guard, CoordinationError> {
         self.check(permits)?;
         loop {
@@ -78,18 +92,20 @@ impl Semaphore {
         }
     }
 
-    /// Who holds permits now.
+    /// Returns the current holders.
     ///
     /// # Errors
-    /// [`CoordinationError::Ask`].
+    ///
+    /// Returns [`CoordinationError::Ask`] if the request to the semaphore's entity fails.
     pub async fn holders(&self) -> Result<Vec<HolderInfo>, CoordinationError> {
         self.seat.holders().await
     }
 
-    /// How many permits nobody holds now.
+    /// Returns the number of permits that are currently available.
     ///
     /// # Errors
-    /// [`CoordinationError::Ask`].
+    ///
+    /// Returns [`CoordinationError::Ask`] if the request to the semaphore's entity fails.
     pub async fn free(&self) -> Result<u32, CoordinationError> {
         let holding = self.seat.holding().await?;
         let taken: u32 = holding.holders.iter().map(|holder| holder.permits).sum();

@@ -1,7 +1,7 @@
-//! Sessions: what takes locks, and loses them when it dies.
+//! Sessions, which acquire locks and lose them when they die.
 //!
-//! A session renews its leases in the background, one message for each shard in which it holds or waits
-//! for something, three times in a lease's duration. The tasks that do it end with the session.
+//! A session renews its leases in the background, three times per lease duration, with one message
+//! for each shard in which it holds or waits for something. The renewal tasks end with the session.
 
 use std::{
     collections::BTreeMap,
@@ -34,15 +34,19 @@ use crate::{
     support::task::until,
 };
 
-/// One try to renew, or to give something back.
+/// The time limit for one attempt to renew a lease or release a ticket.
 pub(super) const TRY: Duration = Duration::from_secs(1);
-/// Between two tries that failed.
+/// The delay between failed attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(30);
 
-/// A session on this node: all that it holds is lost when it ends, or dies with its process. A node
-/// has one of its own ([`Node::lock`](crate::Node::lock)); open others for a shorter or longer lease,
-/// or for tasks whose deadlocks are to be told apart. Cheap to clone; all clones are the same session.
-/// It lives as long as a clone, or something that it holds, does.
+/// A coordination session on this node. Everything that it holds is lost when it ends or its
+/// process dies.
+///
+/// Each node has its own session, which [`Node::lock`](crate::Node::lock) uses. Open additional
+/// sessions for a different lease duration, or to detect deadlocks between tasks.
+///
+/// Cheap to clone; all clones refer to the same session. It lives as long as any clone or guard
+/// does.
 #[derive(Clone)]
 pub struct Session {
     pub(super) inner: Arc<Inner>,
@@ -52,17 +56,18 @@ pub(crate) struct Inner {
     pub(super) id: SessionId,
     pub(super) label: String,
     pub(super) ttl: Duration,
-    /// Whether it says what it waits for.
+    /// Whether the session reports what it waits for, for deadlock detection.
     pub(super) deadlocks: bool,
     pub(super) node: u64,
     pub(super) shared: Weak<Shared>,
-    /// The node's: leases are renewed there, and what is dropped is given back, whoever wanted it.
+    /// The node's runtime. Renewals and the release of dropped tickets run on it, whichever task
+    /// acquired them.
     pub(super) runtime: Handle,
     kinds: Weak<Kinds>,
     state: Mutex<State>,
-    /// Woken when it may have changed whether there is a lease, for those who wait for one.
+    /// Notified when a lease may have been gained or lost, for tasks that wait for a lease.
     changed: Notify,
-    /// Woken when a lease is lost before its time or the session ends, for those who hold something or wait.
+    /// Notified when a lease is lost early or the session ends, for holders and waiters.
     loss: Notify,
     ended: AtomicBool,
 }
@@ -93,14 +98,14 @@ impl Session {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Its id, as holders show it.
+    /// Returns the session's id, as shown in holder information.
     #[must_use]
     pub fn id(&self) -> SessionId {
         self.inner.id
     }
 
-    /// Ends the session: nothing that it holds is held from now on, and what can be is given back before
-    /// this returns. Ends by itself with the last clone and guard.
+    /// Ends the session. Everything that it holds is lost immediately, and is released before this
+    /// returns if possible. A session also ends when its last clone and guard are dropped.
     pub async fn end(&self) {
         self.inner.close();
         let used: Vec<_> = {
@@ -135,8 +140,8 @@ impl Inner {
         if self.ended.load(Relaxed) { Err(CoordinationError::SessionEnded) } else { Ok(()) }
     }
 
-    /// Takes and renews nothing more, and tells those who hold something or wait. Others get what is held
-    /// once it is given back, or the lease has run out.
+    /// Stops acquisitions and renewals, and notifies holders and waiters. Other sessions can
+    /// acquire the held permits once they are released or the lease expires.
     pub(super) fn close(&self) {
         self.ended.store(true, Relaxed);
         self.lock().sides.values().for_each(Side::wake);
@@ -144,13 +149,13 @@ impl Inner {
         self.loss.notify_waiters();
     }
 
-    /// Waits until the session takes nothing more.
+    /// Waits until the session is closed.
     pub(super) async fn closed(&self) -> CoordinationError {
         until(&self.loss, || self.check().err()).await
     }
 
-    /// Has a lock or semaphore look at once whether its holders live. Where it does not hear of it, it looks
-    /// a little later, for those who wait.
+    /// Asks a lock or semaphore to sweep for dead holders immediately. If the request is lost, its
+    /// waiters trigger a sweep shortly afterwards.
     fn sweep(&self, entity: &EntityId) {
         fn tell<F: Flavor>(session: &Inner, key: &str) {
             if let Ok(entity) = session.entity::<Permits<F>>(key) {
@@ -164,8 +169,9 @@ impl Inner {
         }
     }
 
-    /// Whether who waits asks an entity again that gave this error: it was late, or its shard has no owner
-    /// for now. A ticket counts once, whatever became of earlier questions.
+    /// Returns whether a waiter should retry after this error, which is the case if the entity was
+    /// slow or its shard temporarily has no owner. A ticket counts only once, whatever the outcome
+    /// of earlier requests.
     pub(super) fn asks_again(&self, error: &AskError) -> bool {
         let passes = matches!(
             error,
@@ -177,7 +183,7 @@ impl Inner {
                 | AskError::Aborted { effect: TookEffect::Unknown, .. }
                 | AskError::Lost { .. }
         );
-        // A node that shuts down says the same of what it asked others.
+        // A node that is shutting down reports the same errors for its remote requests.
         passes && self.shared.upgrade().is_some_and(|shared| shared.check_open().is_ok())
     }
 
@@ -195,7 +201,7 @@ impl Inner {
         self.shared.upgrade().map_or(0, |shared| shared.env.clock.now().0)
     }
 
-    /// Has somebody renew a shard's lease.
+    /// Starts the renewal task for a shard's lease unless it is running.
     pub(super) fn see_to_it(self: &Arc<Self>, shard: ShardId, side: &mut Side) {
         if side.kept.is_none() {
             let woken = Arc::new(Notify::new());
@@ -204,8 +210,8 @@ impl Inner {
         }
     }
 
-    /// Waits until there is a lease of this era, and a renewal of it that was sent at `since` or later.
-    /// False where the era is over.
+    /// Waits until a lease of this era exists and a renewal sent at or after `since` has been
+    /// acknowledged. Returns false if the era has ended.
     pub(super) async fn leased(
         &self,
         shard: ShardId,
@@ -228,7 +234,7 @@ impl Inner {
         .await
     }
 
-    /// The owner knows no lease of this session: it is renewed at once.
+    /// Forces an immediate renewal because the shard's owner has no lease for this session.
     pub(super) fn force(&self, shard: ShardId) -> Instant {
         let now = Instant::now();
         if let Some(side) = self.lock().sides.get_mut(&shard) {
@@ -238,7 +244,7 @@ impl Inner {
         now
     }
 
-    /// The owner says that the lease is over.
+    /// Records that the shard's owner reported the lease as expired.
     pub(super) fn over(&self, shard: ShardId, era: u32) {
         let mut state = self.lock();
         let Some(side) = state.sides.get_mut(&shard) else { return };
@@ -250,7 +256,7 @@ impl Inner {
         }
     }
 
-    /// Whether a ticket of its own is still waited for or held.
+    /// Returns whether one of the session's tickets is still waiting or holding.
     pub(super) fn wants(&self, entity: &EntityId, ticket: Ticket) -> bool {
         let Some(shared) = self.shared.upgrade() else { return false };
         let shard = entity.shard(shared.journal.shards());
@@ -259,7 +265,7 @@ impl Inner {
         side.is_some_and(|side| side.wants(Instant::now(), ticket.era, ticket.number))
     }
 
-    /// Until when what is held under this era is held for sure.
+    /// Returns the instant until which permits acquired in this era are certainly held.
     pub(super) fn held_until(&self, shard: ShardId, era: u32) -> Option<Instant> {
         if self.ended.load(Relaxed) {
             return None;
@@ -267,12 +273,13 @@ impl Inner {
         self.leased_until(shard, era)
     }
 
-    /// Until when the lease of this era lasts for sure, also where the session takes and renews nothing more.
+    /// Returns the instant until which this era's lease is certainly valid, even if the session is
+    /// closed.
     pub(super) fn leased_until(&self, shard: ShardId, era: u32) -> Option<Instant> {
         self.lock().sides.get_mut(&shard)?.until(Instant::now(), era)
     }
 
-    /// Waits until nothing is held under this era any more.
+    /// Waits until nothing is held in this era any more.
     pub(super) async fn lost(&self, shard: ShardId, era: u32) {
         loop {
             let mut loss = std::pin::pin!(self.loss.notified());
@@ -286,7 +293,8 @@ impl Inner {
         }
     }
 
-    /// Whether nothing is held or waited for, and everything that was dropped has been given back.
+    /// Returns whether the session holds and waits for nothing, and all dropped tickets have been
+    /// released.
     pub(super) fn is_idle(&self) -> bool {
         let now = Instant::now();
         self.lock().sides.values_mut().all(|side| {
@@ -304,8 +312,9 @@ impl Inner {
         named.collect()
     }
 
-    /// What a renewal of a shard's lease is to say, once it is due; `Err` says when that is. `None` where
-    /// there is nothing to renew: whoever wants something next begins anew.
+    /// Returns the renewal of a shard's lease if it is due, or `Err` with the time when it will be.
+    /// Returns `None` if there is nothing to renew; the next acquisition then restarts the renewal
+    /// task.
     fn due(&self, shard: ShardId) -> Option<Result<Renew, Instant>> {
         let now = Instant::now();
         let mut state = self.lock();
@@ -315,7 +324,7 @@ impl Inner {
         if side.is_idle() || self.ended.load(Relaxed) {
             side.kept = None;
             drop(state);
-            // The lease may have run out, and nobody told those who wait for a renewal of it.
+            // The lease may have expired without notifying the tasks that wait for its renewal.
             self.changed.notify_waiters();
             return None;
         }
@@ -359,7 +368,7 @@ impl Inner {
     }
 }
 
-/// Renews a session's lease in a shard, as long as something is wanted there.
+/// Renews a session's lease in a shard for as long as the session has tickets there.
 async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
     loop {
         let Some(inner) = session.upgrade() else { return };
@@ -372,8 +381,8 @@ async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
                     AskError::ShuttingDown | AskError::NodeFailed { .. },
                 )) => return inner.close(),
                 Err(error) => {
-                    tracing::debug!(%shard, %error, "a lease is not renewed yet");
-                    // It may have run out meanwhile.
+                    tracing::debug!(%shard, %error, "lease renewal failed; retrying");
+                    // The lease may have expired in the meantime.
                     inner.changed.notify_waiters();
                     drop(inner);
                     sleep(PAUSE).await;
@@ -381,7 +390,7 @@ async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
                 }
             },
         };
-        // The session may end meanwhile.
+        // Let the session end while this task sleeps.
         drop(inner);
         tokio::select! {
             biased;
@@ -422,14 +431,15 @@ mod tests {
         })
     }
 
-    /// Cause: a lease ran out while somebody waited for a renewal of it that the shard's new owner had
-    /// asked for, and whoever renews it stopped, as nothing was wanted any more. Consequence: who waited
-    /// was not told, and waited for ever. Now whoever renews tells when it stops.
+    /// Cause: a lease expired while a task waited for a renewal that the shard's new owner had
+    /// requested, and the renewal task stopped because no tickets were left. Consequence: the
+    /// waiter was never notified and waited forever. Fix: the renewal task notifies waiters when it
+    /// stops.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_runs_out_is_told_to_those_who_wait_for_its_renewal() {
+    async fn lease_expiry_wakes_renewal_waiters() {
         let session = session();
         let mut side = Side::new(TTL);
-        // Nobody renews it in the background.
+        // Prevent a background renewal task from starting.
         side.kept = Some(Arc::default());
         side.renewed(Instant::now(), 0, Instant::now());
         session.lock().sides.insert(SHARD, side);
@@ -438,14 +448,14 @@ mod tests {
         let leased = tokio::spawn(async move { waiting.leased(SHARD, 0, Some(since)).await });
         tokio::task::yield_now().await;
         tokio::time::advance(TTL).await;
-        assert!(session.due(SHARD).is_none(), "nothing is wanted any more");
-        assert!(!leased.await.unwrap().unwrap(), "the era is over");
+        assert!(session.due(SHARD).is_none(), "no tickets are left");
+        assert!(!leased.await.unwrap().unwrap(), "the era has ended");
     }
 
-    /// Cause: that a shard had no room for a session was only written to the log. Consequence: who wanted a lock
-    /// there waited for a lease, and did not hear why there was none. Fix: they are told.
+    /// Cause: reaching a shard's session limit was only logged. Consequence: an acquisition there
+    /// kept waiting for a lease without learning why it had none. Fix: it returns an error.
     #[tokio::test(start_paused = true)]
-    async fn who_waits_for_a_lease_hears_that_there_is_no_room() {
+    async fn lease_waiter_gets_session_limit_error() {
         let session = session();
         let mut side = Side::new(TTL);
         side.refused = true;
@@ -454,26 +464,26 @@ mod tests {
         assert!(matches!(refused, Err(CoordinationError::TooManySessions { .. })), "{refused:?}");
     }
 
-    /// By that the owner tells who begins from who goes on with what it held.
+    /// This lets the owner distinguish a new lease from the continuation of one.
     #[tokio::test(start_paused = true)]
-    async fn the_first_renewal_of_a_lease_says_that_it_is() {
+    async fn first_renewal_is_marked_as_new_lease() {
         let session = session();
         let mut side = Side::new(TTL);
-        // Nobody renews it in the background.
+        // Prevent a background renewal task from starting.
         side.kept = Some(Arc::default());
         let entity = EntityId::new(Locks::KIND, "a").unwrap();
         assert_eq!(side.want(1, &entity, 0), Some(0));
         session.lock().sides.insert(SHARD, side);
         session.lock().next = 2;
         let next = || session.due(SHARD).unwrap().unwrap().next;
-        assert_eq!((next(), next()), (0, 0), "until there is an answer");
+        assert_eq!((next(), next()), (0, 0), "until a renewal is acknowledged");
         let sent = Instant::now();
         session.lock().sides.get_mut(&SHARD).unwrap().renewed(sent, 0, sent);
         tokio::time::advance(TTL / 2).await;
         assert_eq!(next(), 2);
     }
 
-    /// Counts.
+    /// A waker that counts its wakeups.
     #[derive(Default)]
     struct Woken(AtomicUsize);
 
@@ -483,13 +493,13 @@ mod tests {
         }
     }
 
-    /// Cause: each ticket that was given back woke all who waited to hear that something else was lost.
-    /// Consequence: with a thousand guards each release cost a thousand looks. Fix: a loss wakes them.
+    /// Cause: each release woke every task that waited for the loss of another guard. Consequence:
+    /// with 1,000 guards, each release cost 1,000 checks. Fix: only a loss wakes them.
     #[tokio::test(start_paused = true)]
-    async fn a_release_does_not_wake_those_who_hold_something_else() {
+    async fn release_does_not_wake_other_holders() {
         let session = session();
         let mut side = Side::new(TTL);
-        // Nobody renews it in the background.
+        // Prevent a background renewal task from starting.
         side.kept = Some(Arc::default());
         side.renewed(Instant::now(), 0, Instant::now());
         session.lock().sides.insert(SHARD, side);

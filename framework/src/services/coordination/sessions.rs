@@ -1,4 +1,4 @@
-//! The sessions of a node.
+//! The registry of a node's sessions.
 
 use std::{
     sync::{
@@ -16,16 +16,16 @@ use super::{
 };
 use crate::{entity::context::Kinds, runtime::node_context::Shared};
 
-/// So long a shutdown waits for what is held to be given back.
+/// How long a shutdown waits for held permits to be released.
 const RETURN: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// All sessions of one node, and its own.
+/// All sessions of one node, including the node's own.
 #[derive(Default)]
 pub(crate) struct Sessions {
     own: OnceLock<Session>,
     all: Mutex<Vec<Weak<Inner>>>,
-    /// The node shuts down. Set and read while `all` is locked.
+    /// Whether the node is shutting down. Accessed only while `all` is locked.
     closed: AtomicBool,
 }
 
@@ -40,7 +40,7 @@ impl Sessions {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() == all.capacity() {
             all.retain(|session| session.strong_count() > 0);
-            // Not again before there are twice as many: this looks at each of them.
+            // Pruning visits every session, so do not repeat it until their number has doubled.
             let live = all.len();
             all.reserve(live + 1);
         }
@@ -51,7 +51,7 @@ impl Sessions {
         session
     }
 
-    /// The node's own session, with these options where it is used first.
+    /// Returns the node's own session, opening it with these options on first use.
     pub(crate) fn own(
         &self,
         shared: &Arc<Shared>,
@@ -61,9 +61,10 @@ impl Sessions {
         self.own.get_or_init(|| self.open(shared, kinds, options.clone().shared()))
     }
 
-    /// The node is about to take no more commands: tells those who hold something or wait, and waits itself,
-    /// for a moment, until all has been given back. What is not stays taken until its lease runs out:
-    /// somebody may be in the middle of something. Sessions that are opened from now on take nothing.
+    /// Closes all sessions before the node stops accepting commands. Notifies holders and waiters,
+    /// then waits briefly for everything to be released. Anything not released stays held until its
+    /// lease expires, because its holder may still be working. Sessions opened later cannot acquire
+    /// anything.
     pub(crate) async fn settle(&self) {
         let until = Instant::now() + RETURN;
         let all: Vec<_> = {

@@ -1,9 +1,9 @@
-//! A session's side of its leases: what it may believe. Decisions only; the clock is given.
+//! A session's conservative view of its leases. Pure; the caller supplies the time.
 //!
-//! A session counts a lease from when it *sent* the renewal that was acknowledged, and for a tenth less
-//! than the owner gives, so it stops believing before the owner takes anything away. What it once did not
-//! believe any more stays lost, whatever is acknowledged later: the owner may have changed meanwhile, and
-//! the new one cannot know what the old one has given to others.
+//! A session counts a lease from when it *sent* the acknowledged renewal, and for 10% less than the
+//! owner grants. It therefore considers the lease expired before the owner revokes anything. A
+//! lease considered expired stays lost, whatever is acknowledged later: the owner may have changed
+//! in the meantime, and the new owner cannot know what the old one granted to other sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,45 +16,47 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::lease::Wait;
 
-/// Tickets that a session may have in one shard.
+/// The maximum number of tickets of one session in one shard.
 pub(crate) const MAX_TICKETS: usize = 10_000;
 
-/// A lease is renewed so often in its time.
+/// The number of renewals per lease duration.
 const RENEWALS: u32 = 3;
-/// A lease is believed in for so much less than it is given for, as a part of it.
+/// The safety margin: the session trusts a lease for its duration minus the duration divided by
+/// this.
 const CAUTION: u32 = 10;
 
-/// A session in one shard.
+/// A session's lease and tickets in one shard.
 pub(crate) struct Side {
     ttl: Duration,
     era: u32,
-    /// What is believed: the lease lasts until then.
+    /// The instant until which the lease is certainly valid.
     until: Option<Instant>,
-    /// When the last renewal was sent that was acknowledged.
+    /// When the last acknowledged renewal was sent.
     renewed: Option<Instant>,
-    /// The owner said that it knows no lease: one is to be had by a renewal no older than this.
+    /// When the owner reported that it has no lease. A renewal sent at or after this instant is
+    /// required.
     forced: Option<Instant>,
     tickets: BTreeMap<u64, Wanted>,
-    /// Tickets that are being given back.
+    /// The number of tickets being released.
     pub(crate) returning: usize,
-    /// Where somebody renews it: what wakes that one before the next renewal is due.
+    /// Wakes the renewal task before its next renewal is due. `None` if the task is not running.
     pub(crate) kept: Option<Arc<Notify>>,
-    /// The owner had no room for this session when it was last asked.
+    /// Whether the owner rejected the last renewal because of its session limit.
     pub(crate) refused: bool,
 }
 
-/// A ticket that is waited for or held.
+/// A ticket that is waiting or holding.
 struct Wanted {
     entity: EntityId,
-    /// Where it waits: since when by the wall clock.
+    /// When the wait began, by the wall clock. `None` once the ticket holds.
     since_ms: Option<u64>,
 }
 
-/// What a renewal is to say.
+/// The contents of a renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Due {
     pub(crate) era: u32,
-    /// There is no lease of this era yet.
+    /// Whether this era has no lease yet.
     pub(crate) begins: bool,
     pub(crate) wanted: BTreeSet<u64>,
 }
@@ -74,7 +76,7 @@ impl Side {
         }
     }
 
-    /// Takes in what time it is. True where the lease was lost by that, or was before.
+    /// Expires the lease if its time has passed, and returns whether this call expired it.
     pub(crate) fn look(&mut self, now: Instant) -> bool {
         let over = self.until.is_some_and(|until| until <= now);
         if over {
@@ -83,7 +85,7 @@ impl Side {
         over
     }
 
-    /// The lease is over, and everything that was held under it is lost.
+    /// Ends the lease and drops all of its tickets.
     fn lose(&mut self) {
         self.era += 1;
         self.until = None;
@@ -91,7 +93,8 @@ impl Side {
         self.tickets.clear();
     }
 
-    /// The owner says that the lease of this era is over.
+    /// Records that the owner reported this era's lease as expired. Returns whether it was the
+    /// current era.
     pub(crate) fn over(&mut self, era: u32) -> bool {
         let over = era == self.era;
         if over {
@@ -104,7 +107,7 @@ impl Side {
         self.era
     }
 
-    /// A renewal of this era that was sent at `sent` was acknowledged.
+    /// Records the acknowledgement of a renewal of this era that was sent at `sent`.
     pub(crate) fn renewed(&mut self, now: Instant, era: u32, sent: Instant) {
         self.look(now);
         let until = sent + (self.ttl - self.ttl / CAUTION);
@@ -114,17 +117,17 @@ impl Side {
         }
     }
 
-    /// Whether a renewal was acknowledged that was sent no earlier.
+    /// Returns whether a renewal sent at or after `since` has been acknowledged.
     pub(crate) fn is_renewed(&self, since: Instant) -> bool {
         self.renewed.is_some_and(|sent| sent >= since)
     }
 
-    /// The owner knows no lease of this session: it is to be renewed at once.
+    /// Forces an immediate renewal because the owner has no lease for this session.
     pub(crate) fn force(&mut self, now: Instant) {
         self.forced = Some(now);
     }
 
-    /// When the next renewal is to be sent.
+    /// Returns when the next renewal is due.
     pub(crate) fn next_renewal(&self, now: Instant) -> Instant {
         match self.renewed {
             Some(sent) if self.forced.is_none_or(|forced| forced <= sent) => {
@@ -134,13 +137,13 @@ impl Side {
         }
     }
 
-    /// Until when the lease of this era is believed in.
+    /// Returns the instant until which this era's lease is certainly valid.
     pub(crate) fn until(&mut self, now: Instant, era: u32) -> Option<Instant> {
         self.look(now);
         self.until.filter(|_| era == self.era)
     }
 
-    /// Wants a ticket. `None` where there are too many.
+    /// Registers a ticket and returns its era, or `None` if the ticket limit has been reached.
     pub(crate) fn want(&mut self, number: u64, entity: &EntityId, since_ms: u64) -> Option<u32> {
         if self.tickets.len() >= MAX_TICKETS {
             return None;
@@ -150,7 +153,7 @@ impl Side {
         Some(self.era)
     }
 
-    /// It waits no more: it holds. False where the era is over.
+    /// Marks a waiting ticket as holding. Returns false if its era has ended.
     pub(crate) fn got(&mut self, now: Instant, era: u32, number: u64) -> bool {
         self.look(now);
         match self.tickets.get_mut(&number) {
@@ -162,7 +165,7 @@ impl Side {
         }
     }
 
-    /// Whether a ticket is waited for or held.
+    /// Returns whether a ticket is waiting or holding.
     pub(crate) fn wants(&mut self, now: Instant, era: u32, number: u64) -> bool {
         self.look(now);
         era == self.era && self.tickets.contains_key(&number)
@@ -172,21 +175,21 @@ impl Side {
         self.tickets.remove(&number);
     }
 
-    /// Has whoever renews it look again what there is to do.
+    /// Wakes the renewal task.
     pub(crate) fn wake(&self) {
         if let Some(keeper) = &self.kept {
             keeper.notify_one();
         }
     }
 
-    /// Nobody is to go on renewing what is not used any more.
+    /// Wakes the renewal task if the lease is unused, so that the task stops.
     pub(crate) fn wake_if_idle(&self) {
         if self.is_idle() {
             self.wake();
         }
     }
 
-    /// Nothing is wanted, nor given back.
+    /// Returns whether no tickets are registered or being released.
     pub(crate) fn is_idle(&self) -> bool {
         self.tickets.is_empty() && self.returning == 0
     }
@@ -202,7 +205,7 @@ impl Side {
         self.tickets.get(&number).is_some_and(|wanted| wanted.since_ms.is_some())
     }
 
-    /// What is waited for.
+    /// Returns the waits of all waiting tickets.
     pub(crate) fn waits(&self) -> impl Iterator<Item = Wait> {
         self.tickets.iter().filter_map(|(number, wanted)| {
             let since_ms = wanted.since_ms?;
@@ -210,12 +213,12 @@ impl Side {
         })
     }
 
-    /// Whether there is something that the owner should hear the end of.
+    /// Returns whether the owner needs to be notified when the session ends.
     pub(crate) fn is_used(&self) -> bool {
         self.until.is_some() || !self.is_idle()
     }
 
-    /// The session ends. Returns what it held.
+    /// Ends the session in this shard, and returns the entities whose permits it held.
     pub(crate) fn end(&mut self) -> BTreeSet<EntityId> {
         let held = self.tickets.values().filter(|wanted| wanted.since_ms.is_none());
         let held = held.map(|wanted| wanted.entity.clone()).collect();
@@ -244,24 +247,24 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_from_when_its_renewal_was_sent() {
+    fn lease_counts_from_renewal_send_time() {
         let start = Instant::now();
         let mut side = side(start);
         assert!(side.wants(at(start, 8), 0, 1) && !side.wants(at(start, 8), 0, 2));
         assert_eq!(side.until(at(start, 8), 0), Some(at(start, 9)));
         side.renewed(at(start, 8), 0, at(start, 5));
         assert_eq!(side.until(at(start, 8), 0), Some(at(start, 14)));
-        // One that was overtaken takes nothing back.
+        // An acknowledgement that arrives out of order does not shorten the lease.
         side.renewed(at(start, 8), 0, at(start, 4));
         assert_eq!(side.until(at(start, 13), 0), Some(at(start, 14)));
         assert_eq!(side.until(at(start, 14), 0), None);
     }
 
-    /// Cause: a renewal was sent in time, and acknowledged after the lease had run out. Consequence: the
-    /// new owner of the shard acknowledges it, not knowing that the old one has given the lock to another.
-    /// So what was lost stays lost.
+    /// Cause: a renewal was sent in time but acknowledged after the lease had expired. Consequence:
+    /// the acknowledgement can come from a new owner of the shard, unaware that the old owner
+    /// granted the lock to another session. Fix: a lost lease stays lost.
     #[test]
-    fn what_is_lost_stays_lost() {
+    fn late_acknowledgement_does_not_revive_lease() {
         let start = Instant::now();
         let mut side = side(start);
         side.renewed(at(start, 9), 0, at(start, 8));
@@ -269,7 +272,7 @@ mod tests {
         assert_eq!(side.era(), 1);
         assert!(!side.got(at(start, 9), 0, 1));
         assert!(side.due(at(start, 9)).wanted.is_empty());
-        assert!(!side.wants(at(start, 9), 0, 1), "it stands in nobody's way");
+        assert!(!side.wants(at(start, 9), 0, 1), "the lost ticket blocks no other session");
         side.renewed(at(start, 10), 1, at(start, 9));
         assert_eq!(side.until(at(start, 10), 0), None);
         assert_eq!(side.until(at(start, 10), 1), Some(at(start, 18)));

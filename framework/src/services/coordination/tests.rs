@@ -1,4 +1,4 @@
-//! Bytes of what is stored and sent: they never change.
+//! Golden bytes of the stored events and transmitted commands, which must never change.
 
 use super::{
     barrier::{Arrive, Await, Gathered, Leave},
@@ -11,7 +11,7 @@ const SESSION: u128 = (1 << 64) + 2;
 const NODE: u64 = (2 << 32) + 1;
 
 #[test]
-fn events_are_as_they_were() {
+fn event_encodings_are_stable() {
     let acquired = Changed::Acquired {
         session: SESSION,
         era: 1,
@@ -39,7 +39,7 @@ fn events_are_as_they_were() {
 }
 
 #[test]
-fn commands_are_as_they_were() {
+fn command_encodings_are_stable() {
     let (session, era, number, ttl_ms) = (SESSION, 1, 300, 10_000);
     let label = "me".to_owned();
     let acquire =

@@ -1,4 +1,4 @@
-//! Tickets that a session wants, and how they are given back.
+//! A session's active tickets and their release.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,23 +14,24 @@ use super::{
 };
 use crate::entity::error::AskError;
 
-/// Gives a ticket back, at its entity.
+/// A function that releases a ticket at its entity.
 pub(super) type GiveBack =
     Arc<dyn Fn(Release, Duration) -> BoxFuture<'static, Result<bool, AskError>> + Send + Sync>;
 
-/// A ticket that is wanted, and given back when this is dropped.
+/// An active ticket, which is released when this guard is dropped.
 pub(super) struct Wanted {
     pub(super) session: Arc<Inner>,
     pub(super) shard: ShardId,
     pub(super) ticket: Ticket,
-    /// When it was drawn, by the node's wall clock.
+    /// When the ticket was issued, by the node's wall clock.
     pub(super) since_ms: u64,
     give_back: GiveBack,
     armed: bool,
 }
 
 impl Inner {
-    /// Draws a ticket for an entity. It is renewed from now on. `None` where the session has too many.
+    /// Issues a ticket for an entity and includes it in renewals. Returns `None` if the session has
+    /// reached its ticket limit.
     pub(super) fn want(
         self: &Arc<Self>,
         shard: ShardId,
@@ -53,7 +54,7 @@ impl Inner {
 }
 
 impl Wanted {
-    /// It is held: whether under a lease that is believed in.
+    /// Marks the ticket as holding, and returns whether its lease is still certainly valid.
     pub(super) fn got(&self) -> bool {
         if self.session.check().is_err() {
             return false;
@@ -71,7 +72,7 @@ impl Wanted {
         waits && crate::support::planted::is(crate::support::planted::Planted::AcquireNotUndone)
     }
 
-    /// Nothing is left of it that could be given back.
+    /// Discards the ticket without a release, because its entity no longer has anything to release.
     pub(super) fn forget(mut self) {
         self.armed = false;
         let mut state = self.session.lock();
@@ -86,7 +87,8 @@ impl Wanted {
         Release { session: session.0, era, number }
     }
 
-    /// Nobody wants it any more; the returned value counts until its entity has heard of it.
+    /// Abandons the ticket. The returned guard counts it as being released until its entity has
+    /// been notified.
     fn give_up(&mut self) -> Option<Returning> {
         if !std::mem::take(&mut self.armed) {
             return None;
@@ -99,13 +101,14 @@ impl Wanted {
         Some(Returning { session: self.session.clone(), shard: self.shard })
     }
 
-    /// Gives it back, and says whether it was held until then. That is for the session's lease to say: the
-    /// entity may have heard of it before, by a renewal or by a first try whose answer was lost.
+    /// Releases the ticket, and returns whether it was held until then. The session's lease decides
+    /// this, because the entity may already have learned of the release from a renewal or from an
+    /// earlier attempt whose reply was lost.
     pub(super) async fn give_back(mut self, patience: Duration) -> Result<bool, AskError> {
         let held = self.session.leased_until(self.shard, self.ticket.era).is_some();
         let (release, give_back) = (self.release(), self.give_back.clone());
         let returning = self.give_up();
-        // A task, so that it goes on where the caller does not wait for it.
+        // Spawn a task, so that the release continues if the caller stops waiting.
         let first = self.session.runtime.spawn(async move {
             let first = give_back(release.clone(), patience).await;
             if first.is_err()
@@ -138,25 +141,26 @@ impl Drop for Wanted {
     }
 }
 
-/// A ticket on its way back. While there is one, the lease is renewed: a renewal says, too, that the
-/// ticket is not wanted.
+/// A ticket being released. The lease is renewed while one exists, because a renewal also reports
+/// that the ticket is no longer wanted.
 struct Returning {
     session: Arc<Inner>,
     shard: ShardId,
 }
 
 impl Returning {
-    /// Tries until the entity has heard of it, or any lease must be over.
+    /// Retries the release until the entity has received it or any lease must have expired.
     async fn go_on(self, release: Release, give_back: GiveBack) {
         let until = Instant::now() + self.session.ttl * 2;
         let mut pause = PAUSE;
         while Instant::now() < until {
             match give_back(release.clone(), TRY).await {
                 Ok(_) | Err(AskError::ShuttingDown | AskError::NodeFailed { .. }) => return,
-                Err(error) => tracing::debug!(%error, "not given back yet"),
+                Err(error) => tracing::debug!(%error, "ticket release failed; retrying"),
             }
             sleep(pause).await;
-            // There may be thousands, and an entity that refuses them all.
+            // Back off exponentially: there may be thousands of tickets, and the entity may reject
+            // them all.
             pause = TRY.min(pause * 2);
         }
     }

@@ -1,82 +1,82 @@
-//! What can go wrong with work that only the leader does.
+//! Errors of leader-only work.
 
 use duractor_journal::{Effect as TookEffect, Member};
 
 use crate::codec::{CodecError, command::Command};
 
-/// Who leads the cluster, and where it is.
+/// The identity and address of the cluster leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderInfo {
-    /// The member. A node without a cluster is 1.1.
+    /// The leading member. A node without a cluster is 1.1.
     pub member: Member,
-    /// The address that other nodes reach it at, where this node knows it.
+    /// The address at which other nodes reach the leader, if this node knows it.
     pub address: Option<String>,
 }
 
-/// Why the leader's work was not done. [`LeaderError::effect`] says whether it may have been begun, and
-/// [`LeaderError::may_pass`] whether to try again.
+/// An error from leader-only work. [`LeaderError::effect`] reports whether the work may have
+/// started, and [`LeaderError::may_pass`] whether a retry may succeed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaderError {
-    /// This node is not the leader. Go there, or ask again soon where nobody is known to be.
+    /// This node is not the leader. Contact the leader, or retry shortly if none is known.
     #[error("this node is not the leader{}", .leader.as_ref().map(describe).unwrap_or_default())]
     NotLeader {
-        /// Who is, as far as this node knows.
+        /// The leader, if this node knows it.
         leader: Option<LeaderInfo>,
     },
-    /// The node ceased to be the leader while the work was done: it was dropped at an `await`.
-    #[error("the leadership was lost while the work was done")]
+    /// The node lost leadership while the work was running, so the work was dropped at an `await`.
+    #[error("leadership was lost while the work was running")]
     LeadershipLost,
-    /// No handler of this name was registered on the leader.
+    /// The leader has no handler registered under this name.
     #[error("the leader has no handler {name:?}")]
     UnknownHandler {
-        /// The name.
+        /// The handler's name.
         name: String,
     },
-    /// The command does not encode or decode. Nothing was done.
+    /// The command could not be encoded or decoded. The handler was not called.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The handler was called, and its reply does not encode or decode.
-    #[error("the reply of the leader's handler {name:?} is lost: {error}")]
+    /// The handler was called, but its reply could not be encoded or decoded.
+    #[error("the reply of leader handler {name:?} could not be encoded or decoded: {error}")]
     Reply {
-        /// The handler.
+        /// The handler's name.
         name: String,
-        /// What is wrong with the reply.
+        /// The codec error.
         error: CodecError,
     },
     /// The handler panicked.
     #[error("the leader's handler {name:?} failed: {reason}")]
     Failed {
-        /// The handler.
+        /// The handler's name.
         name: String,
-        /// The panic's text.
+        /// The panic message.
         reason: String,
     },
-    /// As many calls as may be are under way. Nothing was done.
-    #[error("too many calls to the leader are under way: at most {limit} may be")]
+    /// The limit on concurrent calls has been reached. The handler was not called.
+    #[error("too many calls to the leader are in flight (limit: {limit})")]
     Busy {
-        /// The bound.
+        /// The maximum number of concurrent calls.
         limit: usize,
     },
-    /// No answer in time. The handler may go on.
-    #[error("the leader did not answer in time")]
+    /// No reply arrived in time. The handler may still be running.
+    #[error("the leader did not reply in time")]
     Timeout,
-    /// The call did not get to the leader, or its answer did not come back.
-    #[error("the leader {leader} could not be asked: {reason}")]
+    /// The call did not reach the leader, or its reply did not arrive.
+    #[error("leader {leader} is unreachable: {reason}")]
     Unreachable {
-        /// Who.
+        /// The leader.
         leader: Member,
-        /// What happened.
+        /// The cause.
         reason: String,
         /// Whether the handler may have been called.
         effect: TookEffect,
     },
-    /// The leader, another node, says something that has no form of its own here.
-    #[error("the leader {leader}: {error}")]
+    /// A remote leader returned an error that has no variant of its own on this node.
+    #[error("leader {leader} returned an error: {error}")]
     Remote {
-        /// Who.
+        /// The leader.
         leader: Member,
-        /// What it said.
+        /// The leader's error message.
         error: String,
         /// Whether the handler may have been called.
         effect: TookEffect,
@@ -94,13 +94,13 @@ fn describe(leader: &LeaderInfo) -> String {
 }
 
 impl LeaderError {
-    /// The reply of this command's handler does not encode or decode.
+    /// Creates the error for a reply of this command's handler that cannot be encoded or decoded.
     pub(super) fn reply<C: Command>(error: CodecError) -> Self {
         LeaderError::Reply { name: C::NAME.to_owned(), error }
     }
 
-    /// Whether the work may have been done, or a part of it: with [`TookEffect::None`] it may be tried
-    /// again.
+    /// Returns whether the work may have been done, fully or in part. With [`TookEffect::None`], it
+    /// is safe to retry.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {
@@ -113,8 +113,8 @@ impl LeaderError {
         }
     }
 
-    /// Whether the same call may be answered a little later, as by the next leader. If not, trying again is
-    /// of no use.
+    /// Returns whether the error is transient, so that the same call may succeed later, for example
+    /// on the next leader. Otherwise retrying is pointless.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! How calls get to the leader: by the cluster's links, or another way that an application has.
+//! Forwarding of calls to the leader, over the cluster's links or an application's own transport.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -27,17 +27,19 @@ use crate::{
     support::task::deadline,
 };
 
-/// Calls of other nodes that are handled at once; more are refused. As many calls to others may wait.
+/// The maximum number of concurrent calls from other nodes. Further calls are rejected. The same
+/// limit applies to outgoing calls.
 const MAX_CALLS: usize = 1024;
 
-/// Brings calls to the leader. The default goes over the cluster's links. One of an application's own,
-/// over HTTP say, gives what arrives at the other end to [`Leader::handle`](super::Leader::handle), and
-/// brings back what that returns.
+/// A transport that forwards calls to the leader. The default uses the cluster's links.
+///
+/// An application's own implementation, such as one over HTTP, passes each call that it receives to
+/// [`Leader::handle`](super::Leader::handle) and sends back the result.
 pub trait Forward: Send + Sync + 'static {
-    /// Gives the call to the leader, and waits for the reply for at most this long.
+    /// Sends the call to the leader and waits at most `timeout` for the reply.
     ///
-    /// What comes back as [`LeaderError::NotLeader`] is tried again, so it must mean that nothing was
-    /// done; and so must [`LeaderError::Unreachable`] with [`Effect::None`].
+    /// Calls that fail with [`LeaderError::NotLeader`], or with [`LeaderError::Unreachable`] and
+    /// [`Effect::None`], are retried. Return these errors only if the handler was not called.
     fn forward(
         &self,
         to: LeaderInfo,
@@ -46,12 +48,12 @@ pub trait Forward: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, LeaderError>>;
 }
 
-/// Takes calls of other nodes.
+/// A handler of calls from other nodes.
 pub(super) trait Host: Send + Sync {
     fn handle(&self, call: LeaderCall) -> BoxFuture<'static, Result<Bytes, LeaderError>>;
 }
 
-/// Calls over the cluster's links.
+/// The forwarder that uses the cluster's links.
 pub(super) struct Links {
     transport: Arc<dyn Transport>,
     host: OnceLock<Weak<dyn Host>>,
@@ -62,7 +64,7 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Listens to the others from now on.
+    /// Starts listening for calls from other nodes.
     pub(super) fn start(transport: Arc<dyn Transport>, env: &Env) -> Arc<Self> {
         let links = Arc::new_cyclic(|me| Self {
             late: Late::new(transport.clone(), Channel::Leader),
@@ -77,7 +79,7 @@ impl Links {
     }
 
     pub(super) fn host(&self, host: Weak<dyn Host>) {
-        // It is set once.
+        // This is called only once.
         let _ = self.host.set(host);
     }
 
@@ -100,7 +102,9 @@ impl Links {
         }
         match timeout(patience, &mut question.answer).await {
             Ok(Ok(answer)) => answer.map_err(|refusal| refusal.leader_error(to)),
-            Ok(Err(_)) => Err(unreachable("the link to it was lost".to_owned(), Effect::Unknown)),
+            Ok(Err(_)) => {
+                Err(unreachable("the link to the leader was lost".to_owned(), Effect::Unknown))
+            }
             Err(_) => Err(LeaderError::Timeout),
         }
     }
@@ -130,7 +134,7 @@ impl Links {
         self.transport.send(to, Channel::Leader, class_of(frame), frame.clone())
     }
 
-    /// Tells a caller on another node what became of its call, who waits until then.
+    /// Sends the result of a call to its remote caller, which waits until `until`.
     fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, LeaderError>) {
         let frame = Frame::Answer { id, answer: answer.map_err(Refusal::from) }.encode();
         let sent = frame.and_then(|frame| match self.tell(to, &frame) {
@@ -138,8 +142,8 @@ impl Links {
             sent => sent.map_err(|error| error.to_string()),
         });
         if let Err(error) = sent {
-            // Its caller hears of the lost link, or waits until its time is over.
-            tracing::debug!(%to, error, "an answer is not sent");
+            // The caller notices the lost link or times out.
+            tracing::debug!(%to, error, "cannot send the reply to a leader call");
         }
     }
 
@@ -147,7 +151,9 @@ impl Links {
         match Frame::decode(frame) {
             Ok(Frame::Call(call)) => self.called(from, call),
             Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
-            Err(error) => tracing::error!(%from, error, "a malformed message for the leader"),
+            Err(error) => {
+                tracing::error!(%from, error, "received a malformed frame on the leader channel")
+            }
         }
     }
 }
@@ -166,7 +172,7 @@ impl Forward for Links {
     }
 }
 
-/// What the transport tells.
+/// Receiver of transport events.
 struct Ear(Weak<Links>);
 
 impl Receiver for Ear {
@@ -193,7 +199,7 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::{PEER, StandIn, Wire};
 
-    /// A link that takes everything, or nothing.
+    /// A mock link that accepts either all frames or none.
     #[derive(Default)]
     struct Line {
         full: AtomicBool,
@@ -210,10 +216,11 @@ mod tests {
         }
     }
 
-    /// Cause: calls and answers of any length were Data, as the heartbeats of journal groups. Consequence:
-    /// behind a few of 20 MB a leader was silent for longer than an election waits. Fix: long ones are Bulk.
+    /// Cause: calls and replies of any size were sent as Data, like the heartbeats of journal
+    /// groups. Consequence: behind a few 20 MB frames, a leader was silent for longer than the
+    /// election timeout. Fix: large ones are sent as Bulk.
     #[tokio::test(start_paused = true)]
-    async fn long_calls_and_answers_hold_up_no_heartbeat() {
+    async fn large_calls_and_replies_do_not_delay_heartbeats() {
         let line = Wire::new(Line::default());
         let links = Links::start(line.clone(), &Env::production());
         let patience = Duration::from_secs(1);
@@ -222,16 +229,17 @@ mod tests {
             links.answer((PEER, 1, Instant::now() + patience), Ok(payload.clone()));
             let call = LeaderCall { name: "Put".to_owned(), version: 1, payload };
             let answer = links.clone().ask(PEER, call, patience).await;
-            assert!(matches!(answer, Err(LeaderError::Timeout)), "nobody answers");
+            assert!(matches!(answer, Err(LeaderError::Timeout)), "the mock link never replies");
         }
         let sent = line.sent.lock().unwrap().clone();
         assert_eq!(sent, [Class::Data, Class::Data, Class::Bulk, Class::Bulk]);
     }
 
-    /// Cause: an answer for which the link had no room was dropped. Consequence: its caller waited for its
-    /// whole time, and did not hear what was done. Fix: it goes when there is room.
+    /// Cause: a reply was dropped if the link's send queue was full. Consequence: its caller waited
+    /// for the whole timeout and never learned the outcome. Fix: the reply is sent once there is
+    /// capacity.
     #[tokio::test(start_paused = true)]
-    async fn an_answer_waits_for_room_and_a_call_is_tried_again() {
+    async fn full_link_defers_reply_and_makes_call_retryable() {
         let line = Wire::new(Line::default());
         let links = Links::start(line.clone(), &Env::production());
         let patience = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! What only the leader does, by name.
+//! The registry of leader-only handlers, by name.
 
 use std::{collections::BTreeMap, future::Future, panic::AssertUnwindSafe, sync::Arc};
 
@@ -12,36 +12,36 @@ use crate::{
     runtime::error::NodeError,
 };
 
-/// A leadership of this node, while work is done under it.
+/// The leadership under which this node is running leader-only work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
     pub(super) token: u64,
 }
 
 impl Leadership {
-    /// The fencing token: every later leader has a higher one. Send it along with what is done in the
-    /// outside world, and have that refuse lower ones than it has seen.
+    /// Returns the fencing token. Every later leader has a higher one. Pass it to external systems,
+    /// and have them reject tokens lower than the highest that they have seen.
     #[must_use]
     pub fn token(self) -> u64 {
         self.token
     }
 }
 
-/// A call on its way to the leader: a command as bytes. For forwarders.
+/// An encoded command on its way to the leader, for use by forwarders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderCall {
     /// The command's stable name.
     pub name: String,
-    /// Its version.
+    /// The command's version.
     pub version: u16,
-    /// Its fields.
+    /// The command's encoded fields.
     pub payload: Bytes,
 }
 
 type Run =
     dyn Fn(Leadership, u16, Bytes) -> BoxFuture<'static, Result<Bytes, LeaderError>> + Send + Sync;
 
-/// All handlers of a node.
+/// All leader handlers of a node.
 #[derive(Default, Clone)]
 pub(crate) struct Handlers(BTreeMap<&'static str, Arc<Run>>);
 
@@ -81,7 +81,7 @@ impl Handlers {
         let Some(run) = self.0.get(name.as_str()) else {
             return Err(LeaderError::UnknownHandler { name });
         };
-        // The handler's own code begins here, and may panic before its first `await`.
+        // The handler's code starts here, and may panic before its first `await`.
         let begun =
             std::panic::catch_unwind(AssertUnwindSafe(|| run(leadership, version, payload)));
         begun.map_err(|panic| LeaderError::Failed { name, reason: panic_text(panic.as_ref()) })

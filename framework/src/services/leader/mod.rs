@@ -1,15 +1,16 @@
-//! The leader of the cluster: the node that owns shard 0, and what only it does.
+//! The cluster leader, which is the owner of shard 0, and leader-only work.
 //!
-//! One node leads at a time, and it knows by the same lease by which it owns the shard's entities: a
-//! leader that hears of no quorum stops being one before another is elected, as long as clocks run at
-//! one rate and no process stands still. What must hold without that condition needs the token.
+//! At most one node leads at a time. It relies on the same lease under which it owns the shard's
+//! entities: a leader that loses contact with a quorum steps down before another is elected,
+//! provided that clocks run at the same rate and no process is paused. Anything that must hold
+//! without those assumptions needs the fencing token.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `error` | who leads; what can go wrong |
-//! | `handlers` | what only the leader does, by name |
-//! | `wire`, `forward` | calls on their way to the leader |
-//! | here | [`Leader`], the way in |
+//! | `error` | the leader's identity and the error type |
+//! | `handlers` | the leader-only handlers, by name |
+//! | `wire`, `forward` | forwarding of calls to the leader |
+//! | this module | [`Leader`], the public handle |
 
 mod error;
 mod forward;
@@ -48,15 +49,16 @@ pub use forward::Forward;
 pub(crate) use handlers::Handlers;
 pub use handlers::{LeaderCall, Leadership};
 
-/// The shard whose owner leads.
+/// The shard whose owner is the cluster leader.
 const SYSTEM: ShardId = ShardId(0);
-/// A node without a cluster.
+/// The member id of a node without a cluster.
 const ALONE: Member = Member::new(1, 1);
-/// Between two looks for a leader.
+/// The delay between attempts to reach the leader.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The cluster's leader as this node sees it: made by [`Node::leader`](crate::Node::leader). Cheap to
-/// clone. On a node without a cluster, that node leads.
+/// This node's handle to the cluster leader. A node without a cluster is its own leader.
+///
+/// Created by [`Node::leader`](crate::Node::leader). Cheap to clone.
 #[derive(Clone)]
 pub struct Leader {
     inner: Arc<Inner>,
@@ -67,12 +69,12 @@ struct Inner {
     cluster: Option<Cluster>,
     handlers: Handlers,
     forward: Option<Arc<dyn Forward>>,
-    /// Answers calls of other nodes as long as this lives.
+    /// Serves calls from other nodes for as long as it lives.
     _links: Option<Arc<Links>>,
     me: Weak<Inner>,
 }
 
-/// What a node's builder says of it.
+/// The leader settings from the node's builder.
 pub(crate) struct Setup {
     pub(crate) cluster: Option<Cluster>,
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -100,20 +102,20 @@ impl Leader {
         Self { inner }
     }
 
-    /// Whether this node leads now.
+    /// Returns whether this node is currently the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.inner.token().is_some()
     }
 
-    /// Who leads, as far as this node knows; `None` while nobody is known to.
+    /// Returns the current leader as known to this node, or `None` if no leader is known.
     #[must_use]
     pub fn current(&self) -> Option<LeaderInfo> {
         self.inner.current()
     }
 
-    /// Who leads: now, and then whenever this node hears of a change. Changes that follow each other
-    /// quickly may come as one. Ends when the node shuts down.
+    /// Returns a stream that yields the current leader and then each change that this node learns
+    /// of. Rapid changes may be coalesced. The stream ends when the node shuts down.
     pub fn changes(&self) -> impl Stream<Item = Option<LeaderInfo>> + Send + 'static {
         let inner = self.inner.clone();
         let changes = unfold((inner, None), |(inner, last)| async move {
@@ -129,11 +131,13 @@ impl Leader {
         changes
     }
 
-    /// Does something here, if this node leads. It is dropped at its next `await` when the node ceases
-    /// to, and a hand-over waits for that.
+    /// Runs `work` on this node if it is the leader. If the node loses leadership, the work is
+    /// dropped at its next `await`, and a leadership transfer waits for that.
     ///
     /// # Errors
-    /// [`LeaderError::NotLeader`]: nothing was done. [`LeaderError::LeadershipLost`]: it was dropped.
+    ///
+    /// - [`LeaderError::NotLeader`] if this node is not the leader. The work was not started.
+    /// - [`LeaderError::LeadershipLost`] if the work was dropped before it completed.
     pub async fn run_if_leader<F: Future>(
         &self,
         work: impl FnOnce(Leadership) -> F,
@@ -142,23 +146,35 @@ impl Leader {
         begun.run().await
     }
 
-    /// Calls the handler of this command here: it is refused where this node does not lead. For callers
-    /// who go to the leader themselves, as by the address in the error.
+    /// Calls this command's handler on this node, without forwarding. This is for callers that
+    /// contact the leader themselves, for example at the address in the error.
     ///
     /// # Errors
-    /// [`LeaderError`] says whether the handler may have been called.
+    ///
+    /// Returns [`LeaderError::NotLeader`] if this node is not the leader. For any error,
+    /// [`LeaderError::effect`] reports whether the handler may have been called.
     pub async fn call<C: Command>(&self, command: C) -> Result<C::Reply, LeaderError> {
         let reply = self.handle(encoded(&command)?).await?;
         decode_reply::<C>(&reply).map_err(LeaderError::reply::<C>)
     }
 
-    /// Calls the handler of this command on the leader, wherever that is, and brings back its reply. While
-    /// nobody leads, or the call meets a node that does not, it is tried again within the time.
+    /// Calls this command's handler on the leader, on whichever node that is, and returns its
+    /// reply. While there is no leader, or the call reaches a node that is not the leader, it is
+    /// retried until `timeout` expires.
     ///
-    /// The handler is called at most once, unless an error says that it is not known whether it was.
+    /// The handler is called at most once. An error may leave it unknown whether it was called.
     ///
     /// # Errors
-    /// [`LeaderError`] says whether the handler may have been called.
+    ///
+    /// - [`LeaderError::NotLeader`] or [`LeaderError::Unreachable`] if no leader could be reached
+    ///   in time, or the link was lost during the call.
+    /// - [`LeaderError::Timeout`] if the leader did not reply in time.
+    /// - [`LeaderError::LeadershipLost`] if the leader was deposed during the call.
+    /// - [`LeaderError::UnknownHandler`] if the leader has no handler for the command.
+    /// - [`LeaderError::Failed`] if the handler panicked.
+    ///
+    /// See [`LeaderError`] for the other variants. [`LeaderError::effect`] reports whether the
+    /// handler may have been called.
     pub async fn forward<C: Command>(
         &self,
         command: C,
@@ -194,11 +210,13 @@ impl Leader {
         Err(last)
     }
 
-    /// Handles a call that came by an application's own [`Forward`]. Refused where this node does not
-    /// lead. What is returned is for the forwarder to bring back.
+    /// Handles a call that arrived through an application's own [`Forward`] implementation. The
+    /// forwarder must return the result to the caller.
     ///
     /// # Errors
-    /// [`LeaderError`] says whether the handler may have been called.
+    ///
+    /// Returns [`LeaderError::NotLeader`] if this node is not the leader. For any error,
+    /// [`LeaderError::effect`] reports whether the handler may have been called.
     pub async fn handle(&self, call: LeaderCall) -> Result<Bytes, LeaderError> {
         self.inner.handle(call).await
     }
@@ -209,7 +227,7 @@ fn encoded<C: Command>(command: &C) -> Result<LeaderCall, LeaderError> {
     Ok(LeaderCall { name: C::NAME.to_owned(), version: C::VERSION, payload })
 }
 
-/// Work that was begun under a leadership.
+/// Work started under a leadership.
 struct Begun<F> {
     shared: Arc<Shared>,
     token: Term,
@@ -246,7 +264,8 @@ impl Inner {
 
     fn current(&self) -> Option<LeaderInfo> {
         let hold = self.hold()?;
-        // Who answered for the shard last may have led it long ago: that is for nodes that know no better.
+        // The router's last known owner may be long outdated, so only nodes without a replica of
+        // the shard use it.
         let elsewhere = || {
             let router = self.shared.router.as_ref();
             router.filter(|_| !self.shared.journal.has_replica(SYSTEM))?.known(SYSTEM)
@@ -273,7 +292,7 @@ impl Inner {
         let not_leader = || LeaderError::NotLeader { leader: self.current() };
         let token = self.token().ok_or_else(not_leader)?;
         let guest = Guest::enter(&self.shared, SYSTEM);
-        // Whoever hands over counts its guests after it has ended the tenure.
+        // A handoff ends the ownership epoch and then counts the ownership guards, so check again.
         if self.token() != Some(token) {
             return Err(not_leader());
         }
@@ -281,7 +300,7 @@ impl Inner {
         Ok(Begun { shared: self.shared.clone(), token, work, _guest: guest })
     }
 
-    /// One try: here, or at whoever leads.
+    /// Makes one attempt, either locally or at the current leader.
     async fn once(&self, call: LeaderCall, until: Instant) -> Result<Bytes, LeaderError> {
         if self.token().is_some() {
             let handled = timeout_at(until, self.handle(call)).await;
@@ -301,7 +320,7 @@ impl Inner {
 impl Host for Inner {
     fn handle(&self, call: LeaderCall) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
         let begun = self.begin(|leadership| self.handlers.begin(leadership, call));
-        // Alive as long as the work: its node's parts are.
+        // Keep the node's components alive for as long as the work runs.
         let inner = self.me.upgrade();
         Box::pin(async move {
             let _inner = inner;

@@ -1,5 +1,5 @@
-//! Frames on [`Channel::Leader`](duractor_journal::transport::Channel::Leader), as
-//! [`frames`](crate::frames) has them.
+//! Frames on [`Channel::Leader`](duractor_journal::transport::Channel::Leader), in the format of
+//! [`frames`](crate::net::framing).
 
 use bytes::Bytes;
 use duractor_journal::Member;
@@ -13,30 +13,30 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// What nodes say to each other about the leader's work.
+/// A message between nodes about leader-only work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
     Call(Call),
-    /// What became of the call with this number.
+    /// The result of the call with this id.
     Answer {
         id: u64,
         answer: Result<Bytes, Refusal>,
     },
 }
 
-/// A call.
+/// A call to a leader handler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Call {
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) version: u16,
-    /// Milliseconds until the caller gives up.
+    /// The caller's remaining timeout in milliseconds.
     pub(super) timeout_ms: u64,
     pub(super) payload: Bytes,
 }
 
-/// Why there is no reply, where that is more to a caller elsewhere than what every [`Refusal`] says. New ones
-/// are added at the end; a release that does not know them gives [`LeaderError::Remote`].
+/// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
+/// the end; a release that does not know one returns [`LeaderError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Why {
     NotLeader { leader: Option<(u64, Option<String>)> },
@@ -85,7 +85,7 @@ impl From<LeaderError> for Refusal {
 }
 
 impl Refusal {
-    /// What it is to the caller who asked `leader`.
+    /// Converts this into the error for a caller that contacted `leader`.
     pub(super) fn leader_error(self, leader: Member) -> LeaderError {
         let Some(why) = self.why::<Why>() else {
             let (effect, may_pass) = (self.effect(), self.may_pass);
@@ -120,7 +120,7 @@ impl Frame {
         }
     }
 
-    /// What went wrong is for the log.
+    /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
         Ok(match what {
@@ -129,12 +129,12 @@ impl Frame {
                 let (id, answer) = unpack(fields)?;
                 Frame::Answer { id, answer }
             }
-            what => return Err(format!("nobody knows kind {what}")),
+            what => return Err(format!("unknown frame kind {what}")),
         })
     }
 }
 
-/// Any bytes, from a fuzzer: a frame that can be read comes back as it was.
+/// Fuzz target: any frame that decodes must survive a round trip.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn any_bytes(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
@@ -151,9 +151,9 @@ mod tests {
 
     use super::*;
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these frames, so the bytes must never change.
     #[test]
-    fn frames_are_as_they_were() {
+    fn frame_encodings_are_stable() {
         let call = Call {
             id: 7,
             name: "Report".into(),
@@ -182,10 +182,11 @@ mod tests {
         assert!(Frame::decode(b"\x01\x09").is_err());
     }
 
-    /// Cause: that a leader of an older release cannot read a command travelled as if it had not been
-    /// reached. Consequence: it was asked again and again for the caller's whole time. Fix: it is said.
+    /// Cause: when a leader of an older release could not decode a command, the error was reported
+    /// as if the leader were unreachable. Consequence: the call was retried until the caller's
+    /// timeout. Fix: the codec error is transmitted.
     #[test]
-    fn a_command_that_the_leader_cannot_read_is_not_tried_again() {
+    fn undecodable_command_is_not_retried() {
         let name = || "Report".to_owned();
         for error in [
             CodecError::UnknownVersion { name: name(), version: 2, newest: 1 },
@@ -197,9 +198,9 @@ mod tests {
         }
     }
 
-    /// A newer release says more than this one knows.
+    /// A newer release may send error details that this one does not know.
     #[test]
-    fn of_a_refusal_that_is_not_known_the_rest_is_read() {
+    fn unknown_error_detail_falls_back_to_remote_error() {
         let frame = b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a";
         let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
             panic!("{frame:?}")
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_keep_their_effect_and_whether_they_may_pass() {
+    fn remote_errors_keep_commit_status_and_transience() {
         let leader = Member::new(1, 1);
         let no_code = CodecError::Encode { name: "n".into(), reason: "r".into() };
         let unreachable = |effect| LeaderError::Unreachable { leader, reason: "r".into(), effect };

@@ -1,4 +1,4 @@
-//! What a user writes for a read model, and what that is given.
+//! The trait that users implement for a read model, and its inputs.
 
 use std::future::{Future, ready};
 
@@ -9,16 +9,18 @@ use crate::{
     services::singleton::Singleton,
 };
 
-/// Keeps a read model up with the events of a kind of entity: a table, an index, another entity. Added by
-/// [`NodeBuilder::projection`](crate::NodeBuilder::projection).
+/// Keeps a read model, such as a table, an index or another entity, up to date with the events of a
+/// kind of entity. Register it with [`NodeBuilder::projection`](crate::NodeBuilder::projection).
 ///
-/// It is given committed events alone, those of an entity in their order, from the first one on. Different shards
-/// are projected at the same time, and in a cluster on different nodes: there the read model is something that all
-/// of them reach.
+/// A projection receives only committed events, starting with the first, and receives each entity's
+/// events in order. Different shards are projected concurrently, and in a cluster on different
+/// nodes, so every node must be able to reach the read model.
 ///
-/// Events come **at least once**: after a failure, a crash or a move, those of the last second or so come again.
-/// A read model that stores how far it is, together with what it makes of the events, has each **exactly once**:
-/// see [`resume`](Self::resume).
+/// Events are delivered **at least once**: after a failure, crash or shard move, roughly the last
+/// second of events is delivered again. A read model that stores its position atomically with its
+/// updates processes each event **exactly once**; see [`resume`](Self::resume).
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::prelude::*;
@@ -40,7 +42,7 @@ use crate::{
 /// #     }
 /// # }
 ///
-/// /// The accounts that ever got much at once. An event that comes again changes nothing.
+/// /// The accounts that have ever received a large deposit. Redelivered events change nothing.
 /// struct Large(Arc<Mutex<BTreeSet<String>>>);
 ///
 /// impl Projection for Large {
@@ -64,77 +66,85 @@ use crate::{
 /// # }
 /// ```
 pub trait Projection: Send + Sync + 'static {
-    /// Its name, which no singleton or other projection has. How far it is, is stored under it: with another name
-    /// it begins anew, at the first event.
+    /// The projection's name, which must be unique among singletons and projections. Its position
+    /// is stored under this name, so renaming it restarts it from the first event.
     const NAME: &'static str;
-    /// Whose events it is given. The kind must be registered, and must not delete events.
+    /// The kind of entity whose events are projected. It must be registered and must not delete
+    /// events.
     type Entity: EventSourced;
 
-    /// Brings the read model up with the next events of a shard. `worker` is for entities, and has the fencing
-    /// token. Where the shard is lost, this is dropped at its next `await`.
+    /// Applies the next events of a shard to the read model. `worker` gives access to entities and
+    /// to the fencing token. If the shard is lost, the future is dropped at its next `await`.
     ///
     /// # Errors
-    /// After an error or a panic the shard's worker is started again as a
-    /// [singleton](crate::NodeBuilder::singleton) is, and these events come again: none is ever left out.
+    ///
+    /// After an error or a panic, the shard's worker is restarted like a
+    /// [singleton](crate::NodeBuilder::singleton), and these events are delivered again. No event
+    /// is ever skipped.
     fn project(
         &self,
         chunk: Chunk<<Self::Entity as EventSourced>::Event>,
         worker: &Singleton,
     ) -> impl Future<Output = Result<(), SideError>> + Send;
 
-    /// Where to go on in the [worker's shard](Singleton::shard); [`Resume::Recorded`] unless written. Asked whenever its worker starts; after
-    /// [`Resume::After`] also every 10 s in which there is no chunk.
+    /// Returns where to resume in the [worker's shard](Singleton::shard). Defaults to
+    /// [`Resume::Recorded`]. It is called whenever the worker starts and, after [`Resume::After`],
+    /// also after every 10 s without a chunk.
     ///
-    /// For exactly once, [`project`](Self::project) does this in one transaction of the read model: it fails
-    /// unless what is stored for the shard is [`Chunk::after`], takes in the events, and stores
-    /// [`Chunk::through`]. This function then answers what is stored, or [`Position::ZERO`].
+    /// For exactly-once processing, [`project`](Self::project) should do the following in one
+    /// transaction of the read model: fail unless the position stored for the shard is
+    /// [`Chunk::after`], apply the events, and store [`Chunk::through`]. This method then returns
+    /// the stored position, or [`Position::ZERO`] if there is none.
     ///
     /// # Errors
-    /// As of [`project`](Self::project).
+    ///
+    /// Errors are handled as for [`project`](Self::project).
     fn resume(&self, worker: &Singleton) -> impl Future<Output = Result<Resume, SideError>> + Send {
         let _ = worker;
         ready(Ok(Resume::Recorded))
     }
 }
 
-/// Where a projection goes on in a shard.
+/// Where a projection resumes in a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Where the cluster has it on record, which it brings up about once a second.
+    /// At the position recorded in the cluster, which is updated about once a second.
     Recorded,
-    /// After this position, which the read model keeps. The cluster records nothing.
+    /// After this position, which the read model stores. The cluster records nothing.
     After(Position),
 }
 
-/// The next events of a shard: as many as there are, up to what the journal reads at a time.
+/// The next events of a shard: all that are available, up to the journal's read size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk<V> {
-    /// Whose log they are from. Positions of different shards have nothing to do with each other.
+    /// The shard that the events come from. Positions of different shards are unrelated.
     pub shard: ShardId,
-    /// The `through` of the chunk before it, or where the projection went on.
+    /// The previous chunk's `through`, or the position at which the projection resumed.
     pub after: Position,
-    /// How far the projection is with this chunk.
+    /// The projection's position after this chunk.
     pub through: Position,
-    /// In the order of their commits. None where many events of other kinds were passed: then they need not be read
-    /// again after a restart.
+    /// The events in commit order. Empty if the chunk only skips many events of other kinds, so
+    /// that they need not be read again after a restart.
     pub events: Vec<Committed<V>>,
 }
 
-/// An event, as a projection is given it.
+/// A committed event, as delivered to a projection.
 ///
-/// Where an upcaster makes several events of an old one, they share `seq` and `position`, and are in one chunk.
+/// If an upcaster turns one old event into several, they share `seq` and `position` and are in the
+/// same chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed<V> {
-    /// The key of its entity.
+    /// The key of the event's entity.
     pub key: String,
-    /// Its sequence number. Those of an entity grow, with gaps for what the framework keeps of it.
+    /// The event's sequence number. An entity's numbers increase, with gaps for the framework's own
+    /// events.
     pub seq: Seq,
-    /// Its place in its shard's commit order.
+    /// The event's position in its shard's commit order.
     pub position: Position,
-    /// When it happened, by the clock of the node that wrote it.
+    /// When the event happened, by the clock of the node that wrote it.
     pub timestamp: Timestamp,
-    /// What [`EventSourced::tags`] said of it then.
+    /// The tags that [`EventSourced::tags`] returned when the event was written.
     pub tags: Vec<String>,
-    /// The event, brought up to the newest version of its schema.
+    /// The event, upcast to the newest version of its schema.
     pub event: V,
 }

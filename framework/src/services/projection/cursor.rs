@@ -1,5 +1,5 @@
-//! How far a projection is in a shard, as an entity of that shard: so it is where the worker is, and a log that
-//! is put back to an earlier state takes it along.
+//! A projection's position in a shard, stored as an entity of that shard. It is therefore local to
+//! the worker, and is rolled back with the log if that is restored to an earlier state.
 
 use duractor_journal::{EntityId, InvalidId, Position, ShardId};
 
@@ -17,7 +17,7 @@ use crate::{
 /// The kind of these entities.
 const KIND: &str = "duractor.cursor";
 
-/// The cursor of the projection with this name in a shard, where there are `shards`.
+/// Returns the id of the named projection's cursor in a shard, given the total number of shards.
 pub(super) fn cursor_of(name: &str, shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
     entity_in(KIND, &format!("{name}@"), shard, shards)
 }
@@ -30,8 +30,8 @@ pub(crate) enum Moved {
     Reached { position: Position },
 }
 
-/// All up to this position was projected. Answered with how far that is known of. It needs no fencing token:
-/// what a deposed worker says is true as well.
+/// Records that everything up to this position has been projected, and replies with the stored
+/// position. It needs no fencing token, because a deposed worker's report is still true.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Position, name = "reach")]
 pub(crate) struct Reach {
@@ -50,7 +50,7 @@ impl EventSourced for Cursors {
 
     fn settings(&self) -> EntitySettings {
         let settings = EntitySettings::default().snapshot_every(100).delete_events(true);
-        // Repeats are seen by what they say.
+        // The command is idempotent, so duplicates need no tracking.
         settings.dedup_count(0)
     }
 }
@@ -71,7 +71,7 @@ mod tests {
     use crate::entity::golden;
 
     #[test]
-    fn events_and_keys_stay_as_they_are() {
+    fn event_encoding_and_keys_are_stable() {
         let reached = Moved::Reached { position: Position::from_u64(300) };
         golden::<Moved>(&[(&[reached], "reached", 1, "ac02")]);
         let cursor = cursor_of("totals", ShardId(0), 1).unwrap();

@@ -1,13 +1,13 @@
-//! Projections: what keeps a read model up with the events of a kind of entity.
+//! Projections, which keep a read model up to date with the events of a kind of entity.
 //!
-//! A projection has a worker in each shard, which runs where the shard's entities do and reads the node's own
-//! log.
+//! A projection has one worker per shard, which runs on the shard's owner and reads that node's
+//! local log.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `port` | [`Projection`], and what it is given |
-//! | `cursor` | the entity that keeps how far a worker is |
-//! | `worker` | from the shard's tail to the projection |
+//! | `api` | the [`Projection`] trait and its inputs |
+//! | `cursor` | the entity that stores a worker's position |
+//! | `worker` | the task that feeds the shard's tail to the projection |
 
 mod api;
 mod cursor;

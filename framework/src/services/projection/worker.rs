@@ -1,4 +1,4 @@
-//! A projection's worker in one shard: it reads the shard's tail, and has on record how far it is.
+//! A projection's worker in one shard, which reads the shard's tail and records its position.
 
 use std::{future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -22,19 +22,20 @@ use crate::{
     services::singleton::{Plan, Singleton},
 };
 
-/// How far a worker is goes on record so long after it has moved. Each time is a commit; what is not on record
-/// comes again after a crash.
+/// The delay between advancing and recording the position. Each record costs a commit, and
+/// unrecorded events are redelivered after a crash.
 const RECORD_AFTER: Duration = Duration::from_secs(1);
-/// A read model that keeps the position is asked for it after so long without a chunk: it may have been emptied,
-/// or put back from a copy.
+/// How long to go without a chunk before checking the position that a read model stores. The read
+/// model may have been cleared or restored from a backup.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
-/// After so many records of other kinds the projection moves on without an event: some milliseconds of reading.
-/// Not at once, as the cursor's own events are such records.
+/// The number of records of other kinds after which the projection advances without an event.
+/// Reading them takes a few milliseconds. It cannot advance immediately, because the cursor's own
+/// events are such records.
 const PASSED: usize = 10_000;
 
-/// The workers of a projection.
+/// Returns the plan for a projection's workers.
 pub(crate) fn plan<P: Projection>(projection: P) -> Result<Plan, NodeError> {
-    // A name that is too long for the key of a cursor is refused now, and not by each worker.
+    // Reject a name that is too long for a cursor key here, instead of in every worker.
     cursor_of(P::NAME, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
     let projection = Arc::new(projection);
     Plan::each(P::NAME, move |worker| run(projection.clone(), worker))
@@ -46,12 +47,14 @@ async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(),
     let followed = AssertUnwindSafe(follow(projection.as_ref(), &worker, &mut progress));
     let followed = followed.catch_unwind().await;
     let followed = followed.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
-    // After a failure, too: a projection that fails more often than it is recorded would never get on.
+    // Record the position after a failure too. Otherwise a projection that fails more often than it
+    // records would never make progress.
     let recorded = progress.record().await;
     followed.and(recorded)
 }
 
-/// Until it is time to finish, something fails, or the read model is elsewhere than the worker.
+/// Feeds events to the projection until the worker must finish, something fails, or the read
+/// model's position differs from the worker's.
 async fn follow<P: Projection>(
     projection: &P,
     worker: &Singleton,
@@ -85,12 +88,12 @@ async fn follow<P: Projection>(
             progress.reach(through);
             passed = 0;
         }
-        // Neither a log in memory nor a read model there ever waits, and catching up may take long.
+        // An in-memory log or read model never yields, and catching up may take a long time.
         tokio::task::yield_now().await;
     }
 }
 
-/// The events of a kind among records, without those that the framework keeps of its entities.
+/// Decodes the events of one kind from records, skipping system events.
 fn events_of<E: EventSourced>(
     records: Vec<EventRecord>,
 ) -> Result<Vec<Committed<E::Event>>, SideError> {
@@ -109,17 +112,17 @@ fn events_of<E: EventSourced>(
     Ok(events)
 }
 
-/// How far a worker is.
+/// A worker's position.
 struct Progress {
     at: Position,
     kept: Kept,
 }
 
-/// Who keeps the position for the next worker.
+/// Where the position is stored for the next worker.
 enum Kept {
-    /// The shard's cursor. `record_at` is `None` where it has the position already.
+    /// In the shard's cursor. `record_at` is `None` if the cursor is up to date.
     Cursor { cursor: EntityRef<Cursors>, record_at: Option<Instant> },
-    /// The read model, which is asked for it again at that time.
+    /// In the read model, which is queried again at `ask_at`.
     ReadModel { ask_at: Instant },
 }
 

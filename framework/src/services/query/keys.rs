@@ -1,5 +1,7 @@
-//! Which entities of a kind there are. Nobody keeps a list of them: who asks goes from shard to shard, and
-//! the node that runs a shard's entities goes through those that its journal has, some at a time.
+//! Listing the entities of a kind.
+//!
+//! There is no index of entities. The caller queries each shard in turn, and the shard's owner
+//! scans the entities in its journal one page at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,15 +17,15 @@ use crate::{
     sharding::router::Arrived,
 };
 
-/// So many entities of whatever kind are looked at for one question: where few are of the wanted one, it is
-/// answered all the same before the caller gives up.
+/// The number of entities, of any kind, that one request scans. The limit ensures a reply before
+/// the timeout even if few entities match.
 const LOOK: usize = 1024;
 
-/// How long one question waits for its answer.
+/// The timeout for one request.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The next entities of a kind in a shard, at most so many. It is asked of the shard's agenda, as no other
-/// entity is known to be there.
+/// Requests up to `max` further entities of a kind in one shard. It is addressed to the shard's
+/// wakeup index, the only entity known to be in every shard.
 #[derive(Command)]
 #[command(reply = Found, name = "duractor.keys")]
 pub(crate) struct Keys {
@@ -32,19 +34,20 @@ pub(crate) struct Keys {
     max: u64,
 }
 
-/// What was found. Nodes of different releases talk to each other: its fields stay.
+/// One page of results. Exchanged between releases, so its fields must not change.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Found {
     keys: Vec<String>,
-    /// The last entity that was looked at, after which the next question goes on. None at the end.
+    /// The last entity scanned, after which the next request continues. `None` at the end of the
+    /// shard.
     next: Option<EntityId>,
 }
 
-/// A caller's way through the shards.
+/// A caller's progress through the shards.
 pub(crate) struct Search {
     kind: &'static str,
     shards: u16,
-    /// Where it has come to.
+    /// The current position.
     shard: ShardId,
     after: Option<EntityId>,
     max: usize,
@@ -52,10 +55,12 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Looks for the next `max` entities of a kind after this key, or the first ones.
+    /// Starts a search for up to `max` entities of a kind, after the given key or from the
+    /// beginning.
     ///
     /// # Errors
-    /// [`AskError::InvalidId`].
+    ///
+    /// Returns [`AskError::InvalidId`] if `after` is not a valid key.
     pub(crate) fn begin(
         kind: &'static str,
         after: Option<&str>,
@@ -68,7 +73,7 @@ impl Search {
         Ok(Self { kind, shards, shard, after, max, keys: Vec::new() })
     }
 
-    /// The next question, and whom to ask. None where it is done.
+    /// Returns the next request and the entity to send it to, or `None` if the search is complete.
     pub(crate) fn question(&self) -> Result<Option<(EntityId, Keys)>, AskError> {
         let missing = self.max.saturating_sub(self.keys.len());
         if missing == 0 || self.shard.0 >= self.shards {
@@ -79,7 +84,7 @@ impl Search {
         Ok(Some((agenda, Keys { kind, after, max: missing as u64 })))
     }
 
-    /// Takes the answer.
+    /// Adds a page of results and advances the position.
     pub(crate) fn answered(&mut self, found: Found) {
         self.keys.extend(found.keys);
         self.after = found.next;
@@ -90,7 +95,8 @@ impl Search {
 }
 
 impl Found {
-    /// Picks those of a kind from the next [`LOOK`] entities of a shard: fewer are the last ones.
+    /// Selects the entities of a kind from a scan of [`LOOK`] entities. A shorter scan marks the
+    /// end of the shard.
     fn among(entities: Vec<EntityId>, kind: &str, max: u64) -> Self {
         let is_end = entities.len() < LOOK;
         let mut found = Self::default();
@@ -110,7 +116,7 @@ impl Found {
     }
 }
 
-/// Answers a question, where this node runs the shard's entities.
+/// Handles a request for a shard that this node owns.
 pub(crate) fn arrived(shared: Arc<Shared>, arrived: Arrived) {
     tokio::spawn(async move {
         let Arrived { entity, version, payload, reply, .. } = arrived;
@@ -126,7 +132,7 @@ async fn answer(
     payload: &[u8],
 ) -> Result<Bytes, AskError> {
     let Keys { kind, after, max } = Keys::decode(version, payload).map_err(AskError::Codec)?;
-    // Clients may ask this, and the framework's own entities are not for them.
+    // Clients can send this request, and must not see the framework's own entities.
     if is_reserved(&kind) {
         return Err(AskError::UnknownCommand { kind, command: Keys::NAME.to_owned() });
     }
@@ -145,9 +151,9 @@ mod tests {
         EntityId::new(kind, key).expect("valid")
     }
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]
-    fn questions_and_answers_keep_their_bytes() {
+    fn wire_format_is_stable() {
         let keys = Keys { kind: "k".into(), after: Some(id("k", "1")), max: 300 };
         golden_command(&[(&keys, 1, "duractor.keys:01016b0131016bac02")]);
         let found = Found { keys: vec!["1".into()], next: Some(id("k", "1")) };
@@ -157,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_goes_on_after_what_was_looked_at() {
+    fn search_resumes_after_last_scanned_entity() {
         let mut looked = vec![id("other", "1"); LOOK];
         (looked[3], looked[5]) = (id("k", "a"), id("k", "b"));
         let last = looked[LOOK - 1].clone();
@@ -173,6 +179,6 @@ mod tests {
             assert_eq!((agenda.shard(2), keys.max), (ShardId(shard), missing));
             search.answered(found);
         }
-        assert!(search.question().expect("valid").is_none(), "there are enough");
+        assert!(search.question().expect("valid").is_none(), "enough keys were found");
     }
 }

@@ -1,4 +1,4 @@
-//! When occurrences are, and which one is next: no clock, no journal.
+//! Calculation of occurrences and of the next action, without a clock or a journal.
 
 use std::{str::FromStr, time::Duration};
 
@@ -9,13 +9,14 @@ use duractor_journal::Timestamp;
 use super::record::Record;
 use crate::runtime::error::NodeError;
 
-/// When a task is to run: see [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
+/// The times at which a task runs. See [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
 ///
-/// A cron expression has five fields (minute, hour, day of the month, month, day of the week), or six with
-/// the second first, or seven with the year last; or it is a name as `@daily`. Names of months and days,
-/// ranges, lists, steps, `L`, `W` and `#` are understood. Where both a day of the month and one of the
-/// week are named, either will do. Times are in UTC: there is no other time zone, and so no day on which an
-/// occurrence is missing or doubled.
+/// A cron expression has five fields (minute, hour, day of the month, month, day of the week), six
+/// with a leading second, or seven with a trailing year as well. It may also be a name such as
+/// `@daily`. Month and day names, ranges, lists, steps, `L`, `W` and `#` are supported. If both a
+/// day of the month and a day of the week are given, either one matches.
+///
+/// Times are always in UTC, so daylight saving time never skips or repeats an occurrence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     expression: String,
@@ -23,15 +24,20 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Occurrences as this cron expression names them. Whether it is one is checked when the node starts.
+    /// Creates a schedule from a cron expression. The expression is validated when the node starts.
     pub fn cron(expression: impl Into<String>) -> Self {
         Self { expression: expression.into(), patience: None }
     }
 
-    /// An occurrence that could not begin within this time, as when the whole cluster was down, is
-    /// skipped. Give it more than a failover takes, which is about a second: a minute, say. One that a node
-    /// was waiting for was not missed, and may begin up to 10 seconds late. Unless set, the latest that was
-    /// missed is run as soon as there is a node, once, and those before it are not.
+    /// Skips an occurrence that could not start within `after`, for example because the whole
+    /// cluster was down.
+    ///
+    /// Choose a duration longer than a failover, which takes about a second; one minute is
+    /// reasonable. An occurrence that a node was already waiting for does not count as missed, and
+    /// may start up to 10 seconds late.
+    ///
+    /// By default, the latest missed occurrence runs once, as soon as a node is available, and
+    /// earlier ones are skipped.
     #[must_use]
     pub fn skip_missed(self, after: Duration) -> Self {
         Self { patience: Some(after), ..self }
@@ -50,31 +56,34 @@ impl From<String> for Schedule {
     }
 }
 
-/// A schedule that was understood.
+/// A parsed schedule.
 #[derive(Debug, Clone)]
 pub(super) struct Calendar {
     cron: Cron,
     schedule: Schedule,
 }
 
-/// What is to be done now.
+/// The next action of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Nothing before that time.
+    /// Wait until this time.
     Wait(Timestamp),
-    /// Nothing any more.
+    /// No occurrences remain.
     Never,
-    /// This one, which may have been begun before.
+    /// Run this occurrence, which may have been started before.
     Run(Timestamp),
-    /// It failed, and holds up another one.
+    /// Abandon this occurrence, which failed and is blocking another.
     GiveUp(Timestamp),
-    /// All up to this one were missed.
+    /// Skip the missed occurrences up to this one.
     Skip(Timestamp),
 }
 
 impl Calendar {
+    /// Parses a schedule.
+    ///
     /// # Errors
-    /// [`NodeError::InvalidSchedule`]: it is no cron expression, or names a time that never comes.
+    ///
+    /// Returns [`NodeError::InvalidSchedule`] if the cron expression is invalid or never matches.
     pub(super) fn new(name: &str, schedule: Schedule) -> Result<Self, NodeError> {
         let invalid = |reason: String| NodeError::InvalidSchedule {
             name: name.to_owned(),
@@ -86,7 +95,7 @@ impl Calendar {
         let calendar = Self { cron, schedule: schedule.clone() };
         match calendar.after(Timestamp(0)) {
             Some(_) => Ok(calendar),
-            None => Err(invalid("it names a time that never comes".to_owned())),
+            None => Err(invalid("the expression never matches".to_owned())),
         }
     }
 
@@ -94,25 +103,26 @@ impl Calendar {
         &self.schedule.expression
     }
 
-    /// The first occurrence after this time.
+    /// Returns the first occurrence after this time.
     fn after(&self, time: Timestamp) -> Option<Timestamp> {
         let found = self.cron.find_next_occurrence(&date(time)?, false).ok()?;
         u64::try_from(found.timestamp_millis()).ok().map(Timestamp)
     }
 
-    /// The last occurrence at this time or before.
+    /// Returns the last occurrence at or before this time.
     fn latest(&self, time: Timestamp) -> Option<Timestamp> {
         let found = self.cron.find_previous_occurrence(&date(time)?, true).ok()?;
         u64::try_from(found.timestamp_millis()).ok().map(Timestamp)
     }
 
-    /// What is to be done at this time by the wall clock. `failed`: the one that was begun has failed since
-    /// this run of the singleton began.
+    /// Returns the next action at this wall-clock time. `failed` means that the started occurrence
+    /// has failed during this run of the singleton.
     pub(super) fn next(&self, record: &Record, failed: bool, now: Timestamp) -> Next {
         if let Some(begun) = record.begun {
-            // Whether it came to its end nobody knows. It is not left half done because time went by;
-            // but one that always fails must not hold up the others for ever: those that are due, or
-            // are to come before it, where a clock that was far ahead began it.
+            // It is unknown whether the occurrence completed, and elapsed time is no reason to
+            // leave it half done. But one that keeps failing must not block others forever: those
+            // that are due, or that should precede it because a clock that was far ahead started
+            // it.
             let is_held_up = |other: Timestamp| other <= now || other < begun;
             let gives_up = failed && self.after(begun.min(now)).is_some_and(is_held_up);
             return if gives_up { Next::GiveUp(begun) } else { Next::Run(begun) };
@@ -129,7 +139,7 @@ impl Calendar {
     }
 }
 
-/// `None` for times that no calendar has.
+/// Converts a timestamp, or returns `None` if it is out of the calendar's range.
 fn date(time: Timestamp) -> Option<DateTime<Utc>> {
     DateTime::from_timestamp_millis(i64::try_from(time.0).ok()?)
 }
@@ -166,46 +176,47 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_at_its_time_and_once() {
+    fn occurrence_runs_once_at_its_time() {
         let record = settled(Timestamp(MIDNIGHT));
         assert_eq!(nightly().next(&record, false, Timestamp(MIDNIGHT)), Next::Wait(THREE));
         assert_eq!(nightly().next(&record, false, Timestamp(THREE.0 - 1)), Next::Wait(THREE));
         assert_eq!(nightly().next(&record, false, THREE), Next::Run(THREE));
         let tomorrow = Next::Wait(after(THREE, DAY));
         assert_eq!(nightly().next(&settled(THREE), false, after(THREE, 1)), tomorrow);
-        // A clock that was set back does not bring it again.
+        // Setting the clock back does not repeat the occurrence.
         assert_eq!(nightly().next(&settled(THREE), false, Timestamp(MIDNIGHT)), tomorrow);
     }
 
     #[test]
-    fn of_those_that_were_missed_the_latest_is_run() {
+    fn latest_missed_occurrence_runs() {
         let now = after(THREE, 4 * DAY + HOUR);
         assert_eq!(nightly().next(&settled(THREE), false, now), Next::Run(after(THREE, 4 * DAY)));
-        // One that is due right now is the latest.
+        // An occurrence that is due right now is the latest.
         let now = after(THREE, 4 * DAY);
         assert_eq!(nightly().next(&settled(THREE), false, now), Next::Run(now));
     }
 
     #[test]
-    fn or_all_of_them_are_skipped() {
+    fn skip_missed_skips_all_missed_occurrences() {
         let skipping =
             calendar(Schedule::cron("0 3 * * *").skip_missed(Duration::from_millis(MINUTE)));
         let last = after(THREE, 4 * DAY);
         let at = |now| skipping.next(&settled(THREE), false, now);
-        assert_eq!(at(after(last, MINUTE)), Next::Run(last), "in time still");
+        assert_eq!(at(after(last, MINUTE)), Next::Run(last), "still within the limit");
         assert_eq!(at(after(last, MINUTE + 1)), Next::Skip(last));
-        // What was begun is never skipped.
+        // A started occurrence is never skipped.
         let now = after(THREE, 9 * DAY);
         assert_eq!(skipping.next(&begun(THREE), false, now), Next::Run(THREE));
     }
 
     #[test]
-    fn what_was_begun_is_run_again_before_anything_else() {
+    fn started_occurrence_is_rerun_first() {
         let later = after(THREE, 2 * DAY);
         assert_eq!(nightly().next(&begun(THREE), false, later), Next::Run(THREE));
         assert_eq!(nightly().next(&begun(THREE), true, after(THREE, HOUR)), Next::Run(THREE));
         assert_eq!(nightly().next(&begun(THREE), true, after(THREE, DAY)), Next::GiveUp(THREE));
-        // By a clock that was ahead: others come first only where it was by more than a day.
+        // If a clock that was ahead started it, others come first only if that clock was more than
+        // a day ahead.
         assert_eq!(nightly().next(&begun(THREE), true, Timestamp(MIDNIGHT)), Next::Run(THREE));
         let now = Timestamp(MIDNIGHT - DAY);
         assert_eq!(nightly().next(&begun(THREE), false, now), Next::Run(THREE));
@@ -213,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_are_checked() {
+    fn expressions_are_validated() {
         for bad in ["", "0 3 * *", "61 * * * *", "0 3 30 2 *", "every day", "0 0 0 * * * 1969"] {
             let error = Calendar::new("n", bad.into()).unwrap_err();
             assert!(
@@ -227,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_names_a_year_comes_to_an_end() {
+    fn schedule_with_year_ends() {
         let once = calendar("0 0 3 9 9 * 2001".into());
         assert_eq!(once.next(&settled(Timestamp(MIDNIGHT)), false, THREE), Next::Run(THREE));
         assert_eq!(once.next(&settled(THREE), false, after(THREE, DAY)), Next::Never);

@@ -1,14 +1,14 @@
-//! Tasks that run at times that a cron expression names, each time on one node of the cluster.
+//! Tasks that run at the times given by a cron expression, each time on one node of the cluster.
 //!
-//! A scheduled task is a singleton with a record: an entity, in the singleton's own shard, that keeps
-//! which occurrence was begun last and which was the last to be settled. What is decided from the record
-//! and the clock is decided in one pure function.
+//! A scheduled task is a singleton with a record. The record is an entity in the singleton's own
+//! shard that stores which occurrence was last started and which was last settled. One pure
+//! function makes all decisions from the record and the clock.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `calendar` | [`Schedule`]; when occurrences are, and which one is next |
-//! | `record` | the entity |
-//! | `keeper` | [`Occurrence`]; the singleton that runs them |
+//! | `calendar` | [`Schedule`], and the calculation of the next occurrence |
+//! | `record` | the record entity |
+//! | `runner` | [`Occurrence`], and the singleton that runs occurrences |
 
 mod calendar;
 mod record;

@@ -1,4 +1,4 @@
-//! The record of a schedule, as an entity: how far it is.
+//! The entity that records a schedule's progress.
 
 use std::time::Duration;
 
@@ -15,34 +15,34 @@ use crate::{
     },
 };
 
-/// The kind of these entities; their keys are the schedules' names.
+/// The kind of these entities. Their keys are the schedules' names.
 const KIND: &str = "duractor.schedule";
 
-/// Clocks of nodes differ by no more, where nothing is wrong with them.
+/// The maximum skew between the clocks of healthy nodes.
 const AHEAD: Duration = Duration::from_secs(10);
 
-/// The record of the schedule with this name.
+/// Returns the id of the named schedule's record.
 pub(super) fn record_of(name: &str) -> Result<EntityId, InvalidId> {
     EntityId::new(KIND, name)
 }
 
 pub(crate) struct Schedules;
 
-/// How far a schedule is. Stored: its fields stay in this order.
+/// A schedule's progress. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(super) expression: String,
-    /// Occurrences up to this time are no concern any more.
+    /// All occurrences up to this time are settled.
     pub(super) settled: Timestamp,
-    /// One that was begun, and of whose end nothing is known.
+    /// The occurrence that was started and is not known to have ended.
     pub(super) begun: Option<Timestamp>,
-    /// The highest fencing token that it has seen.
+    /// The highest fencing token seen.
     pub(super) token: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Recorded {
-    /// The schedule is new, or it is another one: it counts from this time.
+    /// The schedule is new or has changed, and counts from this time.
     #[event(name = "set")]
     Set { expression: String, from: Timestamp, token: u64 },
     #[event(name = "begun")]
@@ -51,15 +51,16 @@ pub(crate) enum Recorded {
     Done { at: Timestamp },
     #[event(name = "given-up")]
     GivenUp { at: Timestamp },
-    /// All up to this one were missed; or only those up to then are settled, as the clock was ahead.
+    /// The occurrences up to this time were missed. Also moves the settled time back after a clock
+    /// was ahead.
     #[event(name = "skipped")]
     Skipped { to: Timestamp },
 }
 
-/// What whoever runs a schedule does next. New ones are added at the end.
+/// A step reported by a schedule's runner. Add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
-    /// It has this expression; where that is new, it counts from this time.
+    /// Sets the expression. If it is new, the schedule counts from this time.
     Set(String, Timestamp),
     Begin(Timestamp),
     Done(Timestamp),
@@ -67,7 +68,7 @@ pub(crate) enum Step {
     Skip(Timestamp),
 }
 
-/// Answered with the record after it.
+/// Applies a step, and replies with the updated record.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<Record, Superseded>, name = "advance")]
 pub(crate) struct Advance {
@@ -75,13 +76,13 @@ pub(crate) struct Advance {
     pub(super) step: Step,
 }
 
-/// Has it count from now on, where a clock that was far ahead settled what is yet to come. Answers whether
-/// that is so.
+/// Resets the schedule to count from now, if a clock that was far ahead settled future occurrences.
+/// Replies whether it did.
 #[derive(Debug, Clone, Command)]
 #[command(reply = bool, name = "count-anew")]
 pub(crate) struct CountAnew {}
 
-/// A later run of the singleton is at work, or another occurrence is being run.
+/// A later run of the singleton has taken over, or another occurrence is running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("a later run has taken over, with token {token}")]
 pub(crate) struct Superseded {
@@ -89,12 +90,12 @@ pub(crate) struct Superseded {
 }
 
 impl Record {
-    /// Whether a clock that was far ahead settled what is yet to come.
+    /// Returns whether a clock that was far ahead settled future occurrences.
     pub(super) fn is_ahead(&self, now: Timestamp) -> bool {
         self.settled.since(now) > AHEAD
     }
 
-    /// The event of a step, if it changes something.
+    /// Returns the event for a step, if the step changes anything.
     fn decide(&self, Advance { token, step }: Advance) -> Result<Option<Recorded>, Superseded> {
         let superseded = Err(Superseded { token: self.token });
         if token < self.token {
@@ -110,7 +111,7 @@ impl Record {
             Step::Done(at) if self.begun == Some(at) => Some(Recorded::Done { at }),
             Step::GiveUp(at) if self.begun == Some(at) => Some(Recorded::GivenUp { at }),
             Step::Skip(to) if to > self.settled => Some(Recorded::Skipped { to }),
-            // It was taken already: this is a repeat.
+            // The step was already applied, so this is a duplicate.
             Step::Done(_) | Step::GiveUp(_) | Step::Skip(_) => None,
         })
     }
@@ -126,14 +127,16 @@ impl EventSourced for Schedules {
         match event {
             Recorded::Set { expression, from, token } => {
                 record.expression.clone_from(expression);
-                // The clock of who sets it may be behind that of who did the last one.
+                // The clock of the node that sets the expression may be behind that of the node
+                // that ran the last occurrence.
                 (record.settled, record.token) = (record.settled.max(*from), *token);
             }
             Recorded::Begun { at, token } => {
                 (record.begun, record.token) = (Some(*at), *token);
             }
             Recorded::Done { at } | Recorded::GivenUp { at } => {
-                // A changed expression may count from a later time than what was begun before.
+                // A changed expression may count from a later time than the occurrence started
+                // before the change.
                 (record.settled, record.begun) = (record.settled.max(*at), None);
             }
             Recorded::Skipped { to } => record.settled = *to,
@@ -142,7 +145,7 @@ impl EventSourced for Schedules {
 
     fn settings(&self) -> EntitySettings {
         let settings = EntitySettings::default().snapshot_every(100).delete_events(true);
-        // Repeats are seen by what they say.
+        // The commands are idempotent, so duplicates need no tracking.
         settings.dedup_count(0)
     }
 }
@@ -186,33 +189,44 @@ mod tests {
     }
 
     #[test]
-    fn one_at_a_time_is_begun_and_none_twice() {
+    fn occurrences_start_one_at_a_time_and_only_once() {
         let mut record = Record::default();
         let at = |n: u64| Timestamp(1000 * n);
         assert_eq!(take(&mut record, 1, Step::Set("* * * * *".into(), at(0))), Ok(true));
         assert_eq!(take(&mut record, 1, Step::Begin(at(1))), Ok(true));
-        assert_eq!(take(&mut record, 1, Step::Begin(at(1))), Ok(false), "a repeat");
-        assert!(take(&mut record, 1, Step::Begin(at(2))).is_err(), "the first is not at its end");
+        assert_eq!(take(&mut record, 1, Step::Begin(at(1))), Ok(false), "a duplicate");
+        assert!(
+            take(&mut record, 1, Step::Begin(at(2))).is_err(),
+            "the first occurrence has not ended"
+        );
         assert_eq!(take(&mut record, 1, Step::Done(at(1))), Ok(true));
-        assert_eq!(take(&mut record, 1, Step::Done(at(1))), Ok(false), "a repeat");
-        assert!(take(&mut record, 1, Step::Begin(at(1))).is_err(), "it was done");
+        assert_eq!(take(&mut record, 1, Step::Done(at(1))), Ok(false), "a duplicate");
+        assert!(
+            take(&mut record, 1, Step::Begin(at(1))).is_err(),
+            "the occurrence is already complete"
+        );
         assert_eq!(take(&mut record, 1, Step::Skip(at(3))), Ok(true));
-        assert!(take(&mut record, 1, Step::Begin(at(3))).is_err(), "it was skipped");
-        // What is not new changes nothing, and what is new counts from its time.
+        assert!(take(&mut record, 1, Step::Begin(at(3))).is_err(), "the occurrence was skipped");
+        // An unchanged expression has no effect, and a new one counts from its time.
         assert_eq!(take(&mut record, 1, Step::Set("* * * * *".into(), at(9))), Ok(false));
         assert_eq!(take(&mut record, 1, Step::Set("0 * * * *".into(), at(9))), Ok(true));
         assert_eq!(record.settled, at(9));
-        // Set by a node whose clock is behind: what was done is not run again.
+        // If a node whose clock is behind sets the expression, settled occurrences do not run
+        // again.
         assert_eq!(take(&mut record, 1, Step::Set("* * * * *".into(), at(4))), Ok(true));
         assert!(take(&mut record, 1, Step::Begin(at(9))).is_err());
     }
 
     #[test]
-    fn who_was_superseded_changes_nothing() {
+    fn superseded_runner_changes_nothing() {
         let mut record = Record::default();
         let at = Timestamp(1000);
         take(&mut record, 1, Step::Begin(at)).unwrap();
-        assert_eq!(take(&mut record, 2, Step::Begin(at)), Ok(true), "its successor runs it again");
+        assert_eq!(
+            take(&mut record, 2, Step::Begin(at)),
+            Ok(true),
+            "the successor runs the occurrence again"
+        );
         for step in [Step::Begin(at), Step::Done(at), Step::GiveUp(at), Step::Skip(at)] {
             assert_eq!(take(&mut record, 1, step), Err(Superseded { token: 2 }));
         }
@@ -220,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn events_keep_their_bytes() {
+    fn event_encodings_are_stable() {
         let (at, expression) = (Timestamp(300), "@daily".to_owned());
         golden::<Recorded>(&[
             (&[Recorded::Set { expression, from: at, token: 2 }], "set", 1, "06406461696c79ac0202"),

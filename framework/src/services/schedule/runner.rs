@@ -1,4 +1,4 @@
-//! The singleton that runs a schedule's occurrences, one after the other.
+//! The singleton that runs a schedule's occurrences in sequence.
 
 use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -16,16 +16,16 @@ use crate::{
     services::singleton::{Plan, Singleton},
 };
 
-/// The clock is looked at this often at least: it may have been set.
+/// The maximum interval between checks of the wall clock, which may have been adjusted.
 const LOOK_AT_CLOCK: Duration = Duration::from_secs(5);
-/// An occurrence that was waited for was not missed where it is late by no more: timers are late, and so is the
-/// next look at a clock that was set.
+/// How late an awaited occurrence may be without counting as missed. Timers fire late, and a clock
+/// adjustment is noticed only at the next check.
 const PUNCTUAL: Duration = Duration::from_secs(10);
-/// The wait before an occurrence that failed is run again; it doubles up to the second.
+/// The initial delay before a failed occurrence is retried. It doubles up to the maximum below.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(5);
 
-/// An occurrence of a schedule, as it is run: see
+/// A running occurrence of a schedule. See
 /// [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
 #[derive(Clone)]
 pub struct Occurrence {
@@ -34,35 +34,37 @@ pub struct Occurrence {
 }
 
 impl Occurrence {
-    /// The schedule's name.
+    /// Returns the schedule's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.singleton.name()
     }
 
-    /// When it was due, in milliseconds since 1970. The same in every run of this occurrence, and of no
-    /// other one of the schedule.
+    /// Returns when the occurrence was due, in milliseconds since the Unix epoch. This is the same
+    /// in every run of the occurrence, and unique within the schedule.
     #[must_use]
     pub fn at(&self) -> Timestamp {
         self.at
     }
 
-    /// Name and time in one: the same in every run of this occurrence, so that whoever gets it can tell
-    /// a repeat. Usable as a request id where the name is short (200 bytes).
+    /// Returns an id made of the name and the time. It is the same in every run of this occurrence,
+    /// so receivers can detect duplicates. It is usable as a request id if the name is short
+    /// (200 bytes).
     #[must_use]
     pub fn id(&self) -> String {
         format!("{}@{}", self.name(), self.at.0)
     }
 
-    /// The fencing token: see [`Singleton::token`]. Every later run, of this occurrence or of another one
-    /// of the schedule, has a higher one.
+    /// Returns the fencing token; see [`Singleton::token`]. Every later run of any occurrence of
+    /// the schedule has a higher one.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.singleton.token()
     }
 
-    /// The singleton that runs it: for entities, and to hear that it is time to finish. Whoever stops early then
-    /// returns an error, and the next owner runs the occurrence again: `Ok` says that it is done.
+    /// Returns the singleton that runs the occurrence, which gives access to entities and signals
+    /// when to finish. An occurrence that stops early on that signal must return an error, so that
+    /// the next owner runs it again; `Ok` marks it as complete.
     #[must_use]
     pub fn singleton(&self) -> &Singleton {
         &self.singleton
@@ -71,7 +73,8 @@ impl Occurrence {
 
 type Run = dyn Fn(Occurrence) -> BoxFuture<'static, Result<(), SideError>> + Send + Sync;
 
-/// The singleton of a schedule. It is in the shard of its record, so that both move together.
+/// Returns the plan for a schedule's singleton. It runs in its record's shard, so that both move
+/// together.
 pub(crate) fn plan<F>(
     name: &str,
     schedule: Schedule,
@@ -93,23 +96,23 @@ struct Keeper {
     calendar: Arc<Calendar>,
     singleton: Singleton,
     run: Arc<Run>,
-    /// The occurrence that is waited for.
+    /// The occurrence being waited for.
     awaited: Option<Timestamp>,
-    /// How often the occurrence that was begun has failed, one time after the other.
+    /// The number of consecutive failures of the started occurrence.
     failures: u32,
-    /// It was said that a clock was ahead.
+    /// Whether the warning about a clock that was ahead has been logged.
     held_up: bool,
 }
 
 impl Keeper {
-    /// Runs what is due, until it is time to finish. What cannot be recorded ends it, and the singleton is
-    /// started again.
+    /// Runs due occurrences until the singleton must finish. A failure to update the record ends
+    /// the run, and the singleton is restarted.
     async fn keep(mut self) -> Result<(), SideError> {
         let mut record = self.set(self.singleton.now()?).await?;
         while !self.singleton.is_ending() {
             let now = self.singleton.now()?;
             if self.is_held_up(&record, now) {
-                // Somebody may have had it count anew.
+                // The schedule may have been reset.
                 record = self.set(now).await?;
             }
             let next = self.next(&record, now);
@@ -126,20 +129,24 @@ impl Keeper {
                             continue;
                         }
                         Err(error) => {
-                            tracing::warn!(name, at = at.0, error, "an occurrence failed");
+                            tracing::warn!(name, at = at.0, error, "a scheduled occurrence failed");
                             self.failures += 1;
                             AGAIN_MAX.min(AGAIN_MIN * (1 << (self.failures - 1).min(7)))
                         }
                     }
                 }
                 Next::GiveUp(at) => {
-                    tracing::error!(name, at = at.0, "an occurrence that fails is given up");
+                    tracing::error!(
+                        name,
+                        at = at.0,
+                        "abandoning a scheduled occurrence that keeps failing"
+                    );
                     self.failures = 0;
                     record = self.advance(Step::GiveUp(at)).await?;
                     continue;
                 }
                 Next::Skip(to) => {
-                    tracing::warn!(name, at = to.0, "an occurrence was missed, and is skipped");
+                    tracing::warn!(name, at = to.0, "skipping a missed scheduled occurrence");
                     record = self.advance(Step::Skip(to)).await?;
                     continue;
                 }
@@ -155,18 +162,25 @@ impl Keeper {
         self.advance(Step::Set(self.calendar.expression().to_owned(), now)).await
     }
 
-    /// Whether nothing is run for long, as an occurrence was run by a clock that was far ahead. Says so once.
+    /// Returns whether the schedule is blocked because an occurrence ran while a clock was far
+    /// ahead. Logs this once.
     fn is_held_up(&mut self, record: &Record, now: Timestamp) -> bool {
         let held_up = record.is_ahead(now);
         if held_up && !self.held_up {
             let (name, until) = (self.singleton.name(), record.settled.0);
-            tracing::warn!(name, until, now = now.0, "a clock was ahead: no occurrence until then");
+            tracing::warn!(
+                name,
+                until,
+                now = now.0,
+                "the schedule is blocked because a clock was ahead; correct the clocks and reset \
+                 the schedule"
+            );
         }
         self.held_up = held_up;
         held_up
     }
 
-    /// What is to be done now.
+    /// Returns the next action.
     fn next(&mut self, record: &Record, now: Timestamp) -> Next {
         let next = self.calendar.next(record, self.failures > 0, now);
         let awaited = self.awaited.take();
@@ -179,8 +193,8 @@ impl Keeper {
         }
     }
 
-    /// Records that an occurrence is done, for as long as it takes, as while the disk is full: what is not
-    /// recorded is run again.
+    /// Records that an occurrence is complete, retrying for as long as necessary, for example while
+    /// the disk is full. An occurrence that is not recorded would run again.
     async fn done(&self, at: Timestamp) -> Result<Record, SideError> {
         let mut pause = AGAIN_MIN;
         loop {
@@ -191,8 +205,14 @@ impl Keeper {
             if error.is::<Superseded>() || !self.singleton.is_current() {
                 return Err(error);
             }
-            tracing::warn!(name = self.singleton.name(), at = at.0, error, "not recorded yet");
-            // Also where it is time to finish: whoever waits for that does so for a while.
+            tracing::warn!(
+                name = self.singleton.name(),
+                at = at.0,
+                error,
+                "failed to record a completed occurrence; retrying"
+            );
+            // Keep retrying during the grace period too, because the handoff or shutdown waits for
+            // a while.
             tokio::select! {
                 biased;
                 () = self.singleton.closing() => return Err(error),
@@ -219,7 +239,7 @@ impl Keeper {
         self.tell(step).await
     }
 
-    /// That an occurrence was begun is told with its end.
+    /// Planted bug: records an occurrence's start only together with its end.
     #[cfg(feature = "planted")]
     async fn spoil(&self, step: Step) -> Result<Step, SideError> {
         if !crate::support::planted::is(crate::support::planted::Planted::ScheduleUnrecorded) {
@@ -234,11 +254,11 @@ impl Keeper {
 
     async fn tell(&self, step: Step) -> Result<Record, SideError> {
         let record = self.singleton.entity::<Schedules>(self.singleton.name())?;
-        // Runs under one leadership come one after the other by themselves.
+        // Runs under one leadership are already sequential, so the epoch suffices as a token.
         Ok(record.ask(Advance { token: self.singleton.epoch().0, step }).await??)
     }
 
-    /// Waits so long, or until it is time to look at the clock; true where it is time to finish meanwhile.
+    /// Sleeps for `wait`, or until the next clock check. Returns true if the singleton must finish.
     async fn ends_within(&self, wait: Duration) -> bool {
         tokio::select! {
             biased;

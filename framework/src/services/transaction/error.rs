@@ -1,4 +1,4 @@
-//! What can become of a transaction that was not carried out.
+//! Transaction errors.
 
 use bytes::Bytes;
 use duractor_journal::{Effect as TookEffect, EntityId, ShardId};
@@ -8,50 +8,57 @@ use crate::{
     entity::error::AskError,
 };
 
-/// Why a transaction has no replies. [`TransactionError::effect`] says whether it may have taken
-/// effect: then all of it, and never a part of it.
+/// Error returned by a transaction.
+///
+/// [`TransactionError::effect`] reports whether the transaction may have taken effect. A
+/// transaction never takes effect partially.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// An entity said no ([`Effect::veto`](crate::Effect::veto)), so that nothing was carried out.
-    #[error("{} said no", .0.entity)]
+    /// An entity vetoed the transaction with [`Effect::veto`](crate::Effect::veto). Nothing was
+    /// executed.
+    #[error("transaction vetoed by {}", .0.entity)]
     Vetoed(Veto),
-    /// An entity is held by another transaction, or has yet to write what it decided before. Nothing was
-    /// carried out; try again. Only where the transaction's time was over, or
-    /// [it was not to be tried again](crate::Transaction::once).
-    #[error("{entity} is held by another transaction")]
+    /// An entity is locked by another transaction, or has earlier events still to write. Nothing
+    /// was executed, and the transaction can be retried.
+    ///
+    /// Returned only if the transaction ran out of time or [retries are
+    /// disabled](crate::Transaction::once).
+    #[error("{entity} is locked by another transaction")]
     Conflict {
-        /// The entity.
+        /// The locked entity.
         entity: EntityId,
     },
-    /// A command could not be carried out. Nothing was.
-    #[error("the command for {entity} was not carried out: {error}")]
+    /// A command could not be executed, so none of the transaction was.
+    #[error("transaction command for {entity} was not executed: {error}")]
     Failed {
-        /// Whose command.
+        /// The entity whose command failed.
         entity: EntityId,
-        /// What went wrong. Whatever its own effect: of the transaction nothing took effect.
+        /// The cause. Whatever commit status this error reports, no part of the transaction took
+        /// effect.
         error: AskError,
     },
-    /// It was not decided in time, and is now decided: nothing was carried out.
-    #[error("the transaction was not decided in time, and was aborted")]
+    /// The transaction was not decided in time and was aborted. Nothing was executed.
+    #[error("transaction aborted because it was not decided in time")]
     Aborted,
     /// The transaction has no commands, too many, or two for one entity.
-    #[error("the transaction cannot be: {reason}")]
+    #[error("invalid transaction: {reason}")]
     Invalid {
-        /// What is wrong.
+        /// Why the transaction is invalid.
         reason: String,
     },
-    /// Whether the transaction was carried out is not known, or not yet. Where it has a
-    /// [`request_id`](crate::Transaction::request_id), another one with the same id finds out, or does
-    /// it then.
-    #[error("whether the transaction was carried out is not known: {error}")]
+    /// It is not known, or not yet known, whether the transaction committed.
+    ///
+    /// If it has a [`request_id`](crate::Transaction::request_id), run it again with the same ID.
+    /// That run either returns the original result or executes the transaction.
+    #[error("transaction outcome is unknown: {error}")]
     OutcomeUnknown {
-        /// What happened.
+        /// The cause.
         error: AskError,
     },
 }
 
-/// An entity's no, with its answer.
+/// An entity's veto of a transaction, with its reply.
 #[derive(Debug, Clone)]
 pub struct Veto {
     pub(crate) entity: EntityId,
@@ -59,13 +66,13 @@ pub struct Veto {
 }
 
 impl Veto {
-    /// Who said no.
+    /// Returns the entity that vetoed the transaction.
     #[must_use]
     pub fn entity(&self) -> &EntityId {
         &self.entity
     }
 
-    /// The answer, where it answers this command.
+    /// Returns the vetoing reply, or `None` if it is not a reply to command `C`.
     #[must_use]
     pub fn reply<C: Command>(&self) -> Option<C::Reply> {
         decode_reply::<C>(&self.reply).ok()
@@ -73,9 +80,11 @@ impl Veto {
 }
 
 impl TransactionError {
-    /// Whether the transaction may have taken effect: with [`TookEffect::None`] nothing of it has, or
-    /// will. Under a [`request_id`](crate::Transaction::request_id) that is said of the runs that are over:
-    /// another one that is still under way may be carried out yet.
+    /// Returns whether the transaction may have taken effect.
+    ///
+    /// [`TookEffect::None`] means that no part of it has taken effect or ever will. With a
+    /// [`request_id`](crate::Transaction::request_id), this covers only finished runs; another run
+    /// that is still in progress may yet commit.
     #[must_use]
     pub fn effect(&self) -> TookEffect {
         match self {
@@ -84,13 +93,14 @@ impl TransactionError {
         }
     }
 
-    /// What the caller is told where an earlier attempt may have been carried out: whatever this one came
-    /// to, that one may be under way still.
+    /// Converts this error to `OutcomeUnknown`, because an earlier attempt may have committed or
+    /// may still be in progress.
     pub(super) fn after_unknown(self, shard: ShardId) -> Self {
         if self.effect() == TookEffect::Unknown {
             return self;
         }
-        let reason = format!("an earlier attempt may have been carried out; the last one: {self}");
+        let reason =
+            format!("an earlier attempt may have committed; the last attempt failed with: {self}");
         TransactionError::OutcomeUnknown { error: AskError::OutcomeUnknown { shard, reason } }
     }
 }

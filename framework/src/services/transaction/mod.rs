@@ -1,13 +1,13 @@
-//! Transactions: commands on several entities of which all are carried out or none is.
+//! Transactions: commands on several entities that are executed atomically.
 //!
-//! | | |
+//! | module | contents |
 //! |---|---|
-//! | [`error`] | what can become of a transaction |
-//! | [`local`] | all entities on one shard: one entry of its log, at its owner |
-//! | [`across`] | entities on several shards: two phases, decided by a [coordinator](crate::coordinator) |
+//! | [`error`] | transaction errors |
+//! | [`single_shard`] | single-shard transactions: one log entry, written by the shard's owner |
+//! | [`two_phase`] | cross-shard transactions: two-phase commit, decided by a [coordinator](crate::entity::txn_coordinator) |
 //!
-//! What an entity does for them is in `core/transact.rs` and `lifecycle/holding.rs`, what is said
-//! between them in `step/`. `docs/transactions.md` has the guarantees and the limits.
+//! The entity side is in `core/transact.rs` and `lifecycle/holding.rs`, and the protocol messages
+//! are in `txn/`. See `docs/transactions.md` for guarantees and limits.
 
 mod error;
 pub(crate) mod single_shard;
@@ -34,29 +34,31 @@ use crate::{
     support::task::deadline,
 };
 
-/// How long a transaction may take unless set.
+/// Default transaction timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the entities have to be ready in one attempt, however long the transaction may take: those that
-/// are ready answer nobody meanwhile, and over several shards, where the driver is gone, they wait so long
-/// before they ask.
+/// Time limit for all entities to prepare in one attempt, regardless of the transaction's timeout.
+///
+/// Prepared entities serve no other commands meanwhile. If the driver of a cross-shard transaction
+/// dies, they wait this long before querying the coordinator.
 const PREPARE: Duration = Duration::from_secs(5);
-/// The first wait before an attempt that met another transaction is tried again, on average; it doubles
-/// up to the second.
+/// Average initial backoff after a conflict. It doubles with each retry, up to `WAIT_MAX`.
 const WAIT_MIN: Duration = Duration::from_millis(4);
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Commands on several entities, of which all are carried out or none is: made by
+/// A set of commands on several entities that are executed atomically. Created by
 /// [`Node::transaction`](crate::Node::transaction).
 ///
-/// The commands are ordinary commands with ordinary handlers. A handler that answers with
-/// [`Effect::veto`](crate::Effect::veto) has the whole transaction come to nothing. In a transaction
-/// an effect is events and an answer: one with side effects, timers, deliveries, a stash and the like
-/// is refused ([`AskError::NotInTransaction`]).
+/// The commands are ordinary commands with ordinary handlers. A handler that returns
+/// [`Effect::veto`](crate::Effect::veto) aborts the whole transaction. In a transaction, an effect
+/// may contain only events and a reply. An effect with side effects, timers, deliveries, a stash or
+/// similar is rejected with [`AskError::NotInTransaction`].
 ///
-/// While a transaction is under way, its entities take no other commands and answer no reads: those
-/// wait, within their callers' time. So nobody sees a part of it. Another transaction that wants one of
-/// the entities does not wait for it, so there are no deadlocks: it comes to nothing and is tried again
-/// after a while, within its own time.
+/// While a transaction is in progress, other commands and reads on its entities wait, subject to
+/// their callers' timeouts, so a partial result is never visible. Another transaction that needs
+/// one of the entities does not wait, which rules out deadlocks: it aborts and is retried after a
+/// backoff, within its own timeout.
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::prelude::*;
@@ -115,36 +117,41 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 pub struct Transaction {
     shared: Arc<Shared>,
     parts: Vec<Part>,
-    /// The first command that does not encode, or that its entity does not take.
+    /// The first command that failed to encode or that its entity does not accept.
     unfit: Option<(EntityId, AskError)>,
     request_id: Option<RequestId>,
     timeout: Duration,
     once: bool,
-    /// Whether all of the entities remember requests.
+    /// Whether all of the entities deduplicate requests.
     remember: bool,
 }
 
-/// Which command of a transaction: where its reply is found.
+/// Key for looking up the reply to one command of a transaction.
 #[derive(Debug)]
 pub struct Ticket<C> {
     entity: EntityId,
     command: PhantomData<fn() -> C>,
 }
 
-/// A transaction that was carried out.
+/// The replies of a committed transaction.
 #[derive(Debug, Clone)]
 pub struct Done {
     replies: Vec<(EntityId, Bytes)>,
 }
 
 impl Done {
-    /// What a command was answered.
+    /// Returns the reply to the command identified by `ticket`.
     ///
     /// # Errors
-    /// [`CodecError`] where the answer does not decode, as where the request id was used before for a
-    /// transaction with other commands, or the ticket is another transaction's; and where this is a repeat,
-    /// and the entity has [forgotten](Transaction::request_id) what it answered, or only looked then and says
-    /// no by now.
+    ///
+    /// Returns [`CodecError`] if the reply cannot be decoded. This happens, for example, if:
+    ///
+    /// - the request ID was already used for a transaction with different commands;
+    /// - `ticket` belongs to another transaction;
+    /// - this run is a duplicate and the entity [no longer remembers](Transaction::request_id) its
+    ///   reply;
+    /// - this run is a duplicate, and a command that was read-only in the first run vetoes in this
+    ///   one.
     pub fn reply<C: Command>(&self, ticket: &Ticket<C>) -> Result<C::Reply, CodecError> {
         let reply = self.replies.iter().find(|(entity, _)| *entity == ticket.entity);
         decode_reply::<C>(reply.map_or(&[][..], |(_, reply)| reply))
@@ -158,7 +165,9 @@ impl Transaction {
         Self { shared, parts, unfit, request_id: None, timeout: TIMEOUT, once, remember }
     }
 
-    /// Adds a command for an entity: one for each, 64 at most. The ticket finds its reply.
+    /// Adds a command for `entity` and returns the key for looking up its reply.
+    ///
+    /// A transaction can have one command per entity, and at most 64 commands.
     pub fn ask<E: Handle<C>, C: Command>(
         &mut self,
         entity: &EntityRef<E>,
@@ -176,44 +185,64 @@ impl Transaction {
         Ticket { entity: entity.id().clone(), command: PhantomData }
     }
 
-    /// Makes the transaction safe to retry: where one with this id and these entities was carried out,
-    /// the first replies come back and nothing changes, after any crash too.
+    /// Sets a request ID, which makes the transaction safe to retry.
     ///
-    /// It is remembered by the entities where they are on one shard, as long as requests are
+    /// If a transaction with the same ID and the same entities has already committed, the original
+    /// replies are returned and nothing changes, even after a crash.
+    ///
+    /// A cross-shard transaction is remembered permanently. A single-shard transaction is
+    /// remembered by its entities for as long as any other request
     /// ([`EntitySettings::dedup_count`](crate::EntitySettings::dedup_count),
-    /// [`dedup_age`](crate::EntitySettings::dedup_age)), and for ever where they are on several. In the first
-    /// case a command that only looked is looked up anew, and one entity that wrote and remembers is enough:
-    /// the answers of others may be lost.
+    /// [`dedup_age`](crate::EntitySettings::dedup_age)). In the single-shard case, read-only
+    /// commands are evaluated again, and the duplicate is detected as long as one entity that wrote
+    /// events remembers it; the replies of the others may be lost.
     ///
-    /// Errors speak of all runs under the id that are over: one that did not reach the entities, or the
-    /// coordinator, ends with [`TransactionError::OutcomeUnknown`]. Whatever they say, a run that is still
-    /// under way may be carried out. What cannot be a transaction, as with a command that its entity does
-    /// not take, is refused before anybody is asked, and says nothing of other runs.
+    /// An error describes all finished runs with this ID. A run that could not reach the entities
+    /// or the coordinator therefore fails with [`TransactionError::OutcomeUnknown`]. Whatever the
+    /// error, another run that is still in progress may yet commit. An invalid transaction, such as
+    /// one with a command that its entity does not accept, is rejected before any entity is
+    /// contacted, and that error says nothing about other runs.
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.request_id = Some(id);
         self
     }
 
-    /// How long it may take, with all its attempts: 5 seconds unless set. A transaction that is not
-    /// decided then is aborted. Entities are held for 5 seconds at most until all of them are ready;
-    /// then it is tried again.
+    /// Sets the timeout for the transaction, including all attempts. Defaults to 5 seconds.
+    ///
+    /// A transaction that is undecided at the timeout is aborted. In each attempt, entities stay
+    /// locked for at most 5 seconds while waiting for all of them to prepare; after that, the
+    /// transaction is retried.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Does not try again by itself where it meets another transaction: the caller hears
-    /// [`TransactionError::Conflict`]. Nor where the entities were not ready in time.
+    /// Disables automatic retries.
+    ///
+    /// A conflict with another transaction is returned as [`TransactionError::Conflict`]. The
+    /// transaction is not retried either if the entities do not prepare in time.
     pub fn once(mut self) -> Self {
         self.once = true;
         self
     }
 
-    /// Carries it out. What is begun is brought to its end, also where this future is dropped.
+    /// Executes the transaction.
+    ///
+    /// If this future is dropped, an attempt that has started still runs to completion, but no
+    /// further attempt is made.
     ///
     /// # Errors
-    /// [`TransactionError`]; its [`effect`](TransactionError::effect) says whether the transaction may
-    /// have taken effect.
+    ///
+    /// - [`TransactionError::Vetoed`] if a handler vetoed the transaction.
+    /// - [`TransactionError::Conflict`] if an entity is locked by another transaction and no retry
+    ///   is left.
+    /// - [`TransactionError::Failed`] if a command could not be executed.
+    /// - [`TransactionError::Aborted`] if the transaction was not decided in time.
+    /// - [`TransactionError::Invalid`] if it has no commands, too many, or two for one entity.
+    /// - [`TransactionError::OutcomeUnknown`] if it may have committed.
+    ///
+    /// The error's [`effect`](TransactionError::effect) reports whether the transaction may have
+    /// taken effect.
     pub async fn run(mut self) -> Result<Done, TransactionError> {
         self.check()?;
         let deadline = deadline(self.timeout);
@@ -222,14 +251,15 @@ impl Transaction {
         let shards = shared.journal.shards();
         let shard = parts[0].entity.shard(shards);
         let together = parts.iter().all(|part| part.entity.shard(shards) == shard);
-        // On one shard whoever remembers nothing would carry it out again.
+        // On a single shard, an entity without deduplication would execute a retry again.
         let repeatable = id.is_some() && (!together || self.remember);
         let mut wait = WAIT_MIN;
         let mut unknown = false;
         loop {
             let work = (shared.clone(), parts.clone(), id.clone());
-            // A task: whoever waits may stop waiting, and entities must not stay held for that. On the node's
-            // own runtime: the caller's may end, or stand still until its next `block_on`.
+            // Spawn a task, so that entities do not stay locked if the caller drops this future.
+            // Use the node's runtime, because the caller's may shut down or be paused until its
+            // next `block_on`.
             let attempt = shared.runtime.spawn(async move {
                 let (shared, parts, id) = work;
                 match together {
@@ -246,15 +276,17 @@ impl Transaction {
                 Err(_) => return Err(lost(&parts)),
             };
             unknown |= error.effect() == TookEffect::Unknown;
-            // Half of it at least, so that two that met do not meet again.
+            // Wait at least half of `wait`, with jitter so that conflicting transactions do not
+            // collide again.
             let random = shared.env.entropy.next_u64() % (wait.as_micros() as u64 + 1);
             let pause = wait / 2 + Duration::from_micros(random);
             let known = matches!(error, TransactionError::OutcomeUnknown { .. }) && repeatable;
             let again = may_pass(&error) || known;
             if self.once || !again || Instant::now() + pause >= deadline {
-                // An entity that says no is held by no earlier attempt, and none of them was committed.
+                // A veto proves that no earlier attempt has locked the entity or has committed.
                 let is_certain = !together && matches!(error, TransactionError::Vetoed(_));
-                // Of an earlier run under the id the entities know, and this one may not have reached them.
+                // Only the entities know about an earlier run with this ID, and this run may not
+                // have reached them.
                 let is_open = together && id.is_some() && !single_shard::all_have_looked(&error);
                 return Err(match (unknown && !is_certain) || is_open {
                     true => error.after_unknown(shard),
@@ -273,33 +305,34 @@ impl Transaction {
         let invalid = |reason: String| Err(TransactionError::Invalid { reason });
         if self.parts.is_empty() || self.parts.len() > MAX_TOGETHER {
             let count = self.parts.len();
-            return invalid(format!(
-                "it has {count} commands, and 1 to {MAX_TOGETHER} are allowed"
-            ));
+            return invalid(format!("it has {count} commands, but must have 1 to {MAX_TOGETHER}"));
         }
-        // A repeat may be put together in another order, and is the same transaction.
+        // A retry that adds the commands in a different order is the same transaction.
         self.parts.sort_by_cached_key(|part| part.entity.clone());
         if let Some(pair) = self.parts.windows(2).find(|pair| pair[0].entity == pair[1].entity) {
-            return invalid(format!("{} has two of the commands", pair[0].entity));
+            return invalid(format!("more than one command targets {}", pair[0].entity));
         }
         Ok(())
     }
 }
 
-/// What entities and coordinator know a transaction by that has a request id: the same id for other entities
-/// is another transaction. It is stored, so it never changes.
+/// Returns the key under which the entities and the coordinator record a transaction with a request
+/// ID.
+///
+/// The same ID with different entities is a different transaction. The key is stored, so its format
+/// must never change.
 fn known_by(id: &RequestId, parts: &[Part]) -> String {
-    // Kinds and keys have no line feeds.
+    // Kinds and keys cannot contain line feeds.
     let entities: Vec<String> = parts.iter().map(|part| part.entity.to_string()).collect();
     let name = format!("{}/{:032x}", id.as_str(), xxh3_128(entities.join("\n").as_bytes()));
-    // It is a request id, and the coordinator's key.
+    // The result must be valid both as a request ID and as the coordinator's key.
     if name.len() <= MAX_REQUEST_ID_BYTES && !name.contains(char::is_control) {
         return name;
     }
     format!("{:032x}", xxh3_128(name.as_bytes()))
 }
 
-/// Whether another attempt may come to something soon.
+/// Returns whether a retry may succeed soon.
 fn may_pass(error: &TransactionError) -> bool {
     match error {
         TransactionError::Conflict { .. } | TransactionError::Aborted => true,
@@ -312,7 +345,7 @@ fn may_pass(error: &TransactionError) -> bool {
                 | AskError::Aborted { .. }
                 | AskError::Busy { .. }
                 | AskError::NodeBusy { .. }
-                // Of this attempt, whose time is not that of the transaction.
+                // These refer to the deadline of the attempt, not that of the transaction.
                 | AskError::Timeout { .. }
                 | AskError::Expired { .. }
         ),
@@ -320,17 +353,18 @@ fn may_pass(error: &TransactionError) -> bool {
     }
 }
 
-/// The attempt ended without a word: the runtime shuts down.
+/// Returns the error for an attempt whose task ended without a result because the runtime is
+/// shutting down.
 fn lost(parts: &[Part]) -> TransactionError {
     TransactionError::OutcomeUnknown { error: AskError::Lost { entity: parts[0].entity.clone() } }
 }
 
-/// What a failed command means for the transaction, where nothing can have been committed.
+/// Converts a command error to a transaction error, given that nothing can have committed.
 fn failed(part: &Part, error: AskError) -> TransactionError {
     TransactionError::Failed { entity: part.entity.clone(), error }
 }
 
-/// What a failed command means for the transaction that was all in it.
+/// Converts the error of a command that carried the whole transaction to a transaction error.
 fn of_all(part: &Part, error: AskError) -> TransactionError {
     match error.effect() {
         TookEffect::None => failed(part, error),
@@ -342,9 +376,10 @@ fn of_all(part: &Part, error: AskError) -> TransactionError {
 mod tests {
     use super::*;
 
-    /// In journals, and the same for all releases: never change the expectations.
+    /// These keys are stored in journals and shared by all releases. Never change the expected
+    /// values.
     #[test]
-    fn what_a_transaction_is_known_by_is_golden() {
+    fn transaction_key_is_stable() {
         let part = |key: &str| {
             let (entity, command) = (EntityId::new("purse", key).unwrap(), "Move".to_owned());
             Part { entity, command, version: 1, payload: Bytes::new() }

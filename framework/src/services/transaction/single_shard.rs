@@ -1,5 +1,7 @@
-//! A transaction whose entities are all on one shard: its owner has each of them consider its command,
-//! writes what they would write as one entry of the shard's log, and tells them.
+//! Single-shard transactions.
+//!
+//! The shard's owner has each entity evaluate its command, appends all proposed writes as one entry
+//! of the shard's log, and reports the outcome to the entities.
 
 use std::sync::{Arc, Weak};
 
@@ -33,8 +35,8 @@ use crate::{
     sharding::router::Arrived,
 };
 
-/// Has the shard's owner carry out a transaction. `tries`: whether a repeat has no effect if an earlier try
-/// had one, and until when.
+/// Sends a transaction to the shard's owner. `tries` holds whether retries are idempotent, and the
+/// deadline.
 pub(super) async fn ask(
     shared: &Arc<Shared>,
     parts: &[Part],
@@ -58,12 +60,12 @@ pub(super) async fn ask(
             TransactionError::Failed { entity, error }
         }
     };
-    // An earlier try of which nothing was heard may be carried out yet, whatever stopped this one.
+    // An earlier attempt that got no reply may still commit, whatever stopped this one.
     let shard = first.entity.shard(shared.journal.shards());
     Err(if unknown { error.after_unknown(shard) } else { error })
 }
 
-/// Carries out a transaction that arrived at the shard's owner.
+/// Executes a transaction that arrived at the shard's owner.
 pub(crate) fn arrived(shared: Arc<Shared>, kinds: Weak<Vec<Arc<dyn AnyKind>>>, arrived: Arrived) {
     let Arrived { entity, version, payload, options, reply, .. } = arrived;
     let command = match DoTogether::decode(version, &payload) {
@@ -78,10 +80,10 @@ pub(crate) fn arrived(shared: Arc<Shared>, kinds: Weak<Vec<Arc<dyn AnyKind>>>, a
     });
 }
 
-/// What an entity says.
+/// An entity's response to its command.
 enum Said {
     Ready(Ready, oneshot::Receiver<Result<Bytes, AskError>>),
-    /// The request was carried out before.
+    /// The request was already executed.
     Repeat(Bytes),
     Stopped(Stopped),
     Failed(AskError),
@@ -98,7 +100,8 @@ async fn carry_out(
     let request_id = request_id.as_deref().map(RequestId::new).transpose();
     let request_id = request_id.map_err(|error| invalid(&error))?;
     let deadline = options.deadline.unwrap_or_else(Instant::now);
-    // Entities that take part hold up a hand-over, and those that do not yet wait for its end.
+    // Wait for ownership before locking any entity: locked entities block a shard handoff, while
+    // the others would wait for it to end.
     let Some(Shard { hold, .. }) = shared.shard(shard) else { return Err(AskError::ShuttingDown) };
     timeout(CLAIM, hold.tenure()).await.unwrap_or_else(|_| Err(not_claimed(shard)))?;
     let until = deadline.min(Instant::now() + PREPARE);
@@ -123,11 +126,11 @@ fn invalid(error: &dyn std::fmt::Display) -> AskError {
 
 type Asked = (oneshot::Receiver<Ready>, oneshot::Receiver<Result<Bytes, AskError>>);
 
-/// Asks an entity of this node.
+/// Asks a local entity to evaluate its command.
 fn consider(kinds: &Weak<Vec<Arc<dyn AnyKind>>>, part: &Part, options: &Options) -> Asked {
     let ((ready, readies), (tell, answer)) = (oneshot::channel(), oneshot::channel());
     let reply = Away::new(part.entity.clone(), move |answer| {
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         let _ = tell.send(answer);
     });
     let Some(kinds) = kinds.upgrade() else {
@@ -147,7 +150,7 @@ fn consider(kinds: &Weak<Vec<Arc<dyn AnyKind>>>, part: &Part, options: &Options)
     (readies, answer)
 }
 
-/// Waits for what an entity says.
+/// Waits for an entity's response.
 async fn hear((ready, mut answer): Asked, part: &Part, deadline: Instant) -> Said {
     let heard = timeout_at(deadline, async {
         tokio::select! {
@@ -169,7 +172,8 @@ async fn hear((ready, mut answer): Asked, part: &Part, deadline: Instant) -> Sai
     }
 }
 
-/// Whether all entities have looked if they remember the request, where an attempt ended so.
+/// Returns whether an attempt that failed with `error` had every entity check for a duplicate
+/// request.
 pub(super) fn all_have_looked(error: &TransactionError) -> bool {
     match error {
         TransactionError::Failed { error, .. } => has_looked(error),
@@ -177,8 +181,10 @@ pub(super) fn all_have_looked(error: &TransactionError) -> bool {
     }
 }
 
-/// Whether the one that says this has: it looks before it decides on its command. What another node says in
-/// words alone does not tell.
+/// Returns whether the entity that returned `error` had checked for a duplicate request, which it
+/// does before evaluating the command.
+///
+/// An error that another node reported only as text does not show this.
 fn has_looked(error: &AskError) -> bool {
     match error {
         AskError::Crashed { .. }
@@ -190,8 +196,10 @@ fn has_looked(error: &AskError) -> bool {
     }
 }
 
-/// Writes what all would write, if all would. Where one of them remembers the request, it was carried out: then
-/// nothing that another one says makes that undone. `may_repeat` where there may have been an earlier run.
+/// Appends all proposed writes if every entity is ready.
+///
+/// If any entity remembers the request, the transaction has already committed, whatever the others
+/// respond. `may_repeat` is true if there may have been an earlier run.
 async fn write(
     shared: &Arc<Shared>,
     parts: &[Part],
@@ -199,7 +207,7 @@ async fn write(
     (may_repeat, deadline): (bool, Instant),
 ) -> Result<Together, AskError> {
     let before = said.iter().any(|said| matches!(said, Said::Repeat(_)));
-    // What leaves open whether it was carried out counts for more than a no.
+    // An error that leaves the outcome unknown takes precedence over a rejection.
     let (mut stopped, mut open) = (None, None);
     let mut readies = Vec::new();
     let mut replies = Vec::new();
@@ -207,14 +215,15 @@ async fn write(
         let stop = |why| Ok(Together::Stopped { part: place as u32, why });
         match said {
             Said::Repeat(reply) => replies.push(reply),
-            // It did not say so then: its answer would be taken for a refusal of what was carried out.
+            // The entity did not veto the committed run, and this reply would be mistaken for a
+            // rejection of it.
             Said::Stopped(Stopped::Vetoed(_)) if before => replies.push(Bytes::new()),
             Said::Stopped(Stopped::UnderWay) => {
-                let why = "an earlier try of it is under way";
+                let why = "an earlier attempt of the transaction is still in progress";
                 open.get_or_insert(maybe_carried_out(shared, parts, why));
             }
-            // The transaction was carried out, all of it being one entry. This entity has forgotten the
-            // request, and with it what it answered.
+            // The transaction is one log entry, so all of it committed. This entity has forgotten
+            // the request and its reply.
             Said::Ready(ready, _) if before && ready.batch.is_some() => {
                 replies.push(Bytes::new());
                 ready.settle.settle(Settled::Aborted);
@@ -238,7 +247,9 @@ async fn write(
         readies.into_iter().for_each(|(_, settle, _)| settle.settle(Settled::Aborted));
         return match before {
             true => {
-                let why = format!("it was carried out before, and now: {stopped:?}");
+                let why = format!(
+                    "the transaction already committed, but this retry failed with: {stopped:?}"
+                );
                 Err(maybe_carried_out(shared, parts, &why))
             }
             false => stopped,
@@ -267,7 +278,7 @@ async fn write(
             looks.push(answer);
         }
     }
-    // What only looked is good once this node has made sure that nobody else wrote meanwhile.
+    // Read-only replies are valid once this node has confirmed that no other node wrote meanwhile.
     for look in looks {
         let made_sure = match timeout_at(deadline, look).await {
             Ok(Ok(Ok(_))) => continue,
@@ -275,7 +286,11 @@ async fn write(
             Ok(Err(_)) | Err(_) => AskError::Lost { entity: parts[0].entity.clone() },
         };
         return Err(match wrote {
-            true => maybe_carried_out(shared, parts, &format!("committed, and then: {made_sure}")),
+            true => maybe_carried_out(
+                shared,
+                parts,
+                &format!("the transaction committed, but confirming a read failed: {made_sure}"),
+            ),
             false => nothing_happened(made_sure),
         });
     }
@@ -284,7 +299,7 @@ async fn write(
 
 type Waiting = (bool, crate::entity::txn::Settle, oneshot::Receiver<Result<Bytes, AskError>>);
 
-/// The journal did not take it.
+/// Reports a failed journal append to the entities and returns the error for the caller.
 fn refused(shared: &Arc<Shared>, waiting: Vec<Waiting>, error: JournalError) -> AskError {
     let settled = match error.effect() {
         TookEffect::None => Settled::Aborted,
@@ -294,7 +309,8 @@ fn refused(shared: &Arc<Shared>, waiting: Vec<Waiting>, error: JournalError) -> 
     shared.refused(&error);
     match error {
         JournalError::StaleEpoch { shard, .. } => AskError::NotOwner { shard, leader: None },
-        // An earlier batch of one of the entities was refused; its next incarnation does better.
+        // An earlier batch of one of the entities was rejected. Its next incarnation will have the
+        // correct sequence number.
         JournalError::WrongExpectedSeq { .. } => {
             AskError::Aborted { cause: error.to_string(), effect: TookEffect::None }
         }
@@ -307,7 +323,8 @@ fn maybe_carried_out(shared: &Arc<Shared>, parts: &[Part], why: &str) -> AskErro
     AskError::OutcomeUnknown { shard, reason: why.to_owned() }
 }
 
-/// An error of an entity that only considered: whatever it says, nothing was written.
+/// Marks an error as having had no effect: the entity only evaluated its command, so nothing was
+/// written.
 fn nothing_happened(error: AskError) -> AskError {
     match error.effect() {
         TookEffect::None => error,

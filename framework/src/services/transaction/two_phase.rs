@@ -1,23 +1,24 @@
-//! A transaction whose entities are on several shards, in two phases.
+//! Two-phase commit for transactions whose entities are on several shards.
 //!
 //! ```text
 //!  driver           entities                     coordinator
 //!    │  prepare        │                              │
-//!    ├────────────────►│ decide, write, be held       │
+//!    ├────────────────►│ evaluate, persist, lock      │
 //!    │◄── prepared ────┤                              │
-//!    ├── commit ────────────────────────────────────► │ write what is decided
+//!    ├── commit ────────────────────────────────────► │ persist the decision
 //!    │◄── committed ──────────────────────────────────┤
-//!    ├── decided ─────►│ write events and the end     │
+//!    ├── decision ────►│ persist events, unlock       │
 //!    │                 │                              │
-//!    │       (no word) ├── what was decided? ────────►│ undecided: write that it is aborted
+//!    │       (timeout) ├── query the decision ───────►│ if undecided: persist an abort
 //!    │                 │◄── commit or abort ──────────┤
 //! ```
-//! The driver is a task of the caller's node and keeps nothing: where it dies, each prepared entity
-//! asks the coordinator, whose first written decision stands.
 //!
-//! A preparation that comes late (a repeat of a message, after the decision) is another one, with
-//! another number: the coordinator knows the numbers that were committed, and has any other aborted. So
-//! no command is carried out twice however long a message was under way.
+//! The driver is a task on the caller's node and has no durable state. If it dies, each prepared
+//! entity queries the coordinator, whose first persisted decision is final.
+//!
+//! A late prepare message (a duplicate that arrives after the decision) creates a new preparation
+//! with a new number. The coordinator records the committed numbers and aborts any other, so no
+//! command is executed twice, however long a message is delayed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,14 +41,17 @@ use crate::{
     runtime::{dispatch, node_context::Shared},
 };
 
-/// How much longer than [`PREPARE`] a prepared entity waits before it asks what was decided.
+/// How long after [`PREPARE`] a prepared entity waits before querying the decision.
 const GRACE: Duration = Duration::from_millis(500);
-/// How long the driver goes on telling what was decided. Whoever has not heard by then asks.
+/// How long the driver keeps sending the decision. Entities that have not received it by then query
+/// the coordinator.
 const TELL: Duration = Duration::from_secs(10);
-/// How long the caller's answer waits for the entities to hear of the decision. It is decided already,
-/// and nobody sees anything else; but the caller's next transaction would meet this one.
+/// How long the reply to the caller waits for the entities to receive the decision.
+///
+/// The decision is already final and no other result is observable, but the caller's next
+/// transaction would otherwise conflict with this one.
 const LINGER: Duration = Duration::from_millis(100);
-/// The wait before telling an entity again that was not reached.
+/// Delay before resending the decision to an entity that was not reached.
 const AGAIN: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(
@@ -72,14 +76,14 @@ pub(super) async fn run(
         }
     };
     match done {
-        // Another try under the same id may have done it meanwhile. Where nobody can say whether it has, this
-        // one's no is none for the transaction.
+        // Another attempt with the same ID may have committed meanwhile. If that cannot be
+        // determined, the failure of this attempt does not prove that the transaction failed.
         Err(error) if may_repeat => earlier(shared, parts, &tx, deadline).await?.ok_or(error),
         done => done,
     }
 }
 
-/// What an earlier try answered that was committed.
+/// Returns the replies of an earlier committed attempt, if there is one.
 async fn earlier(
     shared: &Arc<Shared>,
     parts: &[Part],
@@ -88,11 +92,13 @@ async fn earlier(
 ) -> Result<Option<Vec<Bytes>>, TransactionError> {
     let to = coordinator(&tx.id).map_err(|error| failed(&parts[0], error))?;
     let found = dispatch::ask(shared, &to, &Look {}, (true, deadline)).await;
-    // This look changes nothing. What an earlier try did is what is asked.
+    // The query changes nothing itself, but if it fails, the outcome of earlier attempts is
+    // unknown.
     found.map_err(|error| TransactionError::OutcomeUnknown { error })
 }
 
-/// Has all entities prepare. `may_repeat` where there may have been an earlier try under the same id.
+/// Asks all entities to prepare. `may_repeat` is true if there may have been an earlier attempt
+/// with the same ID.
 async fn prepare(
     shared: &Arc<Shared>,
     parts: &[Part],
@@ -123,15 +129,16 @@ async fn prepare(
                 replies.push(reply);
                 continue;
             }
-            // What the user said counts for more than what another transaction does.
+            // A veto takes precedence over a conflict.
             Ok(Promise::Stopped(Stopped::Vetoed(reply))) => {
                 stopped = Some(TransactionError::Vetoed(Veto { entity, reply }));
                 continue;
             }
-            // It may be carried out yet, whatever the other entities say to this one.
+            // The earlier attempt may still commit, whatever the other entities reply to this one.
             Ok(Promise::Stopped(Stopped::UnderWay)) => {
                 let shard = entity.shard(shared.journal.shards());
-                let reason = "an earlier try of it is under way".to_owned();
+                let reason =
+                    "an earlier attempt of the transaction is still in progress".to_owned();
                 under_way = Some(AskError::OutcomeUnknown { shard, reason });
                 continue;
             }
@@ -139,7 +146,7 @@ async fn prepare(
             Ok(Promise::Stopped(Stopped::Failed(reason))) => {
                 failed(part, AskError::NotTogether { entity, reason })
             }
-            // It may be held by an earlier try, too.
+            // This entity may also be locked by an earlier attempt.
             Err(error) if may_repeat && error.effect() == TookEffect::Unknown => {
                 under_way = Some(error);
                 continue;
@@ -152,7 +159,7 @@ async fn prepare(
     under_way.or(stopped).map_or(Ok((numbers, replies)), Err)
 }
 
-/// Has the coordinator decide, and tells all.
+/// Asks the coordinator to commit, then sends its decision to all entities.
 async fn commit(
     shared: &Arc<Shared>,
     parts: &Arc<[Part]>,
@@ -170,7 +177,7 @@ async fn commit(
     match dispatch::ask(shared, &to, &command, (true, deadline)).await {
         Ok(Verdict::Committed) => {
             let told = tell(shared, parts, tx, Some(numbers));
-            // Who was not reached by then is reached later, or asks.
+            // Entities not reached in time are notified later or query the coordinator.
             let _ = timeout(LINGER, told).await;
             Ok(replies)
         }
@@ -182,18 +189,20 @@ async fn commit(
             tell(shared, parts, tx, None);
             Err(TransactionError::Aborted)
         }
-        // It has not decided, and nobody else asks it to commit this attempt.
+        // The coordinator has not decided, and nothing else will ask it to commit this attempt.
         Err(error) if error.effect() == TookEffect::None => {
             tell(shared, parts, tx, None);
             Err(failed(&parts[0], error))
         }
-        // The entities ask for themselves.
+        // The entities will query the coordinator themselves.
         Err(error) => Err(TransactionError::OutcomeUnknown { error }),
     }
 }
 
-/// Tells all entities what was decided, in a task of its own. With numbers: these preparations are
-/// committed. Without: whatever is prepared for this attempt is aborted.
+/// Spawns a task that sends the decision to all entities.
+///
+/// If `committed` is `Some`, the preparations with those numbers are committed. Otherwise,
+/// everything prepared for this attempt is aborted.
 fn tell(
     shared: &Arc<Shared>,
     parts: &Arc<[Part]>,
@@ -225,8 +234,10 @@ async fn tell_one(shared: &Arc<Shared>, part: &Part, decide: Decide, until: Inst
     loop {
         let told = dispatch::ask(shared, &part.entity, &decide, (true, until)).await;
         let Err(error) = told else { return };
-        tracing::debug!(entity = %part.entity, %error, "the decision is not told yet");
-        // After the first try: a node that shuts down leaves nobody held that it can reach.
+        tracing::debug!(entity = %part.entity, %error, "failed to deliver the transaction \
+                                                        decision to the entity");
+        // Checked after the first try, so that a node that is shutting down still unlocks the
+        // entities it can reach.
         if shared.refusal().is_some() || Instant::now() >= until {
             return;
         }

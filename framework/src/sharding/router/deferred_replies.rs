@@ -1,4 +1,4 @@
-//! How urgent a frame is, and answers for which a link had no room: they go when it has some.
+//! Frame priorities, and deferred replies that are sent once a full link has capacity again.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,21 +13,24 @@ use duractor_journal::{
 };
 use tokio::time::{Instant, sleep};
 
-/// How often it is tried whether there is room.
+/// The interval between attempts to send deferred replies.
 pub(super) const AGAIN: Duration = Duration::from_millis(5);
 
-/// Longer frames are Bulk.
+/// Frames larger than this are sent as Bulk.
 const LONG: usize = 64 << 10;
 
-/// So many bytes of answers wait for a lane, and one more answer.
+/// The maximum bytes of replies queued per lane, which the last reply may exceed.
 const MAX_BYTES: usize = 64 << 20;
 
-/// What an answer costs beside its bytes, so that short ones are bounded too: frames are made with room.
+/// The overhead charged per reply, so that small ones are bounded too. Frames are allocated with
+/// spare capacity.
 const ANSWER_COST: usize = 256;
 
-/// How urgent a question or an answer is. A frame holds up those of its class that come after it, and the
-/// entries and heartbeats of journal groups are Data: behind some tens of megabytes a leader would be silent
-/// for so long that it is deposed. Answers need no order, nor do questions whose callers wait for them.
+/// Returns the priority class of a request or reply.
+///
+/// A frame delays later frames of its class, and the entries and heartbeats of journal groups are
+/// Data. Behind tens of megabytes, a leader would be silent long enough to be deposed. Replies need
+/// no ordering, and neither do requests whose callers wait for them.
 pub(crate) fn class_of(frame: &Bytes) -> Class {
     if frame.len() > LONG { Class::Bulk } else { Class::Data }
 }
@@ -36,30 +39,30 @@ fn cost(answer: &Bytes) -> usize {
     answer.len() + ANSWER_COST
 }
 
-/// An answer, and until when its caller waits.
+/// A reply and its caller's deadline.
 type Answer = (Bytes, Instant);
 
-/// To whom, and how urgent: short answers do not wait for long ones.
+/// A destination and priority class, so that small replies do not wait behind large ones.
 type Lane = (Member, Class);
 
-/// Answers that wait for a lane, in their order.
+/// The replies queued for a lane, in order.
 #[derive(Default)]
 struct Queue {
     answers: VecDeque<Answer>,
     bytes: usize,
 }
 
-/// Answers that wait. One task sends all of a lane: with one for each, thousands would try again and again
-/// where there is much to do already.
+/// The deferred replies. One task per lane sends them; with one task per reply, thousands would
+/// keep retrying on a node that is already overloaded.
 pub(crate) struct Late {
     transport: Arc<dyn Transport>,
     channel: Channel,
-    /// Who is here has a task.
+    /// Each lane in this map has a running task.
     waiting: Mutex<BTreeMap<Lane, Queue>>,
 }
 
 impl Late {
-    /// For the answers on one channel.
+    /// Creates the queue for the replies on one channel.
     pub(crate) fn new(transport: Arc<dyn Transport>, channel: Channel) -> Arc<Self> {
         Arc::new(Self { transport, channel, waiting: Mutex::default() })
     }
@@ -68,7 +71,8 @@ impl Late {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends an answer as soon as there is room for it and for those before it. False where too many wait.
+    /// Queues a reply, to be sent once the link has capacity for it and for those before it.
+    /// Returns false if the queue is full.
     pub(crate) fn send(self: &Arc<Self>, to: Member, frame: Bytes, until: Instant) -> bool {
         let lane = (to, class_of(&frame));
         let mut waiting = self.lock();
@@ -104,7 +108,7 @@ impl Late {
         queue.answers.push_front((frame, until));
     }
 
-    /// Sends as many as there is room for. True where that are all.
+    /// Sends as many replies as the link accepts, and returns whether none is left.
     fn send_some(&self, lane: Lane) -> bool {
         let (to, class) = lane;
         let (mut all, mut expired) = (true, 0_u64);
@@ -114,7 +118,7 @@ impl Late {
                 continue;
             }
             let sent = self.transport.send(to, self.channel, class, frame.clone());
-            // Where the link is lost, the caller hears of that.
+            // If the link is lost, the caller notices that itself.
             if sent == Err(SendError::Full) {
                 self.put_back(lane, (frame, until));
                 all = false;
@@ -122,7 +126,8 @@ impl Late {
             }
         }
         if expired > 0 {
-            tracing::warn!(%to, expired, "answers are not sent: the link was full for as long as their callers waited");
+            tracing::warn!(%to, expired, "dropped replies because the link stayed full until \
+                                          their callers timed out");
         }
         all
     }
@@ -150,7 +155,7 @@ mod tests {
         sharding::router::{Outgoing, Router, wire::Frame},
     };
 
-    /// A link that has room for frames that are shorter than this.
+    /// A mock link that accepts only frames smaller than a limit.
     #[derive(Default)]
     struct Narrow {
         room: AtomicUsize,
@@ -167,7 +172,7 @@ mod tests {
             self.room.store(usize::MAX, SeqCst);
         }
 
-        /// The classes of what was sent.
+        /// Returns the classes of the frames sent.
         fn classes(&self) -> Vec<Class> {
             self.sent.lock().unwrap().iter().map(|(class, _)| *class).collect()
         }
@@ -184,10 +189,10 @@ mod tests {
         }
     }
 
-    /// Cause: each answer without room was a task that tried again every 5 ms. Consequence: a node with a slow
-    /// link was busy with that alone. Fix: one task tries for all of a peer.
+    /// Cause: each deferred reply had its own task that retried every 5 ms. Consequence: a node
+    /// with a slow link did little else. Fix: one task retries for all replies to a peer.
     #[tokio::test(start_paused = true)]
-    async fn answers_wait_for_room_together() {
+    async fn deferred_replies_share_one_task() {
         let link = Narrow::new(0);
         let late = Late::new(link.clone(), Channel::Entities);
         let until = Instant::now() + Duration::from_secs(60);
@@ -198,17 +203,18 @@ mod tests {
         }
         sleep(10 * AGAIN).await;
         let tries = link.tries.load(SeqCst);
-        assert!((1..=10).contains(&tries), "{tries} tries");
+        assert!((1..=10).contains(&tries), "{tries} attempts");
         link.open();
         sleep(10 * AGAIN).await;
         assert_eq!(*link.sent.lock().unwrap(), answers);
-        assert!(late.lock().is_empty(), "its task has ended");
+        assert!(late.lock().is_empty(), "the lane's task has ended");
     }
 
-    /// Cause: an answer that had waited was sent first, and whether its caller still did was asked only where
-    /// there was no room. Consequence: a slow link was busy with what nobody heard. Fix: it is asked before.
+    /// Cause: a deferred reply was sent first, and its caller's deadline was checked only if the
+    /// link was full. Consequence: a slow link was occupied with replies whose callers had timed
+    /// out. Fix: the deadline is checked before sending.
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_given_up_with_its_caller() {
+    async fn expired_reply_is_dropped() {
         let link = Narrow::new(0);
         let late = Late::new(link.clone(), Channel::Entities);
         assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * AGAIN));
@@ -221,10 +227,11 @@ mod tests {
         assert!(link.sent.lock().unwrap().is_empty());
     }
 
-    /// Cause: answers of any length were Data, as the heartbeats of journal groups. Consequence: behind two
-    /// answers of 20 MB a leader was silent for longer than an election waits. Fix: long ones are Bulk.
+    /// Cause: replies of any size were sent as Data, like the heartbeats of journal groups.
+    /// Consequence: behind two 20 MB replies, a leader was silent for longer than the election
+    /// timeout. Fix: large ones are sent as Bulk.
     #[tokio::test]
-    async fn a_long_answer_holds_up_no_heartbeat() {
+    async fn large_reply_does_not_delay_heartbeats() {
         let link = Narrow::new(usize::MAX);
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
@@ -234,10 +241,11 @@ mod tests {
         assert_eq!(link.classes(), [Class::Data, Class::Bulk]);
     }
 
-    /// Cause: commands of any length were Data, too. Consequence: a few of 20 MB silenced a leader that sent
-    /// them. Fix: long ones are Bulk. Those that nobody waits for are not: they keep their order.
+    /// Cause: commands of any size were also sent as Data. Consequence: a few 20 MB commands
+    /// silenced the leader that sent them. Fix: large ones are sent as Bulk, except for
+    /// fire-and-forget commands, which must stay in order.
     #[tokio::test(start_paused = true)]
-    async fn a_long_command_holds_up_no_heartbeat() {
+    async fn large_command_does_not_delay_heartbeats() {
         let link = Narrow::new(usize::MAX);
         let router = Router::start(link.clone(), 1, &Env::production());
         let entity = EntityId::new("file", "1").unwrap();
@@ -248,14 +256,14 @@ mod tests {
             let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
             let until = Instant::now() + Duration::from_secs(1);
             let answer = router.ask(PEER, &outgoing, false, until).await;
-            assert!(matches!(answer, Err(AskError::Timeout { .. })), "nobody answers");
+            assert!(matches!(answer, Err(AskError::Timeout { .. })), "the mock link never replies");
         }
         assert_eq!(link.classes(), [Class::Data, Class::Bulk, Class::Data]);
     }
 
-    /// It is tried again within its caller's time: nothing has happened.
+    /// The command had no effect, so it is retried within its caller's timeout.
     #[tokio::test]
-    async fn a_long_command_without_room_may_be_tried_again() {
+    async fn large_command_on_full_link_is_retryable() {
         let link = Narrow::new(LONG);
         let router = Router::start(link.clone(), 1, &Env::production());
         let entity = EntityId::new("file", "1").unwrap();
@@ -268,10 +276,11 @@ mod tests {
         assert_eq!(error.effect(), Effect::None);
     }
 
-    /// Cause: answers waited for a link however many they were. Consequence: a caller that asked for much and
-    /// read slowly filled the memory. Fix: there is a bound, and beyond it callers hear that no answer comes.
+    /// Cause: the queue of deferred replies was unbounded. Consequence: a caller that requested
+    /// much and read slowly exhausted memory. Fix: the queue is bounded, and beyond the limit,
+    /// callers get an error instead of their reply.
     #[tokio::test]
-    async fn answers_that_wait_are_bounded() {
+    async fn deferred_replies_are_bounded() {
         let link = Narrow::new(LONG);
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
@@ -282,6 +291,6 @@ mod tests {
         let [(Class::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
         let told = Frame::decode(frame).expect("a frame");
         let Frame::Answer { id: 3, answer: Err(refusal) } = &told else { panic!("{told:?}") };
-        assert!(refusal.text.starts_with("carried out") && refusal.may_pass, "{refusal:?}");
+        assert!(refusal.text.starts_with("executed") && refusal.may_pass, "{refusal:?}");
     }
 }

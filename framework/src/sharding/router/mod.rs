@@ -1,17 +1,17 @@
-//! Commands on their way to the node that runs the entity, and their answers on the way back.
+//! Routing of commands to the node that runs their entity, and of replies back to the caller.
 //!
 //! ```text
 //!   caller's node                                        the shard's leader
-//!   Ask ── Router::ask ── Frame::Ask ───────────────────► Host::arrived ── the entity's mailbox
-//!    ▲        │ NotOwner: learns who leads, tries there                         │
-//!    └────────┴────────── Frame::Answer ◄──────────────── Away ◄────────────────┘
+//!   Ask ── Router::ask ── Frame::Ask ───────────────────► Host ─────────── the entity's mailbox
+//!    ▲        │ NotOwner: learns the leader and retries there                   │
+//!    └────────┴────────── Frame::Answer ◄──────────────── remote reply ◄────────┘
 //! ```
 //!
-//! Where there is no link to the leader, [a third node](detour) passes commands on.
+//! If there is no link to the leader, [a third node](relay) relays the command.
 //!
-//! A frame arrives at most once. What is lost with a link has an unknown outcome; whether it is tried
-//! again is for [`Trail`] to say, which sees to it that a caller is never told that nothing happened
-//! when an earlier try may have done something.
+//! A frame arrives at most once, and a command lost with its link has an unknown outcome. [`Trail`]
+//! decides whether to retry. It ensures that an error never claims that nothing happened if an
+//! earlier attempt may have taken effect.
 
 mod deferred_replies;
 mod relay;
@@ -63,16 +63,18 @@ use crate::{
     support::task::deadline,
 };
 
-/// Commands to other nodes that wait for their answers at once, and those of them that nobody waits for. More are refused.
+/// The maximum number of remote commands awaiting a reply, and separately of fire-and-forget ones.
+/// Further commands are rejected.
 const MAX_WAITING: usize = 1 << 18;
 
-/// For so long the next owner of a shard reads the entities that it will need first, while the old one runs them. A
-/// node that shuts down has 10 s unless set for all of its shards, one after the other: this leaves room for 30.
+/// How long a shard's next owner may preload the entities that it will need first, while the old
+/// owner still runs them. By default, a node that shuts down has 10 s to hand off all of its shards
+/// in sequence, so this allows for 30 shards.
 const READY: Duration = Duration::from_millis(300);
-/// Entities that are made ready for one hand-over.
+/// The maximum number of entities preloaded for one shard handoff.
 pub(crate) const MAX_READY: usize = 256;
 
-/// A command of another node's caller.
+/// A command from a caller on another node.
 pub(crate) struct Arrived {
     pub(crate) entity: EntityId,
     pub(crate) command: String,
@@ -82,15 +84,15 @@ pub(crate) struct Arrived {
     pub(crate) reply: Away,
 }
 
-/// Takes commands that arrive. Must not block.
+/// The handler of inbound commands. Must not block.
 pub(crate) trait Host: Send + Sync {
     fn arrived(&self, arrived: Arrived);
 
-    /// Reads entities that will be needed.
+    /// Preloads entities that will be needed soon.
     fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()>;
 }
 
-/// A command that is sent to another node.
+/// A command to send to another node.
 pub(crate) struct Outgoing<'a> {
     pub(crate) entity: &'a EntityId,
     pub(crate) command: &'a str,
@@ -99,20 +101,20 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) options: &'a Options,
 }
 
-/// A node's way to the entities of other nodes, and theirs to its own.
+/// Routes commands to entities on other nodes, and accepts commands for local ones.
 pub(crate) struct Router {
     transport: Arc<dyn Transport>,
     shards: u16,
     host: OnceLock<Arc<dyn Host>>,
     pending: Pending<Result<Bytes, Refusal>>,
     late: Arc<Late>,
-    /// Who leads each shard, as other nodes said last; 0 where none did.
+    /// Each shard's leader as last reported by other nodes, or 0 if unknown.
     leaders: Vec<AtomicU64>,
-    /// Commands under way that nobody waits for.
+    /// The number of fire-and-forget commands in flight.
     unattended: AtomicUsize,
 }
 
-/// Counts a command that nobody waits for, as long as it is under way.
+/// A guard that counts a fire-and-forget command while it is in flight.
 pub(crate) struct Unattended(Arc<Router>);
 
 impl Drop for Unattended {
@@ -122,7 +124,7 @@ impl Drop for Unattended {
 }
 
 impl Router {
-    /// Listens to the others from now on.
+    /// Starts listening for frames from other nodes.
     pub(crate) fn start(transport: Arc<dyn Transport>, shards: u16, env: &Env) -> Arc<Self> {
         let router = Arc::new(Self {
             late: Late::new(transport.clone(), Channel::Entities),
@@ -137,14 +139,14 @@ impl Router {
         router
     }
 
-    /// Who takes what arrives. Before it is set, callers are told to come again.
+    /// Sets the handler of inbound commands. Until then, callers get a retryable error.
     pub(crate) fn host(&self, host: Arc<dyn Host>) {
-        // It is set once.
+        // This is called only once.
         let _ = self.host.set(host);
     }
 
-    /// Makes room for a command that nobody waits for: whoever sends such ones hears nothing of a cluster
-    /// that takes none for now, and would go on until there is no memory left.
+    /// Reserves capacity for a fire-and-forget command. Their senders get no backpressure from an
+    /// unavailable cluster, and would otherwise exhaust memory.
     pub(crate) fn unattended(self: &Arc<Self>) -> Result<Unattended, AskError> {
         let open = self.unattended.fetch_add(1, Relaxed);
         let counted = Unattended(self.clone());
@@ -155,22 +157,22 @@ impl Router {
         self.transport.me()
     }
 
-    /// Takes in who leads a shard.
+    /// Records a shard's leader.
     pub(crate) fn learn(&self, shard: ShardId, leader: Option<Member>) {
         if let Some(known) = self.leaders.get(usize::from(shard.0)) {
             known.store(leader.map_or(0, Member::to_u64), Relaxed);
         }
     }
 
-    /// Who leads a shard, as other nodes said last.
+    /// Returns a shard's leader as last reported by other nodes.
     pub(crate) fn known(&self, shard: ShardId) -> Option<Member> {
         let known = self.leaders.get(usize::from(shard.0))?.load(Relaxed);
         (known != 0).then(|| Member::from_u64(known))
     }
 
-    /// Whom to ask for a shard's leader, or its entities: who is known to lead by one of the `hints`, or
-    /// was the leader, or anyone. Nobody twice before everybody was asked once: a hint may be about a
-    /// node that is gone, and who knows better may be any of the others.
+    /// Chooses the next node to try for a shard: a leader from `hints`, the last known leader, or
+    /// any peer. No node is tried twice before all have been tried, because a hint may name a dead
+    /// node and any other node may know better.
     pub(crate) fn target(
         &self,
         shard: ShardId,
@@ -181,7 +183,7 @@ impl Router {
         if buggify("hints_unused") {
             hints.clear();
         }
-        // As nearly always: then there is no need to go through all links.
+        // The common case, which avoids iterating over all links.
         if let Some(hint) = hints.iter().find(|hint| asked.is_new(self.me(), **hint)) {
             return Some(*hint);
         }
@@ -193,9 +195,9 @@ impl Router {
         })
     }
 
-    /// Gives a command to an entity of another node, and waits for what becomes of it: the reply as
-    /// [`encode_reply`](crate::encode_reply) makes it. With `pass_on` that node gives it to who leads the
-    /// shard, where it does not itself.
+    /// Sends a command to an entity on another node and waits for the result. The reply is encoded
+    /// by [`encode_reply`](crate::encode_reply). With `pass_on`, that node relays the command to
+    /// the shard's leader unless it is the leader itself.
     async fn ask(
         &self,
         to: Member,
@@ -230,11 +232,11 @@ impl Router {
             _ => Frame::Ask(ask),
         };
         let frame = frame.encode().map_err(unavailable)?;
-        // Those that nobody waits for are to come in their order: all of them take one lane.
+        // Fire-and-forget commands must arrive in order, so they all use one lane.
         let class = if options.told { Class::Data } else { class_of(&frame) };
         match self.transport.send(to, Channel::Entities, class, frame) {
             Ok(()) => {}
-            // Another try is of no use.
+            // A retry would fail too.
             Err(error @ SendError::TooLarge { .. }) => {
                 let (error, effect, may_pass) = (error.to_string(), Effect::None, false);
                 return Err(AskError::Remote { node: to, error, effect, may_pass });
@@ -242,40 +244,40 @@ impl Router {
             Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
         }
         match timeout_at(deadline, &mut question.answer).await {
-            // Its release does not do that.
+            // That node's release does not support relaying.
             Ok(Ok(Err(refusal)))
                 if pass_on && refusal.why::<Why>() == Some(Why::UnknownCommand) =>
             {
-                Err(unavailable(format!("node {to} does not pass it on")))
+                Err(unavailable(format!("node {to} does not support relaying commands")))
             }
             Ok(Ok(answer)) => {
                 answer.map_err(|refusal| refusal.ask_error(to, entity, command, self.shards))
             }
             Ok(Err(_)) => {
-                let reason = format!("the link to node {to} was lost before it answered");
+                let reason = format!("the link to node {to} was lost before it replied");
                 Err(AskError::OutcomeUnknown { shard, reason })
             }
             Err(_) => Err(AskError::Timeout { entity: (*entity).clone() }),
         }
     }
 
-    /// Tells a caller on another node what became of its command, who waits until then.
+    /// Sends the result of a command to its remote caller, which waits until `until`.
     fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, AskError>) {
-        let became = if answer.is_ok() { "carried out" } else { "failed" };
+        let became = if answer.is_ok() { "executed" } else { "failed" };
         let answer = answer.map_err(|error| Refusal::from(&error));
         let sent =
             Frame::Answer { id, answer }.encode().map(|frame| (self.tell(to, &frame), frame));
         let (may_pass, why) = match sent {
-            // Where the link is lost, the caller hears of that.
+            // If the link is lost, the caller notices that itself.
             Ok((Ok(()) | Err(SendError::NotConnected), _)) => return,
             Ok((Err(SendError::Full), frame)) if self.late.send(to, frame.clone(), until) => return,
             Ok((Err(error), _)) => (error == SendError::Full, error.to_string()),
             Err(error) => (false, error),
         };
-        tracing::warn!(%to, why, "an answer cannot be sent");
-        let text = format!("{became}, and its answer cannot be sent: {why}");
+        tracing::warn!(%to, why, "cannot send the reply to a remote command");
+        let text = format!("{became}, and the reply cannot be sent: {why}");
         let answer = Err(Refusal::new(Effect::Unknown, may_pass, text, None::<Why>));
-        // It is short. Where even that does not arrive, the caller waits until its time is over.
+        // This frame is small. If it does not arrive either, the caller times out.
         let _ = Frame::Answer { id, answer }.encode().map(|frame| self.tell(to, &frame));
     }
 
@@ -287,12 +289,12 @@ impl Router {
         let pass_on = unmark(&mut ask.command);
         let (entity, request_id) = match ask.target() {
             Ok(target) => target,
-            Err(error) => return tracing::error!(%from, error, "a malformed command"),
+            Err(error) => return tracing::error!(%from, error, "received a malformed command"),
         };
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
-        // What the framework says to itself is not for clients: locks' and transactions' entities take
-        // their word for granted. They may only ask which entities there are.
+        // Clients must not send system commands, because the entities behind locks and transactions
+        // trust them. They may only list entity keys.
         let is_ours = is_reserved(entity.kind()) || is_reserved(&ask.command);
         if is_client(from) && is_ours && ask.command != KEYS_COMMAND {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
@@ -333,14 +335,15 @@ impl Router {
         host.arrived(Arrived { entity, command, version, payload, options, reply });
     }
 
-    /// Has another node read these entities. Returns when it has, or will not; after [`READY`] at the latest.
+    /// Asks another node to preload these entities. Returns when it has finished or failed, and
+    /// after [`READY`] at the latest.
     pub(crate) async fn ready(&self, to: Member, entities: &[EntityId]) {
         let Ok(mut question) = self.pending.ask(to, usize::MAX) else { return };
         let id = question.id;
         let entities = entities.iter().map(|id| (id.kind().to_owned(), id.key().to_owned()));
         let frame = Frame::Ready { id, entities: entities.collect() }.encode();
         if frame.is_ok_and(|frame| self.tell(to, &frame).is_ok()) {
-            // It only makes things faster: what became of it does not matter.
+            // Preloading is only an optimization, so the result does not matter.
             let _ = timeout(READY, &mut question.answer).await;
         }
     }
@@ -351,11 +354,11 @@ impl Router {
         let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
         tokio::spawn(async move {
             if let Some(host) = host {
-                // Nobody waits for the rest: they recover when they are asked.
+                // The remaining entities recover on their first command.
                 let _ = timeout(READY, host.make_ready(ids)).await;
             }
             if let Some(router) = router.upgrade() {
-                // It only makes things faster: some tries are enough.
+                // Preloading is only an optimization, so a few attempts suffice.
                 router.answer((from, id, Instant::now() + 10 * AGAIN), Ok(Bytes::new()));
             }
         });
@@ -365,38 +368,41 @@ impl Router {
         match Frame::decode(frame) {
             Ok(Frame::Ask(ask)) => self.arrived(from, ask, None),
             Ok(Frame::Deliver { .. } | Frame::Ready { .. }) if is_client(from) => {
-                tracing::warn!(%from, "a client may ask, and nothing else: not heard");
+                tracing::warn!(%from, "ignoring a delivery or preload request from a client, \
+                                       which may only send commands");
             }
             Ok(Frame::Deliver { ask, sender }) => match sender.origin() {
                 Ok(origin) => self.arrived(from, ask, Some(Box::new(origin))),
-                Err(error) => tracing::error!(%from, error, "a malformed delivery"),
+                Err(error) => tracing::error!(%from, error, "received a malformed delivery"),
             },
             Ok(Frame::Ready { id, entities }) => self.make_ready(from, id, entities),
             Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
-            Err(error) => tracing::error!(%from, error, "a malformed message for entities"),
+            Err(error) => {
+                tracing::error!(%from, error, "received a malformed frame on the entity channel")
+            }
         }
     }
 }
 
-/// Whom a command was sent to.
+/// The nodes to which a command has been sent.
 #[derive(Debug, Default)]
 pub(crate) struct Asked {
-    /// The last one.
+    /// The most recent target.
     pub(crate) last: Option<Member>,
-    /// Since everybody was asked.
+    /// The nodes tried in the current round.
     round: BTreeSet<Member>,
-    /// Who was to pass it on, since everybody was.
+    /// The relays tried in the current round.
     passing: BTreeSet<Member>,
 }
 
 impl Asked {
-    /// It is sent there now.
+    /// Records that the command is being sent to `to`.
     pub(crate) fn note(&mut self, to: Member) {
         self.last = Some(to);
         self.round.insert(to);
     }
 
-    /// Whether a node is another one, and was not asked since everybody was.
+    /// Returns whether a node is neither this one nor already tried in the current round.
     fn is_new(&self, me: Member, member: Member) -> bool {
         member != me && !self.round.contains(&member) && Some(member) != self.last
     }
@@ -412,7 +418,7 @@ impl Asked {
     }
 }
 
-/// What the transport tells.
+/// Receiver of transport events.
 struct Ear(Weak<Router>);
 
 impl Receiver for Ear {
@@ -433,7 +439,7 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::{ME, PEER, StandIn, Wire};
 
-    /// A transport that takes no frame, and is not to be asked for its peers.
+    /// A transport that accepts no frames and panics if its peers are listed.
     struct Narrow;
 
     impl StandIn for Narrow {
@@ -442,12 +448,12 @@ mod tests {
         }
 
         fn peers(&self) -> Vec<Member> {
-            panic!("going through all links takes time")
+            panic!("listing all links is too slow for this path")
         }
     }
 
     #[test]
-    fn who_is_known_to_lead_is_asked_without_a_look_at_all_links() {
+    fn known_leader_is_targeted_without_listing_links() {
         let router = Router::start(Wire::new(Narrow), 1, &Env::production());
         let mut asked = Asked::default();
         assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut asked), Some(PEER));
@@ -455,10 +461,11 @@ mod tests {
         assert_eq!(router.target(ShardId(0), [Some(ME), None], &mut asked), Some(PEER));
     }
 
-    /// Cause: a command that no frame holds counted as one that did not get through. Consequence: it was
-    /// encoded and refused again for the caller's whole time. Fix: it is refused at once.
+    /// Cause: a command too large for any frame was treated as a transient send failure.
+    /// Consequence: it was encoded and rejected repeatedly until the caller's timeout. Fix: it is
+    /// rejected immediately.
     #[tokio::test]
-    async fn a_command_that_is_too_large_is_not_tried_again() {
+    async fn oversized_command_is_not_retried() {
         let router = Router::start(Wire::new(Narrow), 1, &Env::production());
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::from(vec![0; 99]), Options::default());
@@ -476,10 +483,10 @@ mod tests {
         assert!(matches!(next, Next::Failed(_)), "{next:?}");
     }
 
-    /// Cause: commands that nobody waits for had no bound on their way to other nodes. Consequence: a loop
-    /// that sends them filled the memory while a shard had no leader. Fix: they are counted.
+    /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent
+    /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
     #[test]
-    fn commands_that_nobody_waits_for_are_bounded() {
+    fn fire_and_forget_commands_are_bounded() {
         let router = Router::start(Arc::new(NoPeers(ME)), 1, &Env::production());
         let mut open: Vec<_> =
             (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();

@@ -1,14 +1,14 @@
-//! Commands for a leader that this node has no link to, as where one line is cut: another node passes them
-//! on.
+//! Relaying of commands through a third node, for when this node has no link to the leader.
 //!
 //! ```text
 //!   caller's node ───╳─── the shard's leader
 //!         └── a third node ──┘
 //! ```
 //!
-//! The third one treats such a command as any other. Only where it does not own the shard, and would name the
-//! leader, it gives the command to that one, once, and brings the answer back. A mark before the command's
-//! name asks for this: a release that does not know it knows no command of that name, and does nothing.
+//! The third node treats such a command like any other, except where it would redirect the caller
+//! to the leader: it then forwards the command to the leader, once, and returns the reply. A prefix
+//! on the command's name requests this. A release that does not know the prefix sees an unknown
+//! command and does nothing.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ use crate::{entity::erased_effect::Options, support::task::begin};
 
 const MARK: &str = "duractor.pass-on:";
 
-/// The name under which a command travels that is to be passed on.
+/// Returns the wire name of a command that is to be relayed.
 pub(super) fn mark(command: &str) -> String {
     format!("{MARK}{command}")
 }
 
-/// Takes the mark off. False where there is none.
+/// Strips the relay prefix, and returns whether it was present.
 pub(super) fn unmark(command: &mut String) -> bool {
     let marked = command.starts_with(MARK);
     if marked {
@@ -36,7 +36,7 @@ pub(super) fn unmark(command: &mut String) -> bool {
     marked
 }
 
-/// A command that is passed on where this node does not own its shard.
+/// A command to relay if this node does not own its shard.
 pub(super) struct Passing {
     pub(super) entity: EntityId,
     pub(super) command: String,
@@ -46,9 +46,9 @@ pub(super) struct Passing {
 }
 
 impl Router {
-    /// Who is to pass a command on to a node: who was asked `before`, as that one may have named it, or
-    /// another. `None` where the node is linked; and once where everybody was asked, as it is time to wait
-    /// then.
+    /// Chooses a relay to `to`, preferring the node tried `before`, which may have named it.
+    /// Returns `None` if there is a direct link. Also returns `None` once after all relays have
+    /// been tried, so that the caller backs off.
     pub(super) fn detour(
         &self,
         to: Member,
@@ -69,7 +69,8 @@ impl Router {
         next
     }
 
-    /// Gives a command to who leads its shard, and the answer to who asked for that.
+    /// Forwards a command to its shard's leader, and returns the reply to the node that requested
+    /// the relay.
     pub(super) fn pass_on(
         self: Arc<Self>,
         to: Member,
@@ -109,7 +110,8 @@ mod tests {
         sharding::router::wire::Frame,
     };
 
-    /// The wire to a node of a release that knows no mark, nor the command that it sees.
+    /// A mock link to a node of an older release, which knows neither the relay prefix nor the
+    /// command.
     #[derive(Default)]
     struct Older {
         ear: OnceLock<Arc<dyn Receiver>>,
@@ -128,13 +130,13 @@ mod tests {
         }
 
         fn listen(&self, ear: Arc<dyn Receiver>) {
-            // It is set once.
+            // This is called only once.
             let _ = self.ear.set(ear);
         }
     }
 
     #[tokio::test]
-    async fn a_release_that_passes_nothing_on_does_nothing() {
+    async fn older_release_rejects_relay_request() {
         let older = Wire::new(Older::default());
         let router = Router::start(older.clone(), 1, &Env::production());
         let entity = EntityId::new("order", "1").expect("valid");
@@ -142,11 +144,15 @@ mod tests {
         let (entity, payload, options) = (&entity, &payload, &options);
         let outgoing = Outgoing { entity, command: "Pay", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
-        let error = router.ask(PEER, &outgoing, true, until).await.expect_err("not passed on");
-        assert!(matches!(error, AskError::Unavailable { .. }), "tried again: {error}");
+        let error =
+            router.ask(PEER, &outgoing, true, until).await.expect_err("the command is not relayed");
+        assert!(
+            matches!(error, AskError::Unavailable { .. }),
+            "expected a retryable error: {error}"
+        );
         let error = router.ask(PEER, &outgoing, false, until).await.expect_err("unknown");
         assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
-        // These bytes never change.
+        // These wire names must never change.
         let mut heard = older.heard.lock().expect("lock").clone();
         assert_eq!(heard, ["duractor.pass-on:Pay", "Pay"]);
         assert!(unmark(&mut heard[0]) && !unmark(&mut heard[1]));

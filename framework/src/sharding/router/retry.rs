@@ -1,4 +1,4 @@
-//! What became of a command's tries so far, and what to do next. Decisions only.
+//! The retry policy of a routed command: tracks its attempts and decides what to do next. Pure.
 
 use std::time::Duration;
 
@@ -6,42 +6,44 @@ use duractor_journal::{Effect, Member, ShardId};
 
 use crate::entity::error::AskError;
 
-/// The first wait between two tries that nobody pointed to another node in between; it doubles up to
-/// the second. A leader that was just elected takes commands a few milliseconds later; without notice, a
-/// new one is found within a second or so.
+/// The initial delay between attempts that were not redirected. It doubles up to the maximum below.
+/// A newly elected leader accepts commands within a few milliseconds, and an unplanned failover
+/// takes about a second.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// So often in a row the way is asked without waiting.
+/// The maximum number of consecutive redirects that are followed without a delay.
 const HOPS: u32 = 4;
 
-/// The tries of one command.
+/// The retry state of one command.
 #[derive(Debug)]
 pub(crate) struct Trail {
     shard: ShardId,
-    /// A repeat has no effect where an earlier try had one.
+    /// Whether a retry is safe even if an earlier attempt took effect.
     repeatable: bool,
-    /// An earlier try may have taken effect.
+    /// Whether an earlier attempt may have taken effect.
     pub(super) unknown: bool,
     hops: u32,
     wait: Duration,
 }
 
-/// What to do after a try that failed.
+/// What to do after a failed attempt.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Try again: at this node, if one was named, after this long.
+    /// Retry after this delay, at the given node if one was named.
     Again { at: Option<Member>, after: Duration },
-    /// The caller hears this.
+    /// Return this error to the caller.
     Failed(AskError),
 }
 
 impl Trail {
-    /// Nothing was tried yet. `repeatable` where a repeat has no effect if an earlier try had one.
+    /// Creates the state before the first attempt. `repeatable` means that a retry is safe even if
+    /// an earlier attempt took effect.
     pub(crate) fn new(shard: ShardId, repeatable: bool) -> Self {
         Self { shard, repeatable, unknown: false, hops: 0, wait: WAIT_MIN }
     }
 
-    /// A try at `tried` (`None`: nobody was known) ended with this error.
+    /// Records that the attempt at `tried` failed with this error, and returns what to do next.
+    /// `tried` is `None` if no node was known.
     pub(crate) fn failed(&mut self, tried: Option<Member>, error: AskError) -> Next {
         let known = error.effect() == Effect::None;
         self.unknown |= !known;
@@ -68,12 +70,14 @@ impl Trail {
         Next::Again { at: named, after }
     }
 
-    /// What the caller is told at last: where an earlier try may have taken effect, that.
+    /// Returns the final error for the caller, which reports an unknown outcome if an earlier
+    /// attempt may have taken effect.
     pub(crate) fn last(&self, error: AskError) -> AskError {
         if !self.unknown || error.effect() == Effect::Unknown {
             return error;
         }
-        let reason = format!("an earlier try may have been carried out; the last one: {error}");
+        let reason =
+            format!("an earlier attempt may have been executed; the last attempt failed: {error}");
         AskError::OutcomeUnknown { shard: self.shard, reason }
     }
 }
@@ -97,12 +101,12 @@ mod tests {
     fn again(next: Next) -> (Option<Member>, Duration) {
         match next {
             Next::Again { at, after } => (at, after),
-            Next::Failed(error) => panic!("given up: {error}"),
+            Next::Failed(error) => panic!("expected a retry: {error}"),
         }
     }
 
     #[test]
-    fn a_hint_is_followed_at_once_and_not_for_ever() {
+    fn redirects_are_followed_immediately_up_to_limit() {
         let mut trail = Trail::new(SHARD, false);
         for _ in 0..HOPS / 2 {
             assert_eq!(
@@ -114,45 +118,49 @@ mod tests {
                 (Some(ONE), Duration::ZERO)
             );
         }
-        // Two nodes that point at each other are left in peace for a while.
+        // Two nodes that redirect to each other trigger a backoff.
         assert_eq!(again(trail.failed(Some(ONE), not_owner(Some(TWO)))), (Some(TWO), WAIT_MIN));
     }
 
     #[test]
-    fn waits_grow_up_to_a_bound() {
+    fn backoff_grows_up_to_limit() {
         let mut trail = Trail::new(SHARD, false);
         let waits: Vec<_> = (0..9).map(|_| again(trail.failed(None, not_owner(None))).1).collect();
         assert_eq!(waits[0], WAIT_MIN);
         assert!(waits.windows(2).all(|pair| pair[0] <= pair[1]));
         assert_eq!(waits[8], WAIT_MAX);
-        // Who points to itself points nowhere.
+        // A redirect to the same node is ignored.
         assert_eq!(again(trail.failed(Some(ONE), not_owner(Some(ONE)))), (None, WAIT_MAX));
     }
 
     #[test]
-    fn what_may_have_happened_is_not_tried_again_without_a_request_id() {
+    fn unknown_outcome_is_not_retried_without_request_id() {
         let mut trail = Trail::new(SHARD, false);
-        let Next::Failed(error) = trail.failed(Some(ONE), unknown()) else { panic!("tried again") };
+        let Next::Failed(error) = trail.failed(Some(ONE), unknown()) else {
+            panic!("unexpected retry")
+        };
         assert_eq!(error.effect(), Effect::Unknown);
     }
 
-    /// The planted bug of this module: to forget that an earlier try may have been carried out.
+    /// This module's planted bug is to forget that an earlier attempt may have been executed.
     #[test]
-    fn a_caller_is_never_told_that_nothing_happened_when_something_may_have() {
+    fn earlier_unknown_outcome_is_never_reported_as_no_effect() {
         let mut trail = Trail::new(SHARD, true);
         again(trail.failed(Some(ONE), unknown()));
         let refused = AskError::UnknownCommand { kind: "order".into(), command: "Pay".into() };
         assert_eq!(refused.effect(), Effect::None);
-        let Next::Failed(error) = trail.failed(Some(TWO), refused) else { panic!("tried again") };
+        let Next::Failed(error) = trail.failed(Some(TWO), refused) else {
+            panic!("unexpected retry")
+        };
         assert_eq!(error.effect(), Effect::Unknown, "{error}");
         assert_eq!(trail.last(not_owner(None)).effect(), Effect::Unknown);
     }
 
     #[test]
-    fn refusals_of_the_entity_are_for_the_caller() {
+    fn entity_rejections_are_returned_to_caller() {
         let mut trail = Trail::new(SHARD, true);
         let busy = AskError::NodeBusy { open: 1 };
-        let Next::Failed(error) = trail.failed(Some(ONE), busy) else { panic!("tried again") };
+        let Next::Failed(error) = trail.failed(Some(ONE), busy) else { panic!("unexpected retry") };
         assert_eq!(error.effect(), Effect::None);
     }
 }

@@ -1,4 +1,4 @@
-//! A command's way to whoever owns its shard: who is tried next, and when.
+//! Routing of one command to its shard's owner: which node to try next, and when.
 
 use std::sync::Arc;
 
@@ -12,23 +12,25 @@ use crate::{
     entity::error::AskError,
 };
 
-/// The way of one command.
+/// The routing state of one command.
 pub(crate) struct Way {
-    /// `None` on a node without others.
+    /// `None` on a node without a cluster.
     router: Option<Arc<Router>>,
     shard: ShardId,
     deadline: Instant,
     trail: Trail,
-    /// Who was asked.
+    /// The nodes tried so far.
     asked: Asked,
-    /// Who was named by the one who was asked.
+    /// The leader named by the node that was tried last.
     named: Option<Member>,
-    /// Whether that one is asked in any case: leadership may just have come to who was asked before.
+    /// Whether to try the named leader even if it was tried before, because it may have just become
+    /// the leader.
     follow: bool,
 }
 
 impl Way {
-    /// Nobody was tried yet. `repeatable` where a repeat has no effect if an earlier try had one.
+    /// Creates the state before the first attempt. `repeatable` means that a retry is safe even if
+    /// an earlier attempt took effect.
     pub(crate) fn new(
         router: Option<Arc<Router>>,
         shard: ShardId,
@@ -39,18 +41,18 @@ impl Way {
         Self { router, shard, deadline, trail, asked, named: None, follow: false }
     }
 
-    /// Whether a try may have taken effect, or may yet, of which nothing was heard.
+    /// Returns whether an unacknowledged attempt may have taken effect, or may still do so.
     pub(crate) fn unknown(&self) -> bool {
         self.trail.unknown
     }
 
-    /// This node itself is tried.
+    /// Records an attempt on this node.
     pub(crate) fn here(&mut self) {
         self.asked.last = self.router.as_ref().map(|router| router.me());
     }
 
-    /// Tries another node: the one that was named, or is `believed` to lead, or anyone. Who answered, and
-    /// what.
+    /// Makes an attempt on another node: the named leader, the `believed` leader, or any peer.
+    /// Returns the responding node and its reply.
     pub(crate) async fn there(
         &mut self,
         outgoing: &Outgoing<'_>,
@@ -69,7 +71,7 @@ impl Way {
         let before = self.asked.last;
         self.asked.note(to);
         let mut answer = router.ask(to, outgoing, false, self.deadline).await;
-        // Nothing has happened then.
+        // An unavailable node did not execute the command, so relaying it is safe.
         let third = match &answer {
             Err(AskError::Unavailable { .. }) => router.detour(to, before, &mut self.asked),
             _ => None,
@@ -79,12 +81,12 @@ impl Way {
             answer = router.ask(third, outgoing, true, self.deadline).await;
         }
         let reply = answer?;
-        // Who is behind a third one is not known: it may be another than was believed.
+        // The leader behind a relay is unknown, and may differ from the believed one.
         router.learn(self.shard, third.is_none().then_some(to));
         Ok((third.unwrap_or(to), reply))
     }
 
-    /// As [`there`](Self::there), with the answer read as that of a command.
+    /// Like [`there`](Self::there), but decodes the command's reply.
     pub(crate) async fn ask<C: Command>(
         &mut self,
         outgoing: &Outgoing<'_>,
@@ -99,8 +101,8 @@ impl Way {
         })
     }
 
-    /// A try failed. Returns when another is due; the error is what the caller is told. `closed`: why
-    /// this node takes no commands any more, if so.
+    /// Handles a failed attempt. Returns `Ok` when the next attempt is due, or the final error for
+    /// the caller. `closed` returns why this node no longer accepts commands, if that is so.
     pub(crate) async fn failed(
         &mut self,
         error: AskError,

@@ -1,8 +1,8 @@
-//! Frames on [`Channel::Entities`](duractor_journal::transport::Channel::Entities), as
-//! [`frames`](crate::frames) has them.
+//! Frames on [`Channel::Entities`](duractor_journal::transport::Channel::Entities), in the format
+//! of [`frames`](crate::net::framing).
 //!
-//! A command travels under its stable name and version, as its bytes, so that nodes of two releases
-//! can talk; and an error as what it tells a caller, not as the type that it is.
+//! A command is sent as its stable name, version and encoded bytes, so that nodes of different
+//! releases can communicate. An error is sent as its meaning for the caller, not as its Rust type.
 
 use bytes::Bytes;
 use duractor_journal::{Effect, EntityId, Member, RequestId, Seq, Timestamp};
@@ -19,20 +19,21 @@ pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
 
 const VERSION: u8 = 1;
 
-/// What nodes say to each other about commands.
+/// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// Give this command to an entity.
+    /// A command for an entity.
     Ask(Ask),
-    /// The same, from an entity that delivers it.
+    /// A command that another entity delivers.
     Deliver { ask: Ask, sender: Sender },
-    /// Read these entities, kind and key each: they will be needed. Answered with nothing once it is done.
+    /// Asks the receiver to preload these entities, given by kind and key. The response is empty
+    /// and is sent on completion.
     Ready { id: u64, entities: Vec<(String, String)> },
-    /// What became of the command with this number.
+    /// The result of the request with this id.
     Answer { id: u64, answer: Result<Bytes, Refusal> },
 }
 
-/// A command for an entity of the receiver's.
+/// A command for an entity on the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ask {
     pub(super) id: u64,
@@ -40,29 +41,29 @@ pub(super) struct Ask {
     pub(super) key: String,
     pub(super) command: String,
     pub(super) version: u16,
-    /// Milliseconds until the caller gives up.
+    /// The caller's remaining timeout in milliseconds.
     pub(super) timeout_ms: u64,
     pub(super) request_id: Option<String>,
     pub(super) expected_revision: Option<u64>,
     pub(super) payload: Bytes,
-    /// Travels as another kind of frame.
+    /// Encoded in the frame's kind.
     #[serde(skip)]
     pub(super) lease_read: bool,
 }
 
-/// Which entity delivers a command, and what tells a repeat.
+/// The entity that delivers a command, and the data that identifies duplicates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sender {
     pub(super) kind: String,
     pub(super) key: String,
     pub(super) number: u64,
-    /// When it was decided, in milliseconds since 1970.
+    /// When the delivery was created, in milliseconds since the Unix epoch.
     pub(super) since: u64,
     pub(super) wants_reply: bool,
 }
 
-/// Why a command has no reply, where that is more to a caller elsewhere than what every [`Refusal`] says. New
-/// ones are added at the end; a release that does not know them gives [`AskError::Remote`].
+/// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
+/// the end; a release that does not know one returns [`AskError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Why {
     UnknownCommand,
@@ -100,7 +101,7 @@ impl Why {
             }
             AskError::OutcomeUnknown { reason, .. } => Why::OutcomeUnknown(short(reason)),
             AskError::Unavailable { reason, .. } => Why::Unavailable(short(reason)),
-            // Of the node, not of the entity: another one will have it soon.
+            // These errors concern the node, not the entity, which another node will run soon.
             AskError::ShuttingDown | AskError::NodeFailed { .. } => Why::Unavailable(short(error)),
             AskError::Lost { .. } => Why::Lost,
             AskError::LimitReached { what, limit, .. } => {
@@ -112,7 +113,7 @@ impl Why {
             AskError::Codec(CodecError::UnknownVersion { version, newest, .. }) => {
                 Why::UnknownVersion { version: *version, newest: *newest }
             }
-            // Under a request id the caller's router tries again, perhaps at the next owner.
+            // With a request id, the caller's router retries, possibly at the next owner.
             AskError::Aborted { .. } | AskError::Journal(_)
                 if error.effect() == Effect::Unknown =>
             {
@@ -130,7 +131,7 @@ impl From<&AskError> for Refusal {
 }
 
 impl Refusal {
-    /// What it is to the caller who asked `node`.
+    /// Converts this into the error for a caller that contacted `node`.
     pub(super) fn ask_error(
         self,
         node: Member,
@@ -181,7 +182,7 @@ impl Refusal {
 }
 
 impl Ask {
-    /// Which entity, and under which request id. What is wrong is for the log.
+    /// Returns the target entity and the request id. The error text is intended for the log.
     pub(super) fn target(&self) -> Result<(EntityId, Option<RequestId>), String> {
         let entity = EntityId::new(&self.kind, &self.key).map_err(|error| error.to_string())?;
         let id = self.request_id.as_deref().map(RequestId::new).transpose();
@@ -190,7 +191,7 @@ impl Ask {
 }
 
 impl Sender {
-    /// What is wrong is for the log.
+    /// Converts this into a command origin. The error text is intended for the log.
     pub(super) fn origin(self) -> Result<Origin, String> {
         let Self { kind, key, number, since, wants_reply } = self;
         let from = EntityId::new(&kind, &key).map_err(|error| error.to_string())?;
@@ -208,7 +209,7 @@ impl Frame {
         }
     }
 
-    /// What went wrong is for the log.
+    /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
         Ok(match what {
@@ -226,12 +227,12 @@ impl Frame {
                 let (ask, sender) = unpack(fields)?;
                 Frame::Deliver { ask, sender }
             }
-            what => return Err(format!("nobody knows kind {what}")),
+            what => return Err(format!("unknown frame kind {what}")),
         })
     }
 }
 
-/// Any bytes, from a fuzzer: a frame that can be read comes back as it was.
+/// Fuzz target: any frame that decodes must survive a round trip.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn any_bytes(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
@@ -244,7 +245,7 @@ pub(crate) fn any_bytes(data: &[u8]) {
         Frame::Answer { answer: Err(refusal), .. } => {
             let entity = EntityId::new("order", "17").expect("a valid id");
             let error = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
-            // It may go on to the caller of a caller.
+            // The error may be relayed to a further caller.
             let told = Refusal::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
             assert_eq!(told.effect(), error.effect(), "{error:?} became {told:?}");
         }
@@ -273,9 +274,9 @@ mod tests {
         }
     }
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these frames, so the bytes must never change.
     #[test]
-    fn frames_are_as_they_were() {
+    fn frame_encodings_are_stable() {
         let leader = Some(Member::new(2, 1));
         let not_owner = AskError::NotOwner { shard: ShardId(3), leader };
         let other = Refusal::new(Effect::Unknown, false, "?", None::<Why>);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_frame_is_refused() {
+    fn malformed_frames_are_rejected() {
         for bytes in
             [&b""[..], b"\x01", b"\x02\x01\x07", b"\x01\x09", b"\x01\x02\x07\x00\x01\x02\x03"]
         {
@@ -344,10 +345,10 @@ mod tests {
         }
     }
 
-    /// Whatever form an error has on the way, a caller must not be told that nothing happened when
-    /// something may have; nor that trying again is of use, or of none, when it is otherwise.
+    /// However an error is encoded, it must never claim that nothing happened if something may
+    /// have, and it must not change whether a retry can help.
     #[test]
-    fn errors_keep_their_effect_and_whether_they_may_pass() {
+    fn remote_errors_keep_commit_status_and_transience() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let reason = || String::from("r");
         let errors = [
@@ -386,16 +387,17 @@ mod tests {
             let there = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
             assert_eq!(there.effect(), error.effect(), "{error:?} became {there:?}");
             assert_eq!(there.may_pass(), error.may_pass(), "{error:?} became {there:?}");
-            // As where a third node brought the answer.
+            // The same must hold if a third node relays the error.
             let further = Refusal::from(&there).ask_error(Member::new(3, 1), &entity, "Pay", 12);
             assert_eq!(further.may_pass(), error.may_pass(), "{there:?} became {further:?}");
         }
     }
 
-    /// Cause: a limit was an error of another type at nodes that do not run the entity. Consequence: a `match`
-    /// that was right on one node was wrong in a cluster. Fix: it has a form of its own on the way.
+    /// Cause: a limit error had a different variant on nodes that do not run the entity.
+    /// Consequence: a `match` that was correct on a single node was wrong in a cluster. Fix: it has
+    /// its own wire encoding.
     #[test]
-    fn a_limit_is_one_from_elsewhere_too() {
+    fn remote_limit_error_keeps_its_variant() {
         let entity = EntityId::new("order", "17").unwrap();
         let limit =
             AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
@@ -404,9 +406,10 @@ mod tests {
         assert_eq!(there.to_string(), limit.to_string());
     }
 
-    /// Once they reached callers on other nodes, under request ids, when a leadership was lost with much under way.
+    /// Regression test: when leadership was lost with many commands in flight, these errors reached
+    /// remote callers although their commands had request ids.
     #[test]
-    fn what_may_have_happened_is_tried_again_from_elsewhere_too() {
+    fn remote_unknown_outcome_is_retried() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let cause = || String::from("r");
         let errors = [
@@ -421,11 +424,11 @@ mod tests {
         }
     }
 
-    /// Cause: a full disk at the receiver's node came back as an error that nobody could tell from a refusal.
-    /// Consequence: a delivery was given up after some minutes. Fix: deliveries hear that the shard is not
-    /// available for now.
+    /// Cause: a full disk on the receiver's node was reported as an error that was
+    /// indistinguishable from a rejection. Consequence: a delivery was abandoned after a few
+    /// minutes. Fix: deliveries get an error that the shard is temporarily unavailable.
     #[test]
-    fn a_delivery_hears_whether_to_wait() {
+    fn delivery_error_distinguishes_transient_failures() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let told = |error: AskError| {
             let refusal = Refusal::from(&error.into_delivery(shard));
@@ -442,9 +445,9 @@ mod tests {
         assert!(matches!(error, AskError::Remote { .. }), "{error}");
     }
 
-    /// A newer release says more than this one knows.
+    /// A newer release may send error details that this one does not know.
     #[test]
-    fn of_a_refusal_that_is_not_known_the_rest_is_read() {
+    fn unknown_error_detail_falls_back_to_remote_error() {
         let entity = EntityId::new("order", "17").unwrap();
         let newer: [(&[u8], Effect, bool); 2] = [
             (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", Effect::Unknown, false),

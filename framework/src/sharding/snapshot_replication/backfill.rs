@@ -1,8 +1,7 @@
-//! A node that is to vote in a group, or does, makes sure that it has the snapshots that make up for
-//! deleted events: it goes through the deletions in its own replica of the log, and gets what it lacks
-//! from those who vote now.
+//! Snapshot backfill on a current or proposed voter. The node scans the deletions in its replica of
+//! the log, and fetches each missing covering snapshot from the current voters.
 //!
-//! Before: [`complete`](super::complete), at whoever leads the group, which asks for it.
+//! The group's leader requests it in [`complete`](super::voter_sync).
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,26 +13,27 @@ use tokio::time::sleep;
 use super::{AT_ONCE, Answer, Fetched, Replicas, wire::Frame};
 use crate::support::task::AbortOnDrop;
 
-/// The wait between two attempts at what may be otherwise in a moment.
+/// The delay between retries of a transient failure.
 const AGAIN: Duration = Duration::from_millis(100);
-/// How many attempts, before whoever asked hears of the problem.
+/// The number of attempts before the problem is reported to the requester.
 const ATTEMPTS: usize = 20;
 
-/// A look at all deletions of a shard, which goes on or has ended.
+/// A running or finished backfill over all deletions of a shard.
 pub(super) struct Look {
-    /// Who asked for it, and the question's number.
+    /// The requesting member and the request's id.
     question: (Member, u64),
-    /// It has ended, and nothing is missing.
+    /// Whether the backfill has finished with nothing missing.
     complete: bool,
     task: AbortOnDrop,
 }
 
 impl Replicas {
-    /// Answers a question, which may be this node's own, when nothing of the shard is missing here. Asked
-    /// again, it goes on with what it does, or says at once that it is done.
+    /// Starts a backfill, and responds to the request once no snapshot of the shard is missing. The
+    /// request may come from this node. A repeated request continues the running backfill, or gets
+    /// an immediate response if that has finished.
     ///
-    /// Another question ends the look for the last one: events may have been deleted in between. What was
-    /// got stays.
+    /// A different request aborts the previous backfill, because more events may have been deleted
+    /// in between. Snapshots already fetched are kept.
     pub(super) fn look(self: &Arc<Self>, question: (Member, u64), shard: ShardId) {
         let mut inner = self.lock();
         let last = inner.looks.get(&shard).filter(|last| last.question == question);
@@ -44,7 +44,8 @@ impl Replicas {
         if last.is_some_and(|last| !last.task.is_finished()) {
             return;
         }
-        // It waits for answers that come as frames, and must not stand in their way.
+        // Use a separate task: the backfill waits for response frames and must not block their
+        // processing.
         let replicas = self.clone();
         let task = tokio::spawn(async move {
             let problem = replicas.complete(shard).await.err();
@@ -73,10 +74,11 @@ impl Replicas {
         }
     }
 
-    /// Gets the snapshots of a shard that this node lacks.
+    /// Fetches the snapshots of a shard that this node is missing.
     ///
     /// # Errors
-    /// Why it may lack some.
+    ///
+    /// Returns the reason why some may still be missing.
     async fn complete(&self, shard: ShardId) -> Result<(), String> {
         let mut problem = String::new();
         for _ in 0..ATTEMPTS {
@@ -102,8 +104,8 @@ impl Replicas {
         Ok(())
     }
 
-    /// Makes sure that a snapshot is here that makes up for the events up to `to`. It is tried again here,
-    /// for whoever begins from the front each time never gets through many entities.
+    /// Ensures that a local snapshot covers the events up to `to`. Retries happen here, because
+    /// restarting the whole scan on each failure would never finish with many entities.
     fn have(&self, shard: ShardId, entity: EntityId, to: Seq) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let mut problem = String::new();
@@ -128,11 +130,14 @@ impl Replicas {
         match self.fetch(shard, entity, to, usize::MAX).await {
             Fetched::Found(snapshot) => self.save(snapshot, usize::MAX).await,
             Fetched::Nothing => {
-                // It is lost already, and whoever runs it says so: other voters change nothing.
+                // The entity is already lost, and its owner reports that. Changing the voters makes
+                // it no worse.
                 tracing::error!(%entity, %to, "no voter has a snapshot of an entity with deleted events");
                 Ok(())
             }
-            Fetched::Unknown => Err(format!("not all voters say whether they have {entity}")),
+            Fetched::Unknown => {
+                Err(format!("not all voters reported whether they have a snapshot of {entity}"))
+            }
         }
     }
 }

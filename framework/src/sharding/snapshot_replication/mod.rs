@@ -1,14 +1,14 @@
-//! Snapshots follow to the shard's other replicas, so that the next owner recovers as fast as this
-//! one, and so that events below them may be deleted at all.
+//! Replication of snapshots to a shard's other replicas. It lets the next owner recover as fast as
+//! this one, and makes it safe to delete the events that the snapshots cover.
 //!
-//! A snapshot is sent once, and may be lost: nothing depends on it but what is kept for it. Events
-//! are deleted only up to where every snapshot that a quorum of the shard's voters keeps does without
-//! them, as each of that quorum has said for itself. A voter beyond that quorum may lack the snapshot
-//! and, with the deletion, the events: when it becomes the owner it asks the others, of whom one has
-//! it, because any two quorums share a voter.
+//! A snapshot is sent once and may be lost, which only means that its events are kept. Events are
+//! deleted only once a quorum of the shard's voters has each confirmed that none of its retained
+//! snapshots needs them. A voter outside that quorum may lack both the snapshot and the deleted
+//! events. If it becomes the owner, it fetches the snapshot from the others; one of them has it,
+//! because any two quorums share a voter.
 //!
-//! That holds for one set of voters. Before a group gets other ones, they get what they lack:
-//! [`complete`].
+//! This holds for a fixed set of voters. Before a membership change, the new voters fetch their
+//! missing snapshots; see [`voter_sync`].
 
 mod backfill;
 mod voter_sync;
@@ -41,50 +41,52 @@ use self::{
 };
 use crate::support::task::AbortOnDrop;
 
-/// How long a quorum may take to keep a snapshot. After that its events stay until the next one.
-const KEEP: Duration = Duration::from_secs(10);
-/// How long the others may take to say whether they have a snapshot.
-const FETCH: Duration = Duration::from_secs(2);
-/// How long after that a snapshot is still taken: a large one needs its time.
-const LATE: Duration = Duration::from_secs(300);
-/// Frames from other nodes that wait to be worked on. More are dropped: they are sent again with the
+/// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
 /// next snapshot.
+const KEEP: Duration = Duration::from_secs(10);
+/// The time limit for other nodes to respond to a fetch.
+const FETCH: Duration = Duration::from_secs(2);
+/// How long after a fetch times out its snapshot is still accepted, because a large one takes time
+/// to transfer.
+const LATE: Duration = Duration::from_secs(300);
+/// The capacity of the queue of frames from other nodes. Further frames are dropped, and the next
+/// snapshot replaces them.
 const WAITING: usize = 64;
-/// Of these, how many are worked on at once, so that they share an fsync.
+/// The number of frames processed concurrently, so that they share an fsync.
 const AT_ONCE: usize = 16;
 
-/// Who votes in a shard's group, as this node knows, and whether that is being changed: then these are the
-/// old voters and the new ones.
+/// Returns the voters of a shard's group as known to this node, and whether a membership change is
+/// in progress. During a change, the set includes both the old and the new voters.
 pub(crate) type Voters = Arc<dyn Fn(ShardId) -> (BTreeSet<Member>, bool) + Send + Sync>;
 
-/// The snapshot stores of the other nodes.
+/// Replicates snapshots to, and fetches them from, the other nodes.
 pub(crate) struct Replicas {
     transport: Arc<dyn Transport>,
     voters: Voters,
     journal: Arc<dyn Journal>,
     snapshots: Arc<dyn SnapshotStore>,
     inner: Mutex<Inner>,
-    /// Woken when a snapshot is not being shared any more.
+    /// Notified when the replication of a snapshot ends.
     shared: Notify,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// The newest question's number.
+    /// The id of the latest request.
     last: u64,
-    /// Who waits for answers to which question.
+    /// The response channel of each pending request.
     waiting: BTreeMap<u64, mpsc::UnboundedSender<(Member, Answer)>>,
-    /// Who is to vote in a group, and must have what its voters have.
+    /// The proposed voters of each group, which must get every snapshot that its voters get.
     coming: BTreeMap<ShardId, Called>,
-    /// Whether this node has all that it needs of a shard, for whoever asked last.
+    /// The backfill of each shard on this node, for the latest request.
     looks: BTreeMap<ShardId, Look>,
-    /// Snapshots that are being shared, or for which events are being deleted.
+    /// The snapshots that are being replicated, or whose events are being deleted.
     sharing: BTreeSet<(ShardId, u64)>,
-    /// Snapshots that were asked for and did not come in time.
+    /// The snapshots that were requested but did not arrive in time.
     late: BTreeMap<EntityId, Late>,
 }
 
-/// A snapshot that may still come.
+/// A requested snapshot that may still arrive.
 struct Late {
     least: Seq,
     keep: usize,
@@ -92,7 +94,7 @@ struct Late {
 }
 
 impl Inner {
-    /// A number that none has had.
+    /// Returns a fresh id.
     fn number(&mut self) -> u64 {
         self.last = self.last.wrapping_add(1);
         self.last
@@ -104,7 +106,7 @@ impl Inner {
         self.late.insert(entity.clone(), Late { least, keep, until: now + LATE });
     }
 
-    /// How many snapshots to keep with this one, where it was asked for.
+    /// Returns the retention count for a late snapshot, or `None` if it was not requested.
     fn take_late(&mut self, snapshot: &Snapshot) -> Option<usize> {
         let late = self.late.get(&snapshot.entity)?;
         let keep = late.keep;
@@ -122,18 +124,18 @@ enum Answer {
     Completed(Option<String>),
 }
 
-/// What the others have.
+/// The result of fetching a snapshot from the other voters.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fetched {
-    /// A snapshot, which is not saved here yet.
+    /// A snapshot, which has not been saved locally yet.
     Found(Snapshot),
-    /// None of them has one.
+    /// No other voter has one.
     Nothing,
-    /// Not all of them have answered.
+    /// Not all voters responded.
     Unknown,
 }
 
-/// A question under way; forgotten when dropped.
+/// A pending request, which is deregistered when dropped.
 struct Question<'a> {
     replicas: &'a Replicas,
     id: u64,
@@ -147,7 +149,7 @@ impl Drop for Question<'_> {
 }
 
 impl Replicas {
-    /// Listens to the others, as long as the task is kept.
+    /// Starts serving other nodes, until the returned task handle is dropped.
     pub(crate) fn start(
         transport: Arc<dyn Transport>,
         voters: Voters,
@@ -155,7 +157,8 @@ impl Replicas {
         snapshots: Arc<dyn SnapshotStore>,
         env: &Env,
     ) -> (Arc<Self>, AbortOnDrop) {
-        // Not from 1: an answer to an earlier life of this node must not be taken for one to this.
+        // Start at a random id, so that a response to this node's previous run is not mistaken for
+        // a current one.
         let inner = Mutex::new(Inner { last: env.entropy.next_u64(), ..Inner::default() });
         let shared = Notify::new();
         let replicas = Arc::new(Self { transport, voters, journal, snapshots, inner, shared });
@@ -183,37 +186,37 @@ impl Replicas {
         self.wait_for(id)
     }
 
-    /// Hears the answers to the question of this number from now on.
+    /// Registers for the responses to the request with this id.
     fn wait_for(&self, id: u64) -> Question<'_> {
         let (told, answers) = mpsc::unbounded_channel();
         self.lock().waiting.insert(id, told);
         Question { replicas: self, id, answers }
     }
 
-    /// Sends a frame; true where it is on its way.
+    /// Sends a frame, and returns whether the transport accepted it.
     fn send(&self, to: Member, class: Class, frame: &Frame) -> bool {
         let sent = frame.encode().map(|frame| {
             self.transport.send(to, Channel::Snapshots, class, frame).map_err(|e| e.to_string())
         });
         let sent = sent.and_then(|sent| sent);
         if let Err(error) = &sent {
-            tracing::debug!(%to, error, "not sent");
+            tracing::debug!(%to, error, "cannot send a snapshot frame");
         }
         sent.is_ok()
     }
 
-    /// Who else votes, and how many of all are a quorum.
+    /// Returns the other voters, and the quorum size including this node.
     fn others(&self, shard: ShardId) -> (BTreeSet<Member>, usize) {
         let (mut voters, changing) = (self.voters)(shard);
-        // Most of the old and the new ones together may be few of the new ones.
+        // A majority of the old and new voters combined may be a minority of the new ones.
         let quorum = if changing { voters.len() } else { voters.len() / 2 + 1 };
         voters.remove(&self.transport.me());
         (voters, quorum)
     }
 
-    /// Sends a snapshot that was saved here to the other voters, and to those who are about to be.
-    /// Returns up to where events may be deleted, while [`Sharing`] lives: `None` where no quorum has
-    /// said in time that it has the snapshot.
+    /// Sends a locally saved snapshot to the other voters and the proposed voters. Returns the
+    /// sequence number up to which events may be deleted while the [`Sharing`] guard lives, or
+    /// `None` if no quorum confirmed the snapshot in time.
     pub(crate) async fn share(
         &self,
         shard: ShardId,
@@ -234,13 +237,13 @@ impl Replicas {
             hopeful &= self.send(voter, Class::Bulk, &frame) || !coming.contains(&voter);
         }
         drop(frame);
-        // One that is to vote cannot have it now, which is nothing to wait for.
+        // A proposed voter is unreachable, so waiting is pointless.
         if !hopeful {
             return None;
         }
         let mut kept = BTreeMap::new();
         let enough = async {
-            // This node is one of them.
+            // This node counts towards the quorum.
             while kept.keys().filter(|member| voters.contains(member)).count() + 1 < quorum
                 || !coming.iter().all(|member| kept.contains_key(member))
             {
@@ -256,8 +259,8 @@ impl Replicas {
         Some((kept.into_values().fold(oldest, Seq::min), sharing))
     }
 
-    /// Gets the newest snapshot of an entity, at `least` or later, from whichever voter has one. One that comes
-    /// too late for this is saved here, with `keep` of them in all.
+    /// Fetches an entity's newest snapshot at `least` or later from any voter that has one. A
+    /// snapshot that arrives after the timeout is saved locally, retaining `keep` in total.
     pub(crate) async fn fetch(
         &self,
         shard: ShardId,
@@ -266,7 +269,7 @@ impl Replicas {
         keep: usize,
     ) -> Fetched {
         if (self.voters)(shard).0.is_empty() {
-            // This node is out of the group, or its replica is down: there is nobody to ask.
+            // This node is not in the group, or its replica is down, so it knows no voters to ask.
             return Fetched::Unknown;
         }
         let (others, _) = self.others(shard);
@@ -307,28 +310,28 @@ impl Replicas {
         let (entity, seq) = (snapshot.entity.clone(), snapshot.seq);
         match self.snapshots.save(vec![snapshot], Retention::newest(keep)).await {
             Ok(_) => {
-                tracing::info!(%entity, %seq, "a snapshot came from another node");
+                tracing::info!(%entity, %seq, "saved a snapshot fetched from another node");
                 Ok(())
             }
             Err(error) => {
-                tracing::warn!(%entity, %seq, %error, "no snapshot saved");
+                tracing::warn!(%entity, %seq, %error, "failed to save a snapshot");
                 Err(error.to_string())
             }
         }
     }
 
-    /// Saves a snapshot that came when nobody waited for it any more, for the next try to find it here. Only
-    /// one that was asked for, and where there is none as new.
+    /// Saves a snapshot that arrived after its fetch timed out, so that the next attempt finds it
+    /// locally. It is saved only if it was requested and no local one is as new.
     async fn save_late(&self, snapshot: Snapshot) {
         let Some(keep) = self.lock().take_late(&snapshot) else { return };
         let as_new = Criteria { min_seq: snapshot.seq, ..Criteria::ALL };
         if let Ok(None) = self.snapshots.load(&snapshot.entity, as_new).await {
-            // What went wrong is logged.
+            // `save` logs any error.
             let _ = self.save(snapshot, keep).await;
         }
     }
 
-    /// Works on a frame from another node.
+    /// Handles a frame from another node.
     async fn take(self: &Arc<Self>, from: Member, frame: Frame) {
         match frame {
             Frame::Save { id, keep, snapshot } => {
@@ -339,7 +342,10 @@ impl Replicas {
                             self.send(from, Class::Control, &Frame::Saved { id, oldest });
                         }
                     }
-                    Err(error) => tracing::warn!(%from, %error, "a snapshot was not saved"),
+                    Err(error) => {
+                        tracing::warn!(%from, %error, "failed to save a snapshot replicated from \
+                                                       another node")
+                    }
                 }
             }
             Frame::Fetch { id, entity, least } => {
@@ -348,8 +354,10 @@ impl Replicas {
                     Ok(snapshot) => {
                         self.send(from, Class::Bulk, &Frame::Fetched { id, snapshot });
                     }
-                    // No answer: that there is none would be wrong to say.
-                    Err(error) => tracing::warn!(%from, %entity, %error, "no snapshot read"),
+                    // Do not respond, because reporting that there is no snapshot could be wrong.
+                    Err(error) => {
+                        tracing::warn!(%from, %entity, %error, "failed to read a snapshot requested by another node")
+                    }
                 }
             }
             Frame::Complete { id, shard } => self.look((from, id), shard),
@@ -359,13 +367,13 @@ impl Replicas {
             Frame::Completed { id, problem } => {
                 self.answer(from, id, Answer::Completed(problem));
             }
-            // Nobody waits for it any more.
+            // The fetch has already timed out.
             Frame::Fetched { snapshot: Some(snapshot), .. } => self.save_late(snapshot).await,
             Frame::Fetched { snapshot: None, .. } => {}
         }
     }
 
-    /// Tells who asked. Gives the answer back where nobody waits for it any more.
+    /// Passes a response to its pending request, or returns it if the request is no longer pending.
     fn answer(&self, from: Member, id: u64, answer: Answer) -> Option<Answer> {
         match self.lock().waiting.get(&id) {
             Some(waiting) => waiting.send((from, answer)).err().map(|unheard| unheard.0.1),
@@ -374,15 +382,15 @@ impl Replicas {
     }
 }
 
-/// Takes frames from the transport.
+/// Receiver of frames from the transport.
 struct Inbox {
     frames: mpsc::Sender<(Member, Frame)>,
     replicas: Weak<Replicas>,
 }
 
 impl Inbox {
-    /// Whoever waits for a snapshot gets it at once: behind those that are to be saved it could be minutes.
-    /// Gives back what is still to be worked on.
+    /// Passes a fetched snapshot directly to its pending request, because it could wait for minutes
+    /// behind snapshots to be saved. Returns the frame if it still needs processing.
     fn unheard(&self, from: Member, frame: Frame) -> Option<Frame> {
         let Frame::Fetched { id, snapshot } = frame else { return Some(frame) };
         match self.replicas.upgrade()?.answer(from, id, Answer::Fetched(snapshot))? {
@@ -399,10 +407,12 @@ impl Receiver for Inbox {
             Ok(frame) => {
                 let Some(frame) = self.unheard(from, frame) else { return };
                 if self.frames.try_send((from, frame)).is_err() {
-                    tracing::debug!(%from, "too many snapshots at once: one is dropped");
+                    tracing::debug!(%from, "the snapshot queue is full; dropping a frame");
                 }
             }
-            Err(reason) => tracing::warn!(%from, reason, "a frame about snapshots is refused"),
+            Err(reason) => {
+                tracing::warn!(%from, reason, "received a malformed frame on the snapshot channel")
+            }
         }
     }
 }

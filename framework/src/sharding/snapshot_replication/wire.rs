@@ -1,5 +1,5 @@
-//! Frames on [`Channel::Snapshots`](duractor_journal::transport::Channel::Snapshots), as
-//! [`frames`](crate::frames) has them.
+//! Frames on [`Channel::Snapshots`](duractor_journal::transport::Channel::Snapshots), in the format
+//! of [`frames`](crate::net::framing).
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, ShardId, Timestamp};
@@ -10,20 +10,20 @@ use crate::net::framing::{open, pack, unpack};
 
 const VERSION: u8 = 1;
 
-/// What nodes say to each other about snapshots.
+/// A message between nodes about snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// Keep this snapshot, and the newest `keep` of its entity.
+    /// Asks the receiver to save this snapshot and retain the newest `keep` of its entity.
     Save { id: u64, keep: u32, snapshot: Snapshot },
-    /// It is durable. `oldest` is the oldest one of the entity that is kept.
+    /// The snapshot is durable. `oldest` is the entity's oldest retained snapshot.
     Saved { id: u64, oldest: Seq },
-    /// Is there a snapshot at `least` or after it?
+    /// Asks for a snapshot at `least` or later.
     Fetch { id: u64, entity: EntityId, least: Seq },
-    /// The newest one, or none.
+    /// The newest matching snapshot, if any.
     Fetched { id: u64, snapshot: Option<Snapshot> },
-    /// Get all snapshots of a shard that you lack and need.
+    /// Asks the receiver to fetch all required snapshots of a shard that it is missing.
     Complete { id: u64, shard: ShardId },
-    /// That is done, or why it is not.
+    /// The backfill has finished, or failed for the given reason.
     Completed { id: u64, problem: Option<String> },
 }
 
@@ -86,7 +86,7 @@ impl Frame {
         }
     }
 
-    /// What went wrong is for the log.
+    /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
         Ok(match what {
@@ -114,12 +114,12 @@ impl Frame {
                 let (id, problem) = unpack::<(u64, Option<String>)>(fields)?;
                 Frame::Completed { id, problem }
             }
-            what => return Err(format!("nobody knows kind {what}")),
+            what => return Err(format!("unknown frame kind {what}")),
         })
     }
 }
 
-/// Any bytes, from a fuzzer: a frame that can be read comes back as it was.
+/// Fuzz target: any frame that decodes must survive a round trip.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn any_bytes(data: &[u8]) {
     if let Ok(frame) = Frame::decode(data) {
@@ -142,9 +142,9 @@ mod tests {
         }
     }
 
-    /// Nodes of different releases talk to each other: these bytes never change.
+    /// Nodes of different releases exchange these frames, so the bytes must never change.
     #[test]
-    fn frames_are_as_they_were() {
+    fn frame_encodings_are_stable() {
         let (id, entity) = (7, snapshot().entity);
         let image = b"\x05order\x0217\xac\x02\x05\x02\x05state";
         let problem = Some("no".to_owned());
@@ -171,7 +171,7 @@ mod tests {
             assert_eq!(frame.encode().unwrap(), bytes, "{frame:?}");
             assert_eq!(Frame::decode(&bytes).unwrap(), frame);
             for end in 0..bytes.len() {
-                assert!(Frame::decode(&bytes[..end]).is_err(), "{frame:?} cut off at {end}");
+                assert!(Frame::decode(&bytes[..end]).is_err(), "{frame:?} truncated at {end}");
             }
             let longer = [bytes.as_slice(), b"\0"].concat();
             assert!(Frame::decode(&longer).is_err());

@@ -1,4 +1,4 @@
-//! Groups that do at once what Raft would take its time for.
+//! Mock journal groups that complete their Raft operations instantly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,29 +28,29 @@ pub struct Group {
     pub term: u64,
 }
 
-/// All groups, as they are on all nodes.
+/// The state of all groups, shared by all nodes.
 pub struct World {
     shards: u16,
     network: MemoryNetwork,
     journal: Arc<MemoryJournal>,
     groups: Mutex<Vec<Group>>,
-    /// Whose journal does not open the next time.
+    /// Members whose journal fails the next time it is opened.
     damaged: Mutex<BTreeSet<Member>>,
-    /// Whose group changes are not finished, for so many times.
+    /// Number of upcoming membership changes that fail.
     pub failing: Mutex<u32>,
-    /// Whether new replicas get nothing of what they lack.
+    /// Whether catch-up of new replicas is stalled.
     pub stalled: AtomicBool,
-    /// Whose log is slow, and how slow, in milliseconds.
+    /// Simulated log delay per member, in milliseconds.
     pub delays: Mutex<BTreeMap<Member, u64>>,
-    /// For how long a node's leaders count on the others, in milliseconds.
+    /// Lease limit of each node's leaders, in milliseconds.
     pub leases: Mutex<BTreeMap<Member, u64>>,
-    /// Whose disk is full.
+    /// Members whose disk is full.
     pub full: Mutex<BTreeSet<Member>>,
-    /// Replicas that do not work.
+    /// Failed replicas.
     pub broken: Mutex<BTreeSet<(Member, ShardId)>>,
-    /// All hand-overs that there were.
+    /// All leadership transfers so far.
     pub transfers: Mutex<Vec<(ShardId, Member)>>,
-    /// Whoever was made the only voter.
+    /// Members that were forced to be the only voter.
     pub forced: Mutex<Vec<Member>>,
 }
 
@@ -73,8 +73,8 @@ impl World {
         })
     }
 
-    /// The groups as they are now. Those that lost their leader have elected another, where a
-    /// majority of the voters is up.
+    /// Returns the current groups. A group that lost its leader first elects another, if a majority
+    /// of its voters is up.
     pub fn groups(&self) -> Vec<Group> {
         let mut groups = self.groups.lock().unwrap();
         for group in groups.iter_mut() {
@@ -113,10 +113,13 @@ impl OpenGroups for Opener {
         let world = self.0.clone();
         Box::pin(async move {
             let me = replication.transport.me();
-            assert_eq!(config.shards, world.shards, "{me} opens with the cluster's shards");
+            assert_eq!(
+                config.shards, world.shards,
+                "{me} must open its log with the cluster's shard count"
+            );
             let meta = config.dir.join("META");
             if config.log_id.is_some() && !meta.exists() {
-                return Err(JournalError::corrupt(meta, 0, "the log is gone"));
+                return Err(JournalError::corrupt(meta, 0, "the log is missing"));
             }
             std::fs::create_dir_all(&config.dir).unwrap();
             std::fs::write(meta, me.to_string()).unwrap();
@@ -183,10 +186,10 @@ impl Replicas {
             let mut failing = self.world.failing.lock().unwrap();
             if *failing > 0 {
                 *failing -= 1;
-                return self.refuse(shard, "told to fail");
+                return self.refuse(shard, "injected failure");
             }
         }
-        // A replica hears of its leader through links that were let in, and in no other way.
+        // A replica can reach its leader only over accepted links.
         let reached = self.transport.peers();
         let up = |member: &&Member| **member == self.me || reached.contains(member);
         let old = self.world.group_of(shard.0);
@@ -224,7 +227,7 @@ impl Groups for Replicas {
             group.voters = voters;
             Ok(())
         } else {
-            self.refuse(shard, "it is there already")
+            self.refuse(shard, "the group is already initialized")
         };
         Box::pin(async { result })
     }
@@ -300,16 +303,16 @@ impl Groups for Replicas {
         to: Member,
     ) -> BoxFuture<'_, Result<(), JournalError>> {
         Box::pin(async move {
-            // Never at once.
+            // A transfer never completes immediately.
             tokio::task::yield_now().await;
             self.check_leader(shard)?;
             if !self.transport.peers().contains(&to) {
-                return self.refuse(shard, "the other cannot be reached");
+                return self.refuse(shard, "the transfer target cannot be reached");
             }
             self.world.transfers.lock().unwrap().push((shard, to));
             let mut groups = self.world.groups.lock().unwrap();
             let group = &mut groups[usize::from(shard.0)];
-            assert!(group.voters.contains(&to), "only a voter leads");
+            assert!(group.voters.contains(&to), "only a voter can lead");
             (group.leader, group.term) = (Some(to), group.term + 1);
             Ok(())
         })
@@ -333,7 +336,7 @@ impl Journal for Replicas {
     }
 
     fn shortage(&self, _: ShardId) -> Option<Shortage> {
-        let error = JournalError::DiskFull { message: "told to be".into() };
+        let error = JournalError::DiskFull { message: "injected".into() };
         let full = self.world.full.lock().unwrap().contains(&self.me);
         full.then_some(Shortage { bytes: 0, error })
     }
@@ -359,7 +362,7 @@ impl Journal for Replicas {
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        // Who has no replica sees nothing.
+        // A node without a replica sees no events.
         if self.group(entity.shard(self.world.shards)).role == Role::Outside {
             return Box::pin(stream::empty());
         }
@@ -400,7 +403,7 @@ impl Journal for Replicas {
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
-        // The other replicas go on.
+        // The other replicas keep running.
         Box::pin(async {})
     }
 }

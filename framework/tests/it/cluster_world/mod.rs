@@ -1,7 +1,8 @@
-//! Nodes of a cluster in one process, without Raft and without sockets: a network in memory, and
-//! groups that do at once what Raft would take its time for. What is written goes to one journal in
-//! memory that stands for all replicas; who may write it, and who sees it, is as with replicas.
-#![allow(unreachable_pub, clippy::unwrap_used, reason = "for tests")]
+//! A mock cluster in one process, without Raft or sockets.
+//!
+//! The network is in memory, and groups complete their Raft operations instantly. One in-memory
+//! journal stands in for all replicas, with the same rules for which nodes can write and read it.
+#![allow(unreachable_pub, clippy::unwrap_used, reason = "test support code")]
 
 mod groups;
 mod network;
@@ -22,7 +23,7 @@ use duractor_journal::{Member, transport::memory::MemoryNetwork};
 pub use groups::{Group, Opener, World};
 pub use network::Wire;
 
-/// A place for the nodes of a test.
+/// The environment in which a test's nodes run.
 pub struct Place {
     pub world: Arc<World>,
     pub network: MemoryNetwork,
@@ -41,7 +42,7 @@ impl Place {
         self.dir.path().join(format!("node-{node}"))
     }
 
-    /// The configuration of a node; node 1 is everybody's seed.
+    /// Returns the configuration of a node. Node 1 is the seed for all nodes.
     pub fn config(&self, node: u32) -> Config {
         let set = |loader: Loader, (key, value): (&str, String)| loader.set(key, value);
         let values = [
@@ -86,14 +87,14 @@ impl Place {
         Ok(cluster)
     }
 
-    /// A node with entities on its part of the cluster.
+    /// Returns a builder for the entity runtime of a cluster member.
     pub fn entities(&self, cluster: &Cluster) -> NodeBuilder {
         let dir = self.data(cluster.me().node.0).join("entities");
         std::fs::create_dir_all(&dir).unwrap();
         Node::builder(dir).cluster(cluster)
     }
 
-    /// A cluster of so many nodes, all of them ready and every group as it should be.
+    /// Starts a cluster of `nodes` nodes and waits until all are ready and every group has settled.
     pub async fn cluster(&self, nodes: u32) -> Vec<Cluster> {
         let mut all = vec![self.bootstrap().await];
         for node in 2..=nodes {
@@ -103,7 +104,7 @@ impl Place {
         all
     }
 
-    /// Waits until every group has so many voters, all of them up, and a leader.
+    /// Waits until every group has a leader and `voters` voters, all of them up.
     pub async fn settled(&self, voters: usize) {
         self.until("the groups to settle", || {
             let groups = self.world.groups();
@@ -124,20 +125,20 @@ impl Place {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("waited in vain for {what}: {:#?}", self.world.groups());
+        panic!("timed out waiting for {what}: {:#?}", self.world.groups());
     }
 }
 
 /// Waits until nothing is left to move.
 pub async fn balanced(cluster: &Cluster) {
     for _ in 0..600 {
-        let plan = cluster.plan().await.expect("somebody leads");
+        let plan = cluster.plan().await.expect("the cluster should have a leader");
         if plan.moves.is_empty() && plan.unknown.is_empty() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("never balanced: {:?}", cluster.plan().await);
+    panic!("the cluster did not become balanced: {:?}", cluster.plan().await);
 }
 
 pub fn address(node: u32) -> String {

@@ -1,4 +1,4 @@
-//! Nodes on the network in memory.
+//! Connects nodes to the in-memory network.
 
 use std::sync::{
     Arc,
@@ -9,11 +9,12 @@ use duractor::cluster::{ClusterError, connect::Connect};
 use duractor_journal::{Member, Transport, transport::memory::MemoryNetwork};
 use futures_util::future::BoxFuture;
 
-/// A node's plug.
+/// A node's connection to the in-memory network.
 pub struct Wire {
     network: MemoryNetwork,
     address: String,
-    /// Another node may be at the address later: that is not this one's to stop.
+    /// Whether this node is connected. Another node may later use the address, and must not be
+    /// stopped by this one.
     is_in: AtomicBool,
 }
 

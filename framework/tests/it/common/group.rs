@@ -1,8 +1,9 @@
-//! Several nodes on one journal in memory, with leaders that a test chooses: what a replicated
-//! journal looks like from above, without the replication. Each node has its own view, which can be
-//! cut off, so that it goes on in the belief that it leads.
+//! A mock replicated journal: several nodes share one in-memory journal, and the test chooses the
+//! leader.
+//!
+//! Each node has its own view, which can be cut off so that the node keeps believing that it leads.
 
-#![allow(unreachable_pub, clippy::unwrap_used, reason = "for tests")]
+#![allow(unreachable_pub, clippy::unwrap_used, reason = "test support code")]
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -39,7 +40,7 @@ struct Inner {
     epochs: Vec<Term>,
 }
 
-/// One node's view of it.
+/// One node's view of the shared journal.
 pub struct View {
     pub group: Arc<Group>,
     pub me: Member,
@@ -47,26 +48,26 @@ pub struct View {
     seen: Mutex<Seen>,
     pub claims: AtomicUsize,
     pub confirms: AtomicUsize,
-    /// It knows that every epoch is in force.
+    /// Whether the view reports every epoch as already confirmed.
     pub sure: AtomicBool,
 }
 
 #[derive(Default)]
 struct Seen {
     followers: Vec<mpsc::UnboundedSender<(ShardId, Ownership)>>,
-    /// What it has not heard of, being cut off.
+    /// Ownership changes missed while cut off.
     missed: VecDeque<Ownership>,
     last: Option<Ownership>,
     cut: bool,
-    /// Its confirmations that wait for the end of the cut.
+    /// Confirmations that wait until the view is healed.
     confirming: Vec<oneshot::Sender<()>>,
-    /// Its claims fail so often.
+    /// Number of upcoming claims that fail.
     claims_fail: usize,
-    /// What its writes come to, in place of being written.
+    /// If set, writes fail with this error.
     writes: Option<JournalError>,
-    /// Its writes are written and it never hears of it.
+    /// Whether writes commit without being acknowledged.
     mute: bool,
-    /// It has no replicas.
+    /// Whether the node has no replicas.
     outside: bool,
 }
 
@@ -82,7 +83,7 @@ impl Group {
         self.inner.lock().unwrap()
     }
 
-    /// Elects a leader for all shards, or none; all views that are not cut off hear of it.
+    /// Elects a leader for all shards, or none, and notifies the views that are not cut off.
     pub fn elect(&self, leader: Option<&Arc<View>>, views: &[&Arc<View>]) {
         let mut inner = self.lock();
         inner.term.0 += 1;
@@ -131,12 +132,12 @@ impl View {
         }
     }
 
-    /// It hears of no elections, and its confirmations wait.
+    /// Cuts the view off: it misses elections, and its confirmations wait.
     pub fn cut(&self) {
         self.seen().cut = true;
     }
 
-    /// It hears what it missed.
+    /// Reconnects the view and delivers the changes it missed.
     pub fn heal(&self) {
         self.seen().cut = false;
         self.confirm_now();
@@ -144,14 +145,14 @@ impl View {
         missed.into_iter().for_each(|change| self.hear(change));
     }
 
-    /// Its confirmations work again; of elections it still hears nothing.
+    /// Completes the waiting confirmations. The view still misses elections.
     pub fn confirm_now(&self) {
         for waiting in std::mem::take(&mut self.seen().confirming) {
             let _ = waiting.send(());
         }
     }
 
-    /// As a journal on one node: the owner never changes.
+    /// Makes this node the permanent owner, as in a single-node journal.
     pub fn own_for_ever(&self) {
         self.group.lock().leader = Some(self.me);
         self.seen().last = Some(Ownership::Mine { term: Term(0) });
@@ -169,7 +170,7 @@ impl View {
         self.seen().mute = true;
     }
 
-    /// It has no replica of any shard from now on.
+    /// Removes this node's replicas of all shards.
     pub fn leave(&self) {
         self.seen().outside = true;
     }
@@ -331,7 +332,7 @@ impl Journal for View {
     }
 }
 
-/// The wires between the nodes: what is sent arrives at once, where they are not cut.
+/// A mock network that delivers frames immediately unless a link is cut.
 pub struct Wires {
     inner: Mutex<Ends>,
 }
@@ -343,14 +344,14 @@ struct Ends {
     lossy: bool,
 }
 
-/// One node's end of them.
+/// One node's endpoint on the mock network.
 struct End {
     wires: Arc<Wires>,
     me: Member,
 }
 
 impl Wires {
-    /// Whether a node listens on a channel.
+    /// Returns whether `member` is listening on `channel`.
     pub fn hears(&self, member: Member, channel: Channel) -> bool {
         self.inner.lock().unwrap().listeners.contains_key(&(member, channel as u8))
     }
@@ -363,12 +364,12 @@ impl Wires {
         Arc::new(End { wires: self.clone(), me })
     }
 
-    /// Nothing gets through between two nodes.
+    /// Cuts the link between two nodes, in both directions.
     pub fn cut(&self, a: Member, b: Member) {
         self.inner.lock().unwrap().cut.extend([(a, b), (b, a)]);
     }
 
-    /// What is sent is lost, and nobody is told.
+    /// Silently drops all frames from now on.
     pub fn lose(&self) {
         self.inner.lock().unwrap().lossy = true;
     }

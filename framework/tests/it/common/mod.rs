@@ -1,5 +1,5 @@
-//! What the tests of the runtime share: an account, and a node in memory.
-#![allow(unreachable_pub, clippy::unwrap_used, reason = "for tests")]
+//! Shared fixtures for the runtime tests: an account entity and an in-memory node.
+#![allow(unreachable_pub, clippy::unwrap_used, reason = "test support code")]
 
 pub mod group;
 pub mod purse;
@@ -46,24 +46,24 @@ commands! {
     AddMany { pub each: Vec<i64> } -> Result<i64, String>;
     Get {} -> i64;
     Revision {} -> u64;
-    /// Stashed until the total is not negative.
+    /// Stashed until the total is positive.
     WhenPositive {} -> i64;
-    /// The same, with a reminder beside it.
+    /// Like `WhenPositive`, but also sets a reminder.
     WhenPositiveSoon {} -> i64;
-    /// Delivers the former to another account.
+    /// Delivers `WhenPositive` to another account.
     DeliverWhen { pub key: String } -> ();
-    /// Delivers a command of so many bytes to another account.
+    /// Delivers a command of `bytes` bytes to another account.
     DeliverLarge { pub bytes: usize } -> ();
     Panic {} -> ();
     PanicInApply {} -> ();
-    /// The side effect adds so much to another account, by asking.
+    /// Moves `by` to another account, using `ask` in a side effect.
     Forward { pub key: String, pub by: i64 } -> ();
-    /// The runtime tells another account.
+    /// Moves `by` to another account, using a fire-and-forget message.
     Send { pub key: String, pub by: i64 } -> ();
     AddLater { pub name: String, pub after_ms: u64, pub by: i64 } -> ();
     CancelLater { pub name: String } -> ();
     Leave {} -> ();
-    /// Adds and leaves.
+    /// Adds `by` and passivates the entity.
     AddAndLeave { pub by: i64 } -> i64;
 }
 
@@ -172,7 +172,7 @@ impl Handle<DeliverLarge> for Account {
 
 impl Handle<Panic> for Account {
     fn handle(&self, _: &Balance, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("as told")
+        panic!("injected panic")
     }
 }
 
@@ -233,7 +233,7 @@ impl Handle<NotTaken> for Account {
     }
 }
 
-/// What outlives a node.
+/// The stores, which outlive a node.
 pub struct World {
     pub journal: Arc<MemoryJournal>,
     pub snapshots: Arc<MemorySnapshots>,
@@ -268,12 +268,14 @@ pub fn request(id: &str) -> RequestId {
     RequestId::new(id).unwrap()
 }
 
-/// Shuts a node down and checks that no command was lost. Journal and snapshots stay usable only
-/// where the test never asked the node to close them: so nodes are restarted with `kill` too.
+/// Shuts a node down and checks that no command was lost.
+///
+/// Shutdown closes the journal and the snapshot store, so tests that restart a node use `kill`
+/// instead.
 pub async fn finish(node: Node) {
     node.shutdown().await;
     let counts = node.ledger();
-    assert_eq!(counts.open(), 0, "every accepted command is accounted for: {counts:?}");
+    assert_eq!(counts.open(), 0, "every accepted command must be accounted for: {counts:?}");
     assert_eq!(
         counts.accepted,
         counts.replied + counts.rejected + counts.dead_lettered,

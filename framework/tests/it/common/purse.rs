@@ -1,11 +1,11 @@
-//! A purse that is never overdrawn.
-#![allow(unreachable_pub, reason = "for tests")]
+//! A purse entity that cannot be overdrawn.
+#![allow(unreachable_pub, reason = "test support code")]
 
 use std::time::Duration;
 
 use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
 
-/// No journal takes an event with this sum.
+/// An amount whose event the journal rejects.
 pub const UNFIT: i64 = 999;
 
 #[derive(Event)]
@@ -13,7 +13,7 @@ pub enum Changed {
     Moved { by: i64 },
 }
 
-/// Puts in, or takes out; where there is not enough, says how much there is.
+/// Deposits or withdraws. If the funds are insufficient, vetoes with the current balance.
 #[derive(Command)]
 #[command(reply = Result<i64, i64>)]
 pub struct Move {
@@ -24,21 +24,22 @@ pub struct Move {
 #[command(reply = i64)]
 pub struct Look {}
 
-/// Writes nothing; says no where there is less.
+/// A read-only check that vetoes if the balance is below `at_least`.
 #[derive(Command)]
 #[command(reply = bool)]
 pub struct Need {
     pub at_least: i64,
 }
 
-/// Not for transactions.
+/// Sets a timer, which is not allowed in a transaction.
 #[derive(Command)]
 #[command(reply = ())]
 pub struct MoveLater {
     pub by: i64,
 }
 
-/// Moves, and sets a reminder: it is written once the purse is on its shard's agenda.
+/// Moves money and sets a reminder. The batch is written only once the purse is in its shard's
+/// wakeup index.
 #[derive(Command)]
 #[command(reply = ())]
 pub struct MoveAndRemind {
@@ -69,7 +70,7 @@ impl EventSourced for Purse {
         self.settings.clone()
     }
 
-    /// Of a certain sum, one that no journal takes.
+    /// Returns a tag that is too long for the journal if the amount is `UNFIT`.
     fn tags(&self, event: &Changed) -> Vec<String> {
         let Changed::Moved { by } = event;
         if by.abs() == UNFIT { vec!["x".repeat(300)] } else { Vec::new() }
@@ -114,6 +115,6 @@ impl Handle<MoveAndRemind> for Purse {
 
 impl Handle<Panic> for Purse {
     fn handle(&self, _: &i64, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("as it was asked to")
+        panic!("injected panic")
     }
 }

@@ -1,7 +1,7 @@
-//! A process over three kinds of entities: an order is charged and shipped, and what was charged is
-//! given back where it cannot be shipped.
+//! A saga over three entity kinds: an order is charged and shipped, and refunded if it cannot be
+//! shipped.
 
-#![allow(unreachable_pub, reason = "for tests")]
+#![allow(unreachable_pub, reason = "test support code")]
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub enum Stage {
     Refused(String),
 }
 
-/// The process: one entity for each order.
+/// The saga's process manager, with one entity per order.
 pub struct Order;
 
 #[derive(Event)]
@@ -145,7 +145,7 @@ impl Handle<Look> for Order {
     }
 }
 
-/// Money.
+/// A wallet that holds a balance.
 #[derive(Default)]
 pub struct Wallet;
 
@@ -167,7 +167,7 @@ pub struct Refund {
     pub cents: u64,
 }
 
-/// The balance, and how often it changed.
+/// Returns the balance and the number of changes to it.
 #[derive(Command)]
 #[command(reply = (i64, u64))]
 pub struct Count {}
@@ -184,7 +184,7 @@ impl EventSourced for Wallet {
         state.1 += 1;
     }
 
-    /// A window that forgets at once: deliveries must not lean on it.
+    /// Disables request deduplication, because deliveries must not rely on it.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().dedup_count(0).delivery_attempts(3)
     }
@@ -218,7 +218,7 @@ impl Handle<Count> for Wallet {
     }
 }
 
-/// Ships everything but orders that begin with `odd`.
+/// Ships every order except those whose key starts with `odd`.
 #[derive(Default)]
 pub struct Depot;
 

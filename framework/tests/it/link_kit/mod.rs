@@ -1,10 +1,10 @@
-//! What the tests of links are written with.
+//! Shared helpers for the link tests.
 #![allow(
     dead_code,
     unreachable_pub,
     clippy::unwrap_used,
     clippy::type_complexity,
-    reason = "each test program uses its part"
+    reason = "each test binary uses only some of the helpers"
 )]
 
 use std::{
@@ -27,7 +27,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// Where nodes get their certificates from.
+/// Source of node certificates and configurations.
 pub struct Site {
     pub dir: tempfile::TempDir,
     ca: Option<DevCa>,
@@ -67,7 +67,7 @@ impl Site {
     }
 }
 
-/// Forwards connections to an address: it can stop reading, cut them, and remember what it read.
+/// A TCP proxy that records traffic and can pause or cut its connections.
 pub struct Proxy {
     pub address: SocketAddr,
     state: Arc<State>,
@@ -79,7 +79,7 @@ struct State {
     held: AtomicBool,
     changed: Notify,
     tasks: Mutex<Vec<AbortHandle>>,
-    /// What each connection's dialler sent, where it is recorded.
+    /// The recorded bytes that each connection's dialer sent.
     recorded: Mutex<Vec<Arc<Mutex<Vec<u8>>>>>,
 }
 
@@ -88,7 +88,7 @@ impl Proxy {
         Self::turning(target, target).await
     }
 
-    /// The first connection goes to one address, all others to another.
+    /// Starts a proxy that forwards the first connection to `first` and all later ones to `others`.
     pub async fn turning(first: SocketAddr, others: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -110,7 +110,7 @@ impl Proxy {
                         (near.into_split(), far.into_split());
                     let there = pass(near_read, far_write, Some((state, tape)));
                     let back = pass(far_read, near_write, None);
-                    // Either end is the end of both.
+                    // When either direction ends, close both.
                     tokio::select! { biased; () = there => {} () = back => {} }
                 });
                 inside.tasks.lock().unwrap().push(task.abort_handle());
@@ -120,7 +120,7 @@ impl Proxy {
         Self { address, state, accepting }
     }
 
-    /// Stops reading what diallers send, or reads again.
+    /// Pauses or resumes reading from dialers.
     pub fn hold(&self, held: bool) {
         self.state.held.store(held, SeqCst);
         self.state.changed.notify_waiters();
@@ -133,7 +133,7 @@ impl Proxy {
         }
     }
 
-    /// What diallers sent, connection by connection, from its first bytes.
+    /// Returns the initial bytes that the dialer sent on each connection.
     pub fn tapes(&self) -> Vec<Vec<u8>> {
         let recorded = self.state.recorded.lock().unwrap();
         recorded.iter().map(|tape| tape.lock().unwrap().clone()).collect()
@@ -182,10 +182,10 @@ async fn pass(
     }
 }
 
-/// How long something may take before it counts as never.
+/// Timeout for every wait in the link tests.
 const GIVE_UP_AFTER: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Keeps what it hears.
+/// A receiver that records all events.
 #[derive(Default)]
 pub struct Heard {
     pub events: Mutex<Vec<Event>>,
@@ -213,7 +213,9 @@ impl Heard {
         };
         match tokio::time::timeout(GIVE_UP_AFTER, waited).await {
             Ok(found) => found,
-            Err(_) => panic!("never heard; heard {:?}", self.events.lock().unwrap()),
+            Err(_) => {
+                panic!("timed out waiting for an event; received {:?}", self.events.lock().unwrap())
+            }
         }
     }
 
@@ -228,7 +230,7 @@ impl Heard {
     }
 }
 
-/// Waits until something holds. For what nobody announces.
+/// Polls until `holds` returns `true`. For conditions that produce no event.
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let waited = async {
         while !holds() {
@@ -236,5 +238,5 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
         }
     };
     let in_time = tokio::time::timeout(GIVE_UP_AFTER, waited).await;
-    assert!(in_time.is_ok(), "never: {what}");
+    assert!(in_time.is_ok(), "timed out waiting until {what}");
 }

@@ -1,17 +1,17 @@
-//! The pieces in which a checkpoint travels.
+//! The chunk format in which a checkpoint is transferred.
 //!
 //! ```text
 //! chunk  = crc32c (4 bytes, little-endian, of all that follows) version shard index term epoch
 //!          from record*
-//! from   = the place that the chunk follows, as below, with its length before it
-//! record = 1 writer_epoch position batch      a batch that is retained, its payload as in the log
+//! from   = the length-prefixed place (see below) that the chunk follows
+//! record = 1 writer_epoch position batch      a retained batch, with its payload as in the log
 //!        | 2 entity last_seq deleted_to       after the batches of an entity
 //!        | 3                                  after the last entity
 //! place  = 0 | 1 entity seq | 2 entity | 3    start; after a batch; after an entity; the end
 //! ```
-//! `index` and `term` name the entry at which the checkpoint is cut. Entities come in the order of
-//! hash and id, an entity's batches in the order of sequence numbers. A chunk says where it begins,
-//! so whoever receives it can tell that it fits what is there, from whichever replica it comes.
+//! `index` and `term` identify the entry at which the checkpoint is cut. Entities are ordered by
+//! hash and id, and an entity's batches by sequence number. Each chunk states where it starts, so
+//! the receiver can check that it continues the data received so far, whichever replica sent it.
 
 use bytes::Bytes;
 
@@ -30,21 +30,21 @@ const BATCH: u8 = 1;
 const ENTITY: u8 = 2;
 const END: u8 = 3;
 
-/// How far an image was sent or received.
+/// The progress of sending or receiving an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Place {
     #[default]
     Start,
-    /// Within an entity: after its batch that ends with this event.
+    /// Within an entity, after the batch that ends with this sequence number.
     Batch(EntityId, Seq),
     /// After an entity.
     Entity(EntityId),
-    /// After everything.
+    /// After the last entity.
     End,
 }
 
 impl Place {
-    /// As bytes, to be sent.
+    /// Encodes the cursor for sending.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
@@ -63,7 +63,7 @@ impl Place {
         out.into()
     }
 
-    /// Back from [`encode`](Self::encode). `None` means malformed.
+    /// The inverse of [`encode`](Self::encode). Returns `None` if the bytes are malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Place> {
         let mut reader = Reader::new(bytes);
         let place = match reader.byte()? {
@@ -77,18 +77,18 @@ impl Place {
     }
 }
 
-/// Where a shard is cut: a checkpoint holds what was written up to the entry `at`, that one
-/// included.
+/// The point at which a shard is cut. A checkpoint holds everything written up to and including the
+/// entry `at`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub shard: ShardId,
     pub at: LogId,
-    /// The writer epoch in force there.
+    /// The writer epoch at the cut.
     pub epoch: Term,
 }
 
 impl Cut {
-    /// Whether a record is within.
+    /// Returns whether a position is at or before the cut.
     pub(crate) fn holds(&self, position: Position) -> bool {
         position.index() <= self.at.index
     }
@@ -97,7 +97,7 @@ impl Cut {
 /// A chunk under construction.
 pub(crate) struct ChunkBuilder {
     bytes: Vec<u8>,
-    /// Where the records begin.
+    /// Offset of the first record.
     start: usize,
 }
 
@@ -146,14 +146,14 @@ impl ChunkBuilder {
     }
 }
 
-/// One of a chunk's records.
+/// A record in a chunk.
 pub(crate) enum Record<'a> {
     Batch { epoch: Term, position: Position, head: BatchHead, payload: &'a [u8] },
     Entity { entity: EntityId, last_seq: Seq, deleted_to: Seq },
     End,
 }
 
-/// A chunk that was received and verifies.
+/// A received chunk with a valid checksum.
 pub(crate) struct Chunk<'a> {
     pub cut: Cut,
     pub from: Place,
@@ -161,20 +161,21 @@ pub(crate) struct Chunk<'a> {
 }
 
 impl<'a> Chunk<'a> {
-    /// Checks a chunk's checksum and reads its head.
+    /// Verifies a chunk's checksum and decodes its header.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`], naming the chunk.
+    ///
+    /// Returns [`JournalError::Corrupt`] if the checksum, version or header is invalid.
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, JournalError> {
         let sum = bytes.first_chunk::<4>().map(|sum| u32::from_le_bytes(*sum));
         if sum.is_none_or(|sum| sum != crc32c::crc32c(&bytes[4..])) {
-            return Err(damaged("it does not verify"));
+            return Err(damaged("the checksum does not match"));
         }
         let mut reader = Reader::new(&bytes[4..]);
         if reader.byte() != Some(VERSION) {
-            return Err(damaged("its version is unknown"));
+            return Err(damaged("the version is unknown"));
         }
-        Self::head(reader).ok_or_else(|| damaged("its head has no meaning"))
+        Self::head(reader).ok_or_else(|| damaged("the header is malformed"))
     }
 
     fn head(mut reader: Reader<'a>) -> Option<Self> {
@@ -184,16 +185,17 @@ impl<'a> Chunk<'a> {
         Some(Self { cut, from: Place::decode(reader.bytes()?)?, records: reader })
     }
 
-    /// The next record; `None` after the last.
+    /// Returns the next record, or `None` after the last.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`] where there is something else.
+    ///
+    /// Returns [`JournalError::Corrupt`] if the record is malformed.
     pub(crate) fn next(&mut self) -> Result<Option<Record<'a>>, JournalError> {
         if self.records.remaining() == 0 {
             return Ok(None);
         }
         let record = Self::record(&mut self.records);
-        record.map(Some).ok_or_else(|| damaged("a record has no meaning"))
+        record.map(Some).ok_or_else(|| damaged("a record is malformed"))
     }
 
     fn record(reader: &mut Reader<'a>) -> Option<Record<'a>> {
@@ -216,7 +218,7 @@ impl<'a> Chunk<'a> {
     }
 }
 
-/// What is wrong with a chunk.
+/// Returns a corruption error for a chunk.
 pub(crate) fn damaged(what: &str) -> JournalError {
-    JournalError::corrupt("a chunk of a checkpoint", 0, what)
+    JournalError::corrupt("a checkpoint chunk", 0, what)
 }

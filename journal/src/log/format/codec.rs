@@ -1,4 +1,5 @@
-//! The payloads of frames: batches of events, deletions, and what binds batches together.
+//! Encoding of frame payloads: event batches, deletions, and the record that links the batches of
+//! an atomic append.
 //!
 //! ```text
 //! batch   = entity first_seq count timestamp has_request [request_id reply] event*
@@ -7,9 +8,9 @@
 //! together = batch_count
 //! entity  = kind key
 //! ```
-//! Numbers are LEB128 varints; a text or a byte string is its length and its bytes; `has_request`
-//! and `extras` are one byte, 0 or 1. The writer epoch is the frame's term, positions follow from
-//! the frame's.
+//! Numbers are LEB128 varints, and strings and byte strings are length-prefixed. `has_request` and
+//! `extras` are one byte each, 0 or 1. The writer epoch is the frame's term, and record positions
+//! are derived from the frame's position.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,7 +31,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a length and bytes.
+/// Appends a length-prefixed byte string.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -42,7 +43,8 @@ pub(crate) fn put_entity(out: &mut Vec<u8>, entity: &EntityId) {
     put_bytes(out, entity.key().as_bytes());
 }
 
-/// Reads what the `put_` functions wrote. `None` means malformed, and never a panic.
+/// A decoder for the output of the `put_` functions. Its methods return `None` for malformed input
+/// and never panic.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -78,7 +80,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// An entry's index: one that positions can be made from.
+    /// Reads an entry index, rejecting any that is too large to form a position.
     pub(crate) fn index(&mut self) -> Option<u64> {
         self.varint().filter(|index| *index <= Position::MAX_INDEX)
     }
@@ -103,7 +105,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A batch as a frame, with room for the header in front.
+/// Encodes a batch as a frame, with space reserved for the header.
 pub(crate) fn encode_batch(batch: &AppendBatch) -> Vec<u8> {
     let payloads: usize = batch.events.iter().map(|e| e.payload.len() + e.name.len() + 16).sum();
     let mut out = Vec::with_capacity(HEADER_BYTES + 64 + batch.entity.key().len() + payloads);
@@ -142,7 +144,7 @@ fn put_event(out: &mut Vec<u8>, event: &NewEvent) {
     put_bytes(out, &event.payload);
 }
 
-/// A deletion as a frame, with room for the header in front.
+/// Encodes a deletion as a frame, with space reserved for the header.
 pub(crate) fn encode_delete(entity: &EntityId, to: Seq) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_entity(&mut out, entity);
@@ -150,22 +152,22 @@ pub(crate) fn encode_delete(entity: &EntityId, to: Seq) -> Vec<u8> {
     out
 }
 
-/// What says of the `count` batches after it that they take effect together, as a frame with room for
-/// the header in front.
+/// Encodes the frame that makes the next `count` batches atomic, with space reserved for the
+/// header.
 pub(crate) fn encode_together(count: usize) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_varint(&mut out, count as u64);
     out
 }
 
-/// How many batches after it take effect together: at least one.
+/// Decodes the number of batches in an atomic append, which is at least one.
 pub(crate) fn decode_together(payload: &[u8]) -> Option<usize> {
     let mut reader = Reader::new(payload);
     let count = usize::try_from(reader.varint()?).ok()?;
     (reader.remaining() == 0 && count > 0).then_some(count)
 }
 
-/// Whose deletion a payload holds, and up to which sequence number.
+/// Decodes a deletion's entity and its inclusive upper sequence number.
 pub(crate) fn decode_delete(payload: &[u8]) -> Option<(Name<'_>, Seq)> {
     let mut reader = Reader::new(payload);
     let name = reader.name()?;
@@ -173,7 +175,7 @@ pub(crate) fn decode_delete(payload: &[u8]) -> Option<(Name<'_>, Seq)> {
     (reader.remaining() == 0).then_some((name, to))
 }
 
-/// An entity as it stands in a payload: compared and looked up without an allocation.
+/// An entity id borrowed from a payload, which can be compared and looked up without allocating.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Name<'a> {
     kind: &'a str,
@@ -185,7 +187,7 @@ impl<'a> Name<'a> {
         Self { kind: entity.kind(), key: entity.key() }
     }
 
-    /// As [`EntityId::hash64`]. `None` where it is no entity's name.
+    /// Like [`EntityId::hash64`]. Returns `None` if the kind or key is too long.
     pub(crate) fn hash64(&self) -> Option<u64> {
         hash_of(self.kind, self.key)
     }
@@ -194,27 +196,27 @@ impl<'a> Name<'a> {
         entity.key() == self.key && entity.kind() == self.kind
     }
 
-    /// `None` where it is no entity's name.
+    /// Converts the name to an id, or returns `None` if it is not valid.
     pub(crate) fn to_id(self) -> Option<EntityId> {
         EntityId::new(self.kind, self.key).ok()
     }
 }
 
-/// Whose events a batch holds and which, without decoding them.
+/// A batch's entity and sequence number range, without its events.
 pub(crate) struct BatchHead {
     pub entity: EntityId,
     pub first_seq: Seq,
     pub count: u64,
 }
 
-/// As [`BatchHead`], with the entity as it stands in the payload.
+/// Like [`BatchHead`], with the entity borrowed from the payload.
 pub(crate) struct BatchName<'a> {
     pub name: Name<'a>,
     pub first_seq: Seq,
     pub count: u64,
 }
 
-/// How many events a batch's payload says it has.
+/// Returns the event count that a batch's payload declares.
 pub(crate) fn batch_count(payload: &[u8]) -> Option<u32> {
     let mut reader = Reader::new(payload);
     reader.bytes()?;
@@ -224,13 +226,13 @@ pub(crate) fn batch_count(payload: &[u8]) -> Option<u32> {
     (count > 0 && count as usize <= Position::MAX_RECORDS_PER_ENTRY).then_some(count)
 }
 
-/// The head of a batch's payload.
+/// Decodes the head of a batch's payload.
 pub(crate) fn decode_batch_head(payload: &[u8]) -> Option<BatchHead> {
     let BatchName { name, first_seq, count } = decode_batch_name(payload)?;
     Some(BatchHead { entity: name.to_id()?, first_seq, count })
 }
 
-/// The head of a batch's payload, without an allocation.
+/// Decodes the head of a batch's payload without allocating.
 pub(crate) fn decode_batch_name(payload: &[u8]) -> Option<BatchName<'_>> {
     let mut reader = Reader::new(payload);
     let head = BatchName {
@@ -241,7 +243,7 @@ pub(crate) fn decode_batch_name(payload: &[u8]) -> Option<BatchName<'_>> {
     (head.count > 0 && head.count <= Position::MAX_RECORDS_PER_ENTRY as u64).then_some(head)
 }
 
-/// The id of the request that a batch's payload answers, if it carries one.
+/// Decodes the request id of a batch's payload, if it has one.
 pub(crate) fn decode_request(payload: &[u8]) -> Option<RequestId> {
     let mut reader = Reader::new(payload);
     reader.name()?;
@@ -254,9 +256,9 @@ pub(crate) fn decode_request(payload: &[u8]) -> Option<RequestId> {
     }
 }
 
-/// Decodes batches one after the other, keeping the names that it saw: streams repeat them.
+/// A batch decoder that reuses the last entity id and event name, because streams repeat them.
 pub(crate) struct Decoder {
-    /// Where the caller knows whose records these are, it is not decoded again and again.
+    /// The expected or last seen entity, which avoids allocating an id for each batch.
     entity: Option<EntityId>,
     name: Arc<str>,
 }
@@ -266,8 +268,11 @@ impl Decoder {
         Self { entity, name: Arc::from("") }
     }
 
-    /// Appends the records of a batch that `wanted` says yes to. `frame` is the frame's payload, as
-    /// a part of a larger buffer that the records' payloads go on sharing. `None` means malformed.
+    /// Decodes a batch and appends the records selected by `wanted` to `out`. Returns `None` if it
+    /// is malformed.
+    ///
+    /// `frame` is the frame's payload, as a slice of a larger buffer that the records' payloads
+    /// continue to share.
     pub(crate) fn batch(
         &mut self,
         header: &Header,
@@ -381,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_back_as_it_was() {
+    fn batch_round_trips() {
         let batch = sample();
         let records = decode(encode_batch(&batch)[HEADER_BYTES..].to_vec()).expect("well-formed");
         assert_eq!(records.len(), 2);
@@ -395,9 +400,9 @@ mod tests {
         assert_eq!((&records[0].request, &records[1].request), (&None, &batch.request));
     }
 
-    /// These bytes are on users' disks. Never change the expectation.
+    /// These bytes are on users' disks. Never change the expected value.
     #[test]
-    fn the_batch_is_golden() {
+    fn batch_matches_golden_bytes() {
         let hex: String =
             encode_batch(&sample())[HEADER_BYTES..].iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(
@@ -411,7 +416,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn malformed_payloads_are_refused_without_a_panic(
+        fn malformed_payloads_are_rejected_without_panic(
             cut in 0usize..100, at in 0usize..100, to in any::<u8>(),
         ) {
             let whole = encode_batch(&sample())[HEADER_BYTES..].to_vec();
@@ -422,7 +427,7 @@ mod tests {
         }
 
         #[test]
-        fn varints_come_back(value in any::<u64>()) {
+        fn varints_round_trip(value in any::<u64>()) {
             let mut out = Vec::new();
             put_varint(&mut out, value);
             let mut reader = Reader::new(&out);

@@ -1,36 +1,37 @@
-//! Entries of a group's log, as Raft sees them and as they lie in the node's log.
+//! The entries of a group's log, as Raft sees them and as they are laid out in the node's log.
 //!
-//! An entry is an `Entry` frame, which says its term and how many frames follow, and then those
-//! frames: batches, deletions, claims, with their positions in the entry. A frame that binds batches
-//! together has a position of its own and stands right before them. The bytes of the frames
-//! are made once, where the entry is proposed; the network carries them as they are, and the
-//! writer only stamps them with their place.
+//! An entry consists of an `Entry` frame, which holds its term and frame count, followed by that
+//! many frames: batches, deletions and claims, each with its position in the entry. The frame that
+//! links the batches of an atomic append has its own position and directly precedes them.
+//!
+//! Frames are encoded once, when the entry is proposed. The network carries them unchanged, and the
+//! writer only stamps them with their location.
 
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{HEADER_BYTES, Header, Kind};
 use crate::id::{Position, ShardId, Term};
 
-/// Raft's name of an entry. Indexes count from 0; the first entry of a group is its membership.
+/// The Raft id of an entry. Indexes start at 0, and a group's first entry is its membership.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LogId {
-    /// The Raft term under which it was proposed.
+    /// The Raft term in which the entry was proposed.
     pub term: u64,
     pub index: u64,
 }
 
-/// What an entry holds.
+/// The contents of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// Nothing: a new leader's first entry.
+    /// An empty entry, which a new leader appends first.
     Blank,
-    /// The group's members from here on, encoded by the Raft layer.
+    /// The group's new membership, encoded by the Raft layer.
     Membership(Bytes),
     /// Writes.
     Ops(Ops),
 }
 
-/// An entry.
+/// An entry of a group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub id: LogId,
@@ -38,7 +39,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// About how many bytes it takes, in memory and on disk.
+    /// Returns the entry's approximate size, in memory and on disk.
     pub(crate) fn bytes(&self) -> usize {
         HEADER_BYTES
             + 16
@@ -50,23 +51,23 @@ impl Entry {
     }
 }
 
-/// The writes of an entry: frames whose headers hold everything but checksum, `flush` and the log
-/// index.
+/// The writes of an entry, as frames whose headers are complete except for the checksum, `flush`
+/// and the log index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ops {
     bytes: Bytes,
-    /// How many writes.
+    /// Number of writes.
     count: u32,
-    /// How many positions they take.
+    /// Number of positions that the writes occupy.
     records: u32,
-    /// Tells the proposer's own entry from others, on its own node; 0 where nobody asks.
+    /// A node-local tag by which the proposer recognizes its own entry, or 0 if there is none.
     tag: u64,
 }
 
-/// One write of an entry.
+/// A single write within an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Op {
-    /// Kind, writer epoch (`term`) and place in the entry (the offset of `position`).
+    /// The kind, the writer epoch (`term`) and the offset within the entry (in `position`).
     pub header: Header,
     pub payload: Bytes,
 }
@@ -80,7 +81,7 @@ impl Ops {
         self.records
     }
 
-    /// What [`tagged`](Self::tagged) set; never sent nor stored.
+    /// Returns the tag set by [`tagged`](Self::tagged), which is never sent or stored.
     pub(crate) fn tag(&self) -> u64 {
         self.tag
     }
@@ -89,15 +90,15 @@ impl Ops {
         Self { tag, ..self }
     }
 
-    /// The frames as they are sent and stored, unstamped.
+    /// Returns the unstamped frames, as they are sent and stored.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Checks bytes that came from elsewhere. `None` where they are no frames of writes.
+    /// Validates untrusted bytes. Returns `None` unless they are well-formed write frames.
     pub(crate) fn parse(shard: ShardId, bytes: Bytes) -> Option<Self> {
         let (mut at, mut count, mut records) = (0, 0, 0u32);
-        // Batches that are still to come of those that go together.
+        // Number of batches still expected in the current atomic append.
         let mut bound = 0;
         while at < bytes.len() {
             let header = Header::parse_unstamped(&bytes[at..])?;
@@ -126,7 +127,7 @@ impl Ops {
         (count > 0 && bound == 0 && fits).then_some(Self { bytes, count, records, tag: 0 })
     }
 
-    /// The writes, in order. The payloads share the entry's buffer.
+    /// Iterates over the writes in order. The payloads share the entry's buffer.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Op> + '_ {
         let mut at = 0;
         std::iter::from_fn(move || {
@@ -139,7 +140,7 @@ impl Ops {
     }
 }
 
-/// Puts writes together into one entry.
+/// A builder that combines writes into one entry.
 #[derive(Debug)]
 pub(crate) struct OpsBuilder {
     shard: ShardId,
@@ -165,7 +166,7 @@ impl OpsBuilder {
         self.records
     }
 
-    /// Adds a write: a frame with room for the header in front, as the codec makes it.
+    /// Adds a write, given as a frame with space reserved for the header, as produced by the codec.
     pub(crate) fn push(&mut self, kind: Kind, epoch: Term, records: u32, frame: &[u8]) {
         let header = Header {
             len: (frame.len() - HEADER_BYTES) as u32,
@@ -181,7 +182,7 @@ impl OpsBuilder {
         self.records += records;
     }
 
-    /// What was put together; the builder is empty again.
+    /// Returns the collected writes and resets the builder.
     pub(crate) fn take(&mut self) -> Ops {
         let bytes = self.bytes.split().freeze();
         let (count, records) = (self.count, self.records);

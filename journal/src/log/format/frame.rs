@@ -1,57 +1,60 @@
-//! Frames: what a log file is made of.
+//! Frames, the unit of every log file.
 //!
 //! ```text
 //!  0        4        8        12   13   14     16         24         32
 //!  | crc    | len    | flush  |kind|  0 | group| position | term     | payload (len bytes)
 //! ```
-//! All numbers are little-endian. `crc` is the crc32c of the file's salt, the frame's offset in
-//! the file, and everything after the crc: bytes that belong to another file or another place do
-//! not verify. `flush` is the offset at which the group commit that wrote this frame began: all
-//! bytes before it were durable before this frame was written. That is what tells damage from a
-//! torn tail (see [`super::scan`]).
+//! All numbers are little-endian.
+//!
+//! `crc` is the crc32c of the file's salt, the frame's offset in the file, and everything after the
+//! crc, so bytes from another file or offset fail verification.
+//!
+//! `flush` is the start offset of the group commit that wrote this frame. All bytes before it were
+//! durable before this frame was written, which distinguishes corruption from a torn tail (see
+//! [`segment::scan`](crate::log::segment::scan)).
 
 use crate::id::{Position, ShardId, Term};
 
-/// Bytes of a frame before its payload.
+/// Size of a frame's header.
 pub(crate) const HEADER_BYTES: usize = 32;
-/// Longest payload that is believed when a length is read from a file.
+/// Maximum payload length that is accepted when reading a file.
 pub(crate) const MAX_PAYLOAD_BYTES: usize = 1 << 28;
 
-/// What a frame says.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
     /// A batch of one entity's events.
     Batch = 1,
-    /// An entity's events up to a sequence number are deleted.
+    /// The deletion of an entity's events up to a sequence number.
     Delete = 2,
-    /// A new writer epoch was installed: the frame's term.
+    /// The installation of a new writer epoch, which is the frame's term.
     Claim = 3,
-    /// Everything before this frame is durable: written when the log is closed in good order.
+    /// A marker that everything before it is durable, written on graceful shutdown.
     Mark = 4,
     /// The last frame of a segment, or of the events of a sealed file.
     End = 5,
-    /// Sealed files: what the file knows of the entity whose frames stand before it.
+    /// Sealed files only: the index of the entity whose frames precede it.
     Entity = 6,
-    /// Sealed files: a part of a shard's commit order.
+    /// Sealed files only: one part of a shard's commit order.
     Order = 7,
-    /// Sealed files: where the parts of a shard's commit order are.
+    /// Sealed files only: the offsets of the parts of a shard's commit order.
     OrderTop = 8,
-    /// Sealed files: a page of the directory of entities.
+    /// Sealed files only: a page of the entity directory.
     Directory = 9,
-    /// Sealed files: what the file knows of the shards.
+    /// Sealed files only: the metadata of the shards.
     Shards = 10,
-    /// Sealed files: where everything is; the last bytes of the file.
+    /// Sealed files only: the offsets of all other parts. It is the last frame of the file.
     Trailer = 11,
-    /// Begins an entry of a group's log: its index, and its Raft term as the frame's term.
+    /// The start of a Raft entry. The frame holds the entry's index and term.
     Entry = 12,
-    /// A group's vote: whom the replica promised what.
+    /// The replica's Raft vote in a group.
     Vote = 13,
-    /// Up to where a group's entries are applied, and which writes of them were refused.
+    /// A group's last applied entry, and the applied writes that were rejected.
     Applied = 14,
-    /// What is carried over from older segments: a group's membership, vote, last entry.
+    /// A group's state carried over from older segments: membership, vote and last entry.
     Group = 15,
-    /// The batches that follow in its entry take effect together, all of them or none.
+    /// The start of an atomic append: the batches that follow take effect together or not at all.
     Together = 16,
 }
 
@@ -78,17 +81,17 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Header and payload together, in bytes.
+    /// Returns the size of the header and payload in bytes.
     pub(crate) fn frame_bytes(&self) -> usize {
         HEADER_BYTES + self.len as usize
     }
 
-    /// The header without checksum and place.
+    /// Encodes the header without a checksum or location.
     pub(crate) fn unstamped(self) -> [u8; HEADER_BYTES] {
         self.to_bytes()
     }
 
-    /// The header of a frame that was never stamped, where it can be one at all.
+    /// Parses the header of an unstamped frame, or returns `None` if it is invalid.
     pub(crate) fn parse_unstamped(bytes: &[u8]) -> Option<Header> {
         Header::parse(bytes)
     }
@@ -104,8 +107,8 @@ impl Header {
         bytes
     }
 
-    /// The header at the start of `bytes`, where it can be one at all. Says nothing about the
-    /// checksum.
+    /// Parses the header at the start of `bytes`, or returns `None` if it is invalid. Does not
+    /// verify the checksum.
     fn parse(bytes: &[u8]) -> Option<Header> {
         let bytes: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         let u32_at = |at: usize| {
@@ -124,7 +127,7 @@ impl Header {
     }
 }
 
-/// The crc32c of bytes that stand at `offset` in the file with this salt.
+/// Returns the crc32c of `bytes`, bound to their offset and the file's salt.
 pub(crate) fn bound_crc(salt: u64, offset: u64, bytes: &[u8]) -> u32 {
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::UnboundFrames) {
@@ -136,7 +139,8 @@ pub(crate) fn bound_crc(salt: u64, offset: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&place), bytes)
 }
 
-/// Fills in the header of a frame whose first [`HEADER_BYTES`] bytes were left free, for its place.
+/// Writes the header and checksum for the given offset into the first [`HEADER_BYTES`] bytes of a
+/// frame, which must be reserved for it.
 pub(crate) fn stamp(frame: &mut [u8], salt: u64, offset: u64, header: Header) {
     debug_assert_eq!(header.frame_bytes(), frame.len());
     frame[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
@@ -144,36 +148,36 @@ pub(crate) fn stamp(frame: &mut [u8], salt: u64, offset: u64, header: Header) {
     frame[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The frame at the start of `bytes`, which stand at `offset` in the file: `None` unless it is
-/// whole and verifies.
+/// Returns the frame at the start of `bytes`, which were read from `offset`, if it is complete and
+/// valid.
 pub(crate) fn verify(bytes: &[u8], salt: u64, offset: u64) -> Option<(Header, &[u8])> {
     let header = Header::parse(bytes)?;
     let frame = bytes.get(..header.frame_bytes())?;
     is_intact(frame, salt, offset).then(|| (header, &frame[HEADER_BYTES..]))
 }
 
-/// Whether the checksum of a whole frame is right.
+/// Returns whether the checksum of a complete frame is correct.
 fn is_intact(frame: &[u8], salt: u64, offset: u64) -> bool {
     let crc = u32::from_le_bytes([frame[0], frame[1], frame[2], frame[3]]);
     crc == bound_crc(salt, offset, &frame[4..])
 }
 
-/// Whether the frame at the start of `bytes` is whole, has the right checksum, and is still nothing that this
-/// program knows: a later release wrote it.
+/// Returns whether the frame at the start of `bytes` is complete and has a correct checksum but is
+/// unknown to this version, which means that a later release wrote it.
 pub(crate) fn is_of_later_release(bytes: &[u8], salt: u64, offset: u64) -> bool {
     let frame = claimed_bytes(bytes).and_then(|len| bytes.get(..len));
     frame.is_some_and(|frame| {
-        // Where nothing was written the kind is 0.
+        // Unwritten space has kind 0.
         frame[12] != 0 && Header::parse(frame).is_none() && is_intact(frame, salt, offset)
     })
 }
 
-/// What the frame at the start of `bytes` claims to be, whether it verifies or not.
+/// Returns the unverified header of the frame at the start of `bytes`.
 pub(crate) fn claimed(bytes: &[u8]) -> Option<Header> {
     Header::parse(bytes)
 }
 
-/// How many bytes the frame at the start of `bytes` claims to have, of whatever kind it is.
+/// Returns the unverified size of the frame at the start of `bytes`, even if its kind is unknown.
 pub(crate) fn claimed_bytes(bytes: &[u8]) -> Option<usize> {
     let header = bytes.get(..HEADER_BYTES)?;
     let len = u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize;
@@ -200,16 +204,16 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_verifies_at_its_own_place_only() {
+    fn frame_verifies_only_at_its_own_location() {
         let (frame, header) = sample();
         assert_eq!(verify(&frame, 77, 4096), Some((header, &b"payload"[..])));
         assert_eq!(verify(&frame, 77, 4104), None, "another offset");
         assert_eq!(verify(&frame, 78, 4096), None, "another file");
-        assert_eq!(verify(&frame[..frame.len() - 1], 77, 4096), None, "cut short");
+        assert_eq!(verify(&frame[..frame.len() - 1], 77, 4096), None, "truncated");
     }
 
     #[test]
-    fn no_single_bit_can_flip_unnoticed() {
+    fn every_bit_flip_is_detected() {
         let (frame, _) = sample();
         for bit in 0..frame.len() * 8 {
             let mut frame = frame.clone();
@@ -219,9 +223,9 @@ mod tests {
         }
     }
 
-    /// These bytes are on users' disks. Never change the expectation.
+    /// These bytes are on users' disks. Never change the expected value.
     #[test]
-    fn the_frame_is_golden() {
+    fn frame_matches_golden_bytes() {
         let (frame, _) = sample();
         let hex: String = frame.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(

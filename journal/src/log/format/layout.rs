@@ -1,15 +1,15 @@
-//! The files of a log directory: their names and their first bytes.
+//! The files of a log directory: their names and headers.
 //!
 //! ```text
 //! LOCK                          held by the process that has the log open
 //! META                          format version, log id, number of shards
-//! 0000000000000007.log          segment 7: frames in the order they were written
+//! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed
-//!                               segments 1 to 6 together, their frames by entity, then an index
-//!                               (see `sealed`); g2 was made after g1 and replaces it
+//!                               segments 1 to 6 merged: frames sorted by entity, then an index
+//!                               (see `sealed`); generation g2 replaces g1
 //! *.tmp                         under construction; removed when the log is opened
 //! ```
-//! A file starts with a header of 64 bytes:
+//! Every file starts with a 64-byte header:
 //! ```text
 //!  0         8         12    16     24     32       36    40     48        60    64
 //!  | magic   | version | kind| first| last | gener. |  0  | salt | log id  |  0  | crc |
@@ -27,18 +27,18 @@ use crate::{
     log::format::frame::{HEADER_BYTES, bound_crc},
 };
 
-/// Bytes before the first frame.
+/// Size of the file header, which precedes the first frame.
 pub(crate) const FILE_HEADER_BYTES: u64 = 64;
-/// Room that is kept at the end of a segment: for a mark and the end.
+/// Space reserved at the end of a segment for a marker and the end frame.
 pub(crate) const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
-/// How much is written to a new file between two fsyncs: a group commit next door waits for what the disk
-/// was given before it.
+/// Bytes written to a new file between fsyncs. This is limited because a concurrent group commit
+/// waits for everything that was submitted to the disk before it.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
-/// The version of every file's format.
+/// The format version of all files.
 pub(crate) const FORMAT_VERSION: u32 = 2;
 const MAGIC: &[u8; 8] = b"DURALOG\n";
 
-/// What kind of file.
+/// The type of a log file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
     Meta = 0,
@@ -46,19 +46,19 @@ pub(crate) enum FileKind {
     Sealed = 2,
 }
 
-/// The first bytes of a file.
+/// The header at the start of every file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileHeader {
     pub kind: FileKind,
-    /// The first and the last segment whose frames the file holds. In `META`: the number of shards
-    /// and 0.
+    /// The first and last segment whose frames the file holds. In `META`, these are the number of
+    /// shards and 0.
     pub first: u64,
     pub last: u64,
-    /// How often these segments were rewritten.
+    /// Number of times these segments have been rewritten.
     pub generation: u32,
-    /// Random: all checksums of the file start from it.
+    /// A random value that seeds all checksums in the file.
     pub salt: u64,
-    /// Random, the same in all files of a log.
+    /// A random id shared by all files of a log.
     pub log_id: u64,
 }
 
@@ -78,26 +78,26 @@ impl FileHeader {
         bytes
     }
 
-    /// The header of a file, checked.
+    /// Reads and validates a file's header.
     pub(crate) fn read(path: &Path, file: &dyn DiskFile) -> Result<FileHeader, JournalError> {
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         let read = file.read_at(0, &mut bytes).map_err(|e| JournalError::read(path, &e))?;
         let corrupt = |what: &str| JournalError::corrupt(path, 0, what);
         if read < bytes.len() {
-            return Err(corrupt("the file's header is cut short"));
+            return Err(corrupt("the file's header is truncated"));
         }
         let u32_at =
             |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap_or_default());
         let u64_at =
             |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap_or_default());
         if &bytes[..8] != MAGIC || u32_at(60) != bound_crc(0, 0, &bytes[..60]) {
-            return Err(corrupt("the file's header does not verify"));
+            return Err(corrupt("the file's header failed verification"));
         }
         if u32_at(8) != FORMAT_VERSION {
             return Err(JournalError::Incompatible {
                 path: path.to_owned(),
                 reason: format!(
-                    "it has format version {}, and this program reads version {FORMAT_VERSION}",
+                    "it has format version {}, but this program reads version {FORMAT_VERSION}",
                     u32_at(8)
                 ),
             });
@@ -119,17 +119,17 @@ impl FileHeader {
     }
 }
 
-/// The name of a segment.
+/// Returns the file name of a segment.
 pub(crate) fn segment_name(id: u64) -> String {
     format!("{id:016}.log")
 }
 
-/// The name of a sealed file.
+/// Returns the file name of a sealed file.
 pub(crate) fn sealed_name(first: u64, last: u64, generation: u32) -> String {
     format!("{first:016}-{last:016}.g{generation}.sealed")
 }
 
-/// What a name says that a file is.
+/// A file's type according to its name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Named {
     Segment(u64),
@@ -138,7 +138,7 @@ pub(crate) enum Named {
     Other,
 }
 
-/// Reads a file name.
+/// Parses a file name.
 pub(crate) fn parse_name(name: &str) -> Named {
     if name.ends_with(".tmp") {
         return Named::Temporary;
@@ -157,8 +157,8 @@ pub(crate) fn parse_name(name: &str) -> Named {
     }
 }
 
-/// Builds a file under a temporary name and gives it its own when `fill` has written it: after a
-/// crash there is the whole file or none.
+/// Creates a file atomically: `fill` writes it under a temporary name, and it is then renamed.
+/// After a crash, the file is either complete or absent.
 pub(crate) fn create_whole<T>(
     disk: &dyn Disk,
     dir: &Path,
@@ -175,8 +175,8 @@ pub(crate) fn create_whole<T>(
         file.sync_data()?;
         disk.rename(&temporary, &dir.join(name))?;
         if let Err(error) = disk.sync_dir(dir) {
-            // The caller goes on without this file, so it must not turn up again: the next good
-            // sync of the folder makes that durable.
+            // The caller continues without this file, so it must not reappear. The next successful
+            // directory sync makes the removal durable.
             disk.remove(&dir.join(name))?;
             return Err(error);
         }
@@ -185,14 +185,14 @@ pub(crate) fn create_whole<T>(
     match result {
         Ok(filled) => Ok((file, filled)),
         Err(error) => {
-            // Best effort: a disk that is full gets its space back at once.
+            // Best effort: free the space immediately in case the disk is full.
             let _ = disk.remove(&temporary);
             Err(error)
         }
     }
 }
 
-/// What `META` holds.
+/// The contents of `META`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub log_id: u64,
@@ -200,12 +200,13 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    /// The path of `META`.
+    /// Returns the path of `META`.
     pub(crate) fn path(dir: &Path) -> PathBuf {
         dir.join("META")
     }
 
-    /// Reads `META`, or makes it with what `new` has. It must be there where the log's id is `known`.
+    /// Reads `META`, or creates it from `new`. If the log's id is `known`, the file must exist and
+    /// match.
     pub(crate) fn open_or_create(
         disk: &dyn Disk,
         dir: &Path,
@@ -218,15 +219,19 @@ impl Meta {
                 let header = FileHeader::read(&path, &*file)?;
                 let shards = u16::try_from(header.first).unwrap_or(0);
                 if header.kind != FileKind::Meta || shards == 0 || shards > MAX_SHARDS {
-                    return Err(JournalError::corrupt(path, 0, "META holds something else"));
+                    return Err(JournalError::corrupt(path, 0, "META has invalid contents"));
                 }
                 if known.is_some_and(|known| known != header.log_id) {
-                    return Err(JournalError::corrupt(path, 0, "another log was here"));
+                    return Err(JournalError::corrupt(
+                        path,
+                        0,
+                        "the directory contains a different log than expected",
+                    ));
                 }
                 Ok(Meta { log_id: header.log_id, shards })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound && known.is_some() => {
-                Err(JournalError::corrupt(path, 0, "the log that was here is gone"))
+                Err(JournalError::corrupt(path, 0, "the expected log is missing"))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Meta::create(disk, dir, new).map_err(|e| JournalError::io("creating", path, &e))
@@ -254,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back() {
+    fn file_names_round_trip() {
         assert_eq!(parse_name(&segment_name(7)), Named::Segment(7));
         assert_eq!(
             parse_name(&sealed_name(1, 6, 2)),

@@ -1,10 +1,10 @@
-//! What a group's replica writes beside the writes themselves: how an entry begins, up to where it
-//! is applied, what is carried over into a new segment.
+//! The metadata frames that a replica writes in addition to the writes themselves: entry headers,
+//! votes, applied markers, and the state carried over into a new segment.
 //!
 //! ```text
 //! Entry   = 0                                blank
 //!         | 1 members                        to the end of the frame
-//!         | 2 writes bytes                   so many frames of writes follow, of so many bytes
+//!         | 2 writes bytes                   count and total size of the write frames that follow
 //! Vote    = the Raft layer's bytes
 //! Applied = upto epoch amended membership
 //! Group   = upto epoch amended membership has_vote [vote]
@@ -12,8 +12,8 @@
 //! amended = count { position_delta deleted_to_plus_one }*
 //! membership = has [term index members]
 //! ```
-//! Numbers are LEB128 varints; byte strings are their length and their bytes. An entry's index is
-//! the frame's position, its Raft term the frame's term.
+//! Numbers are LEB128 varints, and byte strings are length-prefixed. An entry's index is stored as
+//! the frame's position, and its Raft term as the frame's term.
 
 use bytes::Bytes;
 
@@ -24,38 +24,39 @@ use super::{
 };
 use crate::id::{Position, Seq, Term};
 
-/// What an entry's first frame says of the rest.
+/// The contents of an entry's first frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Begin {
     Blank,
     Membership(Bytes),
-    /// How many frames of writes follow, and how many bytes they have together.
+    /// The count and total size of the write frames that follow.
     Ops {
         count: u32,
         bytes: u32,
     },
 }
 
-/// A write of an applied entry that did not take effect as it stands.
+/// A write in an applied entry that did not take effect as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Amended {
     pub position: Position,
-    /// A deletion reached only to here; `None` for a write that has no effect.
+    /// The sequence number that a deletion actually reached, or `None` for a write that had no
+    /// effect.
     pub deleted_to: Option<Seq>,
 }
 
-/// How far a group is applied, and what came of it since the mark before.
+/// An applied marker: a group's last applied entry, and the changes since the previous marker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub upto: Option<LogId>,
     pub epoch: Term,
-    /// In the order of positions.
+    /// Sorted by position.
     pub amended: Vec<Amended>,
-    /// Where it changed, or is carried over.
+    /// Set if the membership changed or is being carried over.
     pub membership: Option<(LogId, Bytes)>,
 }
 
-/// What a new segment needs to know of a group so that the older ones can go.
+/// The group state that a new segment must contain so that older segments can be removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Carried {
     pub applied: Applied,
@@ -86,7 +87,7 @@ fn read_bytes(reader: &mut Reader<'_>) -> Option<Bytes> {
     reader.bytes().map(Bytes::copy_from_slice)
 }
 
-/// The first frame of an entry, with room for the header in front.
+/// Encodes the first frame of an entry, with space reserved for the header.
 pub(crate) fn encode_begin(entry: &Entry) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     match &entry.body {
@@ -104,7 +105,7 @@ pub(crate) fn encode_begin(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// What the payload of an `Entry` frame says.
+/// Decodes the payload of an `Entry` frame.
 pub(crate) fn decode_begin(payload: &[u8]) -> Option<Begin> {
     let (kind, rest) = payload.split_first()?;
     let mut reader = Reader::new(rest);
@@ -120,14 +121,14 @@ pub(crate) fn decode_begin(payload: &[u8]) -> Option<Begin> {
     }
 }
 
-/// An `Applied` frame, with room for the header in front.
+/// Encodes an `Applied` frame, with space reserved for the header.
 pub(crate) fn encode_applied(applied: &Applied) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_applied(&mut out, applied);
     out
 }
 
-/// A `Group` frame, with room for the header in front.
+/// Encodes a `Group` frame, with space reserved for the header.
 pub(crate) fn encode_carried(carried: &Carried) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_applied(&mut out, &carried.applied);
@@ -138,7 +139,7 @@ pub(crate) fn encode_carried(carried: &Carried) -> Vec<u8> {
     out
 }
 
-/// A `Vote` frame, with room for the header in front.
+/// Encodes a `Vote` frame, with space reserved for the header.
 pub(crate) fn encode_vote(vote: &[u8]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     out.extend_from_slice(vote);
@@ -180,14 +181,14 @@ fn read_applied(reader: &mut Reader<'_>) -> Option<Applied> {
     Some(Applied { upto, epoch, amended, membership })
 }
 
-/// The payload of an `Applied` frame.
+/// Decodes the payload of an `Applied` frame.
 pub(crate) fn decode_applied(payload: &[u8]) -> Option<Applied> {
     let mut reader = Reader::new(payload);
     let applied = read_applied(&mut reader)?;
     (reader.remaining() == 0).then_some(applied)
 }
 
-/// The payload of a `Group` frame.
+/// Decodes the payload of a `Group` frame.
 pub(crate) fn decode_carried(payload: &[u8]) -> Option<Carried> {
     let mut reader = Reader::new(payload);
     let applied = read_applied(&mut reader)?;
@@ -216,9 +217,9 @@ mod tests {
         }
     }
 
-    /// These bytes are on users' disks. Never change the expectation.
+    /// These bytes are on users' disks. Never change the expected value.
     #[test]
-    fn what_is_carried_over_is_golden() {
+    fn carried_state_matches_golden_bytes() {
         let frame = encode_carried(&sample());
         let hex: String = frame[HEADER_BYTES..].iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn how_an_entry_begins_comes_back() {
+    fn entry_header_round_trips() {
         let id = LogId { term: 1, index: 2 };
         let begin = |body| {
             decode_begin(&encode_begin(&Entry { id, body })[HEADER_BYTES..]).expect("well-formed")
@@ -249,7 +250,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn malformed_payloads_are_refused_without_a_panic(
+        fn malformed_payloads_are_rejected_without_panic(
             cut in 0usize..60, at in 0usize..60, to in any::<u8>(),
         ) {
             let whole = encode_carried(&sample())[HEADER_BYTES..].to_vec();

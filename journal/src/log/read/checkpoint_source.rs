@@ -1,5 +1,5 @@
 //! The image of a shard: its live records, entity by entity, cut exactly at an entry of its group's
-//! log. What a replica gets that is too far behind, or whose files are damaged.
+//! log. It is sent to a replica that is too far behind or has damaged files.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -26,42 +26,42 @@ use crate::{
     },
 };
 
-/// A chunk is not made larger, unless a single batch is.
+/// Maximum size of a chunk, unless it consists of a single larger batch.
 const MAX_CHUNK_BYTES: usize = 256 << 10;
 
-/// The image of a shard, given out in chunks. It keeps the files that it is made from, so their room
-/// on disk is not given back before it is dropped. Its reads wait for the disk.
+/// The image of a shard, produced in chunks. It pins its source files, so their disk space is not
+/// reclaimed until it is dropped. Its reads block on the disk.
 ///
-/// In memory it has 24 bytes for each entity in segments that are not sealed, and a piece of one
-/// entity.
+/// It keeps 24 bytes in memory for each entity in unsealed segments, and one read's worth of one
+/// entity's batches.
 pub(crate) struct Image {
     cut: Cut,
     shards: u16,
-    /// Keeps the files from being forgotten: the parts hold them.
+    /// The per-file parts, which keep their files alive.
     parts: Vec<Part>,
     place: Place,
     current: Option<Current>,
 }
 
-/// What one file has of the shard.
+/// One file's data for the shard.
 enum Part {
-    /// A sealed file. `whole` where nothing in it is after the cut.
+    /// A sealed file. `whole` is set if none of its data is after the cut.
     Sealed { cursor: Cursor, whole: bool },
-    /// A segment, with the entities in it, and the offset where the cut is.
+    /// A segment, with its entities and the offset of the cut.
     Live { live: Arc<Live>, entities: VecDeque<(u64, EntityId)>, end: u64 },
 }
 
-/// The entity that is being given out.
+/// The entity that is currently being emitted.
 struct Current {
     entity: EntityId,
-    /// Where its batches are, the oldest first.
+    /// The locations of its batches, oldest first.
     stretches: VecDeque<Stretch>,
-    /// Batches that were read and not given out.
+    /// Batches that were read but not yet emitted.
     batches: VecDeque<Batch>,
-    /// Its newest event as of the cut, as far as known by now.
+    /// Its highest sequence number as of the cut, as far as has been read.
     last_seq: Seq,
     deleted_to: Seq,
-    /// The last event of the last batch given out, or taken for given out.
+    /// The last sequence number that was emitted or skipped by a seek.
     sent: Seq,
 }
 
@@ -69,9 +69,9 @@ struct Current {
 struct Stretch {
     source: Source,
     runs: VecDeque<Run>,
-    /// What the file says the newest event is.
+    /// The highest sequence number according to the file.
     last_seq: Seq,
-    /// Whether nothing of it is after the cut.
+    /// Whether none of the file's data is after the cut.
     whole: bool,
 }
 
@@ -83,12 +83,15 @@ struct Batch {
 }
 
 impl Image {
-    /// The image as of the entry `at`, under whose writer epoch `epoch`. That entry must be applied
-    /// here; what is applied later does not count. One exception: events that are deleted later may
-    /// be missing already, and then the image says that they are deleted.
+    /// Opens the image as of the entry `at`, at which the writer epoch was `epoch`.
+    ///
+    /// That entry must be applied locally, and later entries are ignored, with one exception:
+    /// events that were deleted later may already be missing, in which case the image records them
+    /// as deleted.
     ///
     /// # Errors
-    /// As for any read of the log.
+    ///
+    /// Returns any read error.
     pub(crate) fn open(
         files: &Arc<FileSet>,
         shards: u16,
@@ -112,19 +115,20 @@ impl Image {
         Ok(Image { cut, shards, parts, place: Place::Start, current: None })
     }
 
-    /// Up to where it was given out.
+    /// Returns the cursor after the data emitted so far.
     pub(crate) fn cursor(&self) -> Bytes {
         self.place.encode()
     }
 
-    /// Goes on after what a receiver has: the [cursor](super::intake::Intake::cursor) of its intake,
-    /// be it of chunks of this image or of another replica's.
+    /// Resumes after a receiver's [cursor](crate::log::segment::checkpoint_receiver::Intake::cursor), which may come from
+    /// chunks of this image or of another replica's.
     ///
     /// # Errors
-    /// As for any read of the log; [`JournalError::Corrupt`] where the cursor is none.
+    ///
+    /// Returns [`JournalError::Corrupt`] if the cursor is malformed, or any read error.
     pub(crate) fn seek(&mut self, cursor: &[u8]) -> Result<(), JournalError> {
         let place = Place::decode(cursor)
-            .ok_or_else(|| crate::log::format::chunk::damaged("no such place"))?;
+            .ok_or_else(|| crate::log::format::chunk::damaged("the cursor is malformed"))?;
         self.current = None;
         let entity = match &place {
             Place::Batch(entity, _) | Place::Entity(entity) => Some(entity.clone()),
@@ -150,12 +154,15 @@ impl Image {
         Ok(())
     }
 
-    /// The next chunk, of at most `max_bytes` and 256 KiB unless a single batch is larger; `None`
-    /// after the last. To be called where waiting for the disk is allowed.
+    /// Returns the next chunk, or `None` after the last. Call this on a thread that may block.
+    ///
+    /// A chunk has at most `max_bytes` and at most 256 KiB, unless it consists of a single larger
+    /// batch.
     ///
     /// # Errors
-    /// As for any read of the log; [`JournalError::Unavailable`] where the cut is so old that what
-    /// was written and deleted since hides how the shard was then: cut later.
+    ///
+    /// Returns [`JournalError::Unavailable`] if the cut is so old that later writes and deletions
+    /// make it impossible to reconstruct; use a later cut. Also returns any read error.
     pub(crate) fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, JournalError> {
         if self.place == Place::End {
             return Ok(None);
@@ -195,12 +202,15 @@ impl Image {
         Ok(Some(chunk.finish()))
     }
 
-    /// The next entities of which events are deleted, and how far; none after the last. To be called
-    /// where waiting for the disk is allowed, and not together with
+    /// Returns the next entities that have deleted events, with their deletion points, or an empty
+    /// list at the end.
+    ///
+    /// Call this on a thread that may block, and do not mix it with
     /// [`next_chunk`](Self::next_chunk).
     ///
     /// # Errors
-    /// As for any read of the log.
+    ///
+    /// Returns any read error.
     pub(crate) fn next_deleted(
         &mut self,
         most: usize,
@@ -217,12 +227,12 @@ impl Image {
         Ok(found)
     }
 
-    /// The next entity.
+    /// Returns the next entity across all files.
     fn least(&self) -> Option<EntityId> {
         self.parts.iter().filter_map(Part::front).min().map(|(_, entity)| entity.clone())
     }
 
-    /// Gathers what the files have of an entity.
+    /// Collects the locations of an entity's batches from all files.
     fn begin(&mut self, entity: EntityId) -> Result<Current, JournalError> {
         let mut stretches = VecDeque::new();
         let mut deleted_to = None;
@@ -233,7 +243,7 @@ impl Image {
         }
         let deleted_to = deleted_to.unwrap_or_default();
         for stretch in &mut stretches {
-            // Where the file goes beyond the cut, all batches must be seen to know where it is.
+            // If the file extends beyond the cut, all batches must be read to find the cut.
             if stretch.whole {
                 stretch.runs.retain(|run| run.last_seq > deleted_to.0);
             }
@@ -254,7 +264,8 @@ impl Part {
         let end = live.with(|index| {
             let places = index.shards.get(&cut.shard).map_or(&[][..], |known| &known.places);
             let end = places.partition_point(|place| cut.holds(place.position));
-            // What is noted from now on is after the cut, and after these in the file.
+            // Anything indexed from now on is after the cut, and later in the file than these
+            // batches.
             let after =
                 |place: &crate::log::segment::index::Place| place.offset + u64::from(place.len);
             end.checked_sub(1).map_or(0, |last| after(&places[last]))
@@ -272,7 +283,7 @@ impl Part {
         }
     }
 
-    /// Goes to the first entity that is not before this one.
+    /// Moves to the first entity at or after the given one.
     fn seek(&mut self, entity: Option<&EntityId>, cut: &Cut) -> Result<(), JournalError> {
         match (self, entity) {
             (Part::Sealed { cursor, .. }, Some(entity)) => cursor.seek(entity.hash64(), entity),
@@ -291,8 +302,8 @@ impl Part {
         }
     }
 
-    /// What the file has of an entity and how far it says that it is deleted, if the entity is the
-    /// one in front.
+    /// If `entity` is next, returns its batches in this file and the deletion point that the file
+    /// records.
     fn take(&mut self, entity: &EntityId) -> Result<Option<(Stretch, Option<Seq>)>, JournalError> {
         match self {
             Part::Sealed { cursor, whole } => {
@@ -323,7 +334,7 @@ impl Part {
 }
 
 impl Current {
-    /// The next batch that is retained; `None` after the last one up to the cut.
+    /// Returns the next retained batch, or `None` after the last one up to the cut.
     fn next(&mut self, cut: &Cut, shards: u16) -> Result<Option<Batch>, JournalError> {
         loop {
             if let Some(batch) = self.batches.pop_front() {
@@ -352,25 +363,26 @@ impl Current {
         Ok(None)
     }
 
-    /// The cut lies before this event.
+    /// Ends the entity, because the cut lies before event `first`.
     fn cut_before(&mut self, first: Seq, cut: &Cut) -> Result<(), JournalError> {
         self.batches.clear();
         self.stretches.clear();
         if self.last_seq.next() == first { Ok(()) } else { Err(self.hidden(cut)) }
     }
 
-    /// All batches of the file were seen.
+    /// Moves on after all of the entity's batches in one file have been read.
     fn end_stretch(&mut self, cut: &Cut) -> Result<(), JournalError> {
         let Some(stretch) = self.stretches.pop_front() else { return Ok(()) };
         if stretch.last_seq > self.last_seq && !stretch.whole {
-            // Its newest events are deleted and gone: were they before the cut?
+            // Its newest events were deleted and removed, so it is unknown whether they preceded
+            // the cut.
             return Err(self.hidden(cut));
         }
         self.last_seq = self.last_seq.max(stretch.last_seq);
         Ok(())
     }
 
-    /// Reads some more batches.
+    /// Reads more batches.
     fn read(&mut self, shards: u16, cut: &Cut) -> Result<(), JournalError> {
         let Some(stretch) = self.stretches.front_mut() else { return Ok(()) };
         if stretch.whole {
@@ -398,8 +410,8 @@ impl Current {
 
     fn hidden(&self, cut: &Cut) -> JournalError {
         let reason = format!(
-            "events of {} that were deleted since entry {} are gone, and which of them were written \
-             before it is not known any more",
+            "events of {} were deleted and removed after entry {}, so it is unknown which of \
+             them were written before that entry",
             self.entity, cut.at.index
         );
         JournalError::Unavailable { shard: cut.shard, reason }

@@ -1,5 +1,5 @@
-//! Files that were found damaged when they were to be rewritten. They are left alone until the shards
-//! that the damage concerns have new files; others are rewritten meanwhile.
+//! Files that were found damaged during a rewrite. They are skipped until the affected shards have
+//! new files, while other files continue to be rewritten.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,20 +13,19 @@ use tokio::time::Instant;
 use super::verify::damaged_shards;
 use crate::{error::JournalError, id::ShardId, log::segment::file_set::FileSet};
 
-/// Damage that is still there is reported again after this time: it may not have been possible to
-/// repair it.
+/// Interval for reporting damage again if it persists, because the repair may have failed.
 const AGAIN: Duration = Duration::from_secs(600);
 
-/// Why a file is left alone.
+/// The reason that a file is skipped.
 struct Damage {
     error: JournalError,
-    /// The last segment of the file that is damaged.
+    /// The last segment of the damaged file.
     last: u64,
     shards: BTreeSet<ShardId>,
     reported: Option<Instant>,
 }
 
-/// By the paths of the files that are left alone.
+/// The skipped files, by path.
 #[derive(Default)]
 pub(crate) struct Damages(Mutex<BTreeMap<PathBuf, Damage>>);
 
@@ -35,33 +34,33 @@ impl Damages {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a file can be rewritten, as far as known.
+    /// Returns whether a file can be rewritten, as far as is known.
     pub(crate) fn is_sound(&self, path: &Path) -> bool {
         !self.lock().contains_key(path)
     }
 
-    /// The files `inputs` could not be rewritten. Where that is for damage, one of them is left alone from
-    /// here on; otherwise false.
+    /// Records that rewriting `inputs` failed. If the cause is damage, one of them is skipped from
+    /// now on; otherwise returns `false`.
     pub(crate) fn note(&self, set: &FileSet, inputs: &[&PathBuf], error: &JournalError) -> bool {
         let file = match error {
             JournalError::Corrupt(found) => &found.file,
-            // A disk that cannot read a sector today cannot do so tomorrow.
+            // Assume that an unreadable sector stays unreadable.
             JournalError::Read { path, .. } => path,
             _ => return false,
         };
-        // Deletions are read from newer files, which may be what is damaged.
+        // Deletions are read from newer files, so the damage may be in one of those.
         let damaged = set.sources().iter().find(|source| *source.path() == *file);
         let input = inputs.iter().find(|path| ***path == *file).or(inputs.first());
         let (Some(damaged), Some(input)) = (damaged, input) else { return false };
         let shards = damaged_shards(set, damaged);
-        tracing::error!(%error, ?shards, "a damaged file cannot be rewritten");
+        tracing::error!(%error, ?shards, "cannot rewrite a damaged log file");
         let (error, last) = (error.clone(), damaged.last_segment());
         let damage = Damage { error, last, shards, reported: None };
         self.lock().insert((*input).clone(), damage);
         true
     }
 
-    /// Forgets damage in what was replaced since.
+    /// Forgets damage in data that has since been replaced.
     pub(crate) fn review(&self, set: &FileSet) {
         self.lock().retain(|_, damage| {
             damage.shards.retain(|shard| !set.replaced_after(*shard, damage.last));
@@ -69,7 +68,7 @@ impl Damages {
         });
     }
 
-    /// What is to be reported now, by shard.
+    /// Returns the damage that is due to be reported, by shard.
     pub(crate) fn report(&self) -> Vec<(ShardId, JournalError)> {
         let mut reports = Vec::new();
         for damage in self.lock().values_mut() {
@@ -81,7 +80,7 @@ impl Damages {
         reports
     }
 
-    /// An error where there is damage.
+    /// Returns an error if any damage is recorded.
     pub(crate) fn check(&self) -> Result<(), JournalError> {
         self.lock().values().next().map_or(Ok(()), |damage| Err(damage.error.clone()))
     }

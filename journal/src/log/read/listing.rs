@@ -1,4 +1,4 @@
-//! Which entities a shard has: the indexes of its files say it, no event is read.
+//! Listing of a shard's entities from the file indexes, without reading any events.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,12 @@ use crate::{
     },
 };
 
-/// The next entities of a shard after this one, in the order of hash and id: at most `max`, and fewer only
-/// where there are no more. To be called where waiting for the disk is allowed.
+/// Returns up to `max` entities of a shard after `after`, ordered by hash and id. Returns fewer
+/// only if there are no more. Call this on a thread that may block.
 ///
 /// # Errors
-/// As for any read of the log.
+///
+/// Returns any read error.
 pub(crate) fn entities_after(
     files: &FileSet,
     shard: ShardId,
@@ -53,7 +54,8 @@ pub(crate) fn entities_after(
         for cursor in &mut cursors {
             cursor.take(&next.1)?;
         }
-        // It exists also where nothing but a deletion was found: that took effect, so there were events.
+        // The entity exists even if only a deletion was found: the deletion took effect, so it had
+        // events.
         entities.push(next.1);
     }
     Ok(entities)

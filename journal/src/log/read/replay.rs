@@ -1,5 +1,5 @@
-//! Reading records: an entity's events in order, and a shard's records in commit order, each in
-//! pieces of bounded size.
+//! Reading of records in bounded chunks: an entity's events in order, and a shard's records in
+//! commit order.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -24,14 +24,14 @@ use crate::{
     record::EventRecord,
 };
 
-/// About how many bytes of frames a piece is made from.
+/// Approximate size of the frames that make up one chunk.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Frames with a smaller gap between them are read together.
+/// Frames that are separated by at most this many bytes are read together.
 const GAP_BYTES: u64 = 4096;
-/// Runs and batches that are looked up at a time in a segment's index.
+/// Number of runs or batches per lookup in a segment's index.
 const LOOKUP: usize = 1024;
 
-/// A stretch of whole frames in a file.
+/// A byte range of complete frames in a file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Extent {
     pub offset: u64,
@@ -44,7 +44,7 @@ impl From<Run> for Extent {
     }
 }
 
-/// Reads the extents (few large reads, where they lie close together) and hands each frame on.
+/// Reads the extents, coalescing nearby ones into large reads, and passes each frame to `each`.
 pub(crate) fn read_frames(
     source: &Source,
     extents: &[Extent],
@@ -59,7 +59,12 @@ pub(crate) fn read_frames(
     while let Some(first) = rest.first() {
         let (count, end) = together(rest);
         if end > len {
-            return Err(JournalError::corrupt(path, first.offset, "the file ends before").into());
+            return Err(JournalError::corrupt(
+                path,
+                first.offset,
+                "the file ends before the indexed data",
+            )
+            .into());
         }
         let mut buffer = vec![0; (end - first.offset) as usize];
         access.read(path, &**file, first.offset, &mut buffer)?;
@@ -68,10 +73,11 @@ pub(crate) fn read_frames(
             let mut at = extent.offset;
             while at < extent.offset + extent.len {
                 let bytes = &buffer[(at - first.offset) as usize..];
-                let (header, payload) = verify(bytes, salt, at)
-                    .ok_or_else(|| JournalError::corrupt(path, at, "a frame does not verify"))?;
+                let (header, payload) = verify(bytes, salt, at).ok_or_else(|| {
+                    JournalError::corrupt(path, at, "a frame failed verification")
+                })?;
                 each(&header, &buffer.slice_ref(payload))
-                    .ok_or_else(|| JournalError::corrupt(path, at, "a frame has no meaning"))?;
+                    .ok_or_else(|| JournalError::corrupt(path, at, "a frame is malformed"))?;
                 at += header.frame_bytes() as u64;
             }
         }
@@ -80,7 +86,7 @@ pub(crate) fn read_frames(
     Ok(())
 }
 
-/// How many of the extents are worth reading at once, and where that read ends.
+/// Returns how many extents to coalesce into one read, and the end offset of that read.
 fn together(extents: &[Extent]) -> (usize, u64) {
     let start = extents[0].offset;
     let mut end = start.saturating_add(extents[0].len);
@@ -97,7 +103,7 @@ fn together(extents: &[Extent]) -> (usize, u64) {
     (count, end)
 }
 
-/// Takes items from the front until they are worth a piece.
+/// Takes items from the front until they add up to one chunk.
 pub(crate) fn take_piece<T: Copy>(
     items: &mut VecDeque<T>,
     extent: impl Fn(T) -> Extent,
@@ -113,14 +119,14 @@ pub(crate) fn take_piece<T: Copy>(
     taken
 }
 
-/// An entity's events, from the oldest.
+/// A reader of an entity's events, oldest first.
 pub(crate) struct Replay {
     files: Arc<Files>,
     entity: EntityId,
     range: ReplayRange,
-    /// `None` until the first piece is asked for.
+    /// `None` until the first chunk is requested.
     sources: Option<VecDeque<(Source, Vec<Run>)>>,
-    /// Runs of the first source that are still to be read.
+    /// The unread runs of the first source.
     runs: VecDeque<Run>,
     decoder: Decoder,
 }
@@ -131,10 +137,11 @@ impl Replay {
         Self { files, entity, range, sources: None, runs: VecDeque::new(), decoder }
     }
 
-    /// The next events, if they can be had without waiting; none at the end.
+    /// Returns the next events if that is possible without blocking. The result is empty at the
+    /// end.
     pub(crate) fn next_cached(&mut self) -> Result<Vec<EventRecord>, Missed> {
         self.begin(Access::Cached)?;
-        // What it did before it found that it would wait does not count.
+        // Roll back any progress if the read turns out to block.
         let before = (self.range, self.sources.clone(), self.runs.clone());
         let read = self.next_by(Access::Cached);
         if matches!(read, Err(Missed::Waits)) {
@@ -143,13 +150,13 @@ impl Replay {
         read
     }
 
-    /// The next events; none at the end.
+    /// Returns the next events. The result is empty at the end.
     pub(crate) fn next(&mut self) -> Result<Vec<EventRecord>, JournalError> {
         let read = self.begin(Access::Waiting).and_then(|()| self.next_by(Access::Waiting));
         read.map_err(Missed::into_error)
     }
 
-    /// Finds out, once, which files hold the events.
+    /// Finds the files that hold the events, on the first call only.
     fn begin(&mut self, access: Access) -> Result<(), Missed> {
         if self.sources.is_none() {
             let from = self.range.from;
@@ -172,12 +179,12 @@ impl Replay {
         Ok(records)
     }
 
-    /// Whether the last piece was given: there is no need to ask for another.
+    /// Returns whether the last chunk has been returned.
     pub(crate) fn is_done(&self) -> bool {
         self.sources.is_some() && (self.range.from > self.range.to || self.range.max == 0)
     }
 
-    /// The source that holds the next event, with its runs at hand.
+    /// Returns the source that holds the next event, and loads its runs.
     fn source(&mut self) -> Option<Source> {
         let sources = self.sources.get_or_insert_default();
         while let Some((source, known)) = sources.front_mut() {
@@ -237,7 +244,7 @@ impl Replay {
     }
 }
 
-/// A shard's records in commit order.
+/// A reader of a shard's records in commit order.
 pub(crate) struct Tail {
     files: Arc<Files>,
     shard: ShardId,
@@ -253,7 +260,7 @@ impl Tail {
         Self { files, shard, after, source: None, places: VecDeque::new(), decoder }
     }
 
-    /// The next records; none where all committed ones were given.
+    /// Returns the next records. The result is empty once all committed records have been returned.
     pub(crate) fn next(&mut self) -> Result<Vec<EventRecord>, JournalError> {
         let mut records = Vec::new();
         while records.is_empty() {
@@ -271,7 +278,7 @@ impl Tail {
             records.retain(|record| record.position > self.after);
             let Some(last) = records.last() else {
                 let at = extents.first().map_or(0, |extent| extent.offset);
-                let what = "the commit order and the events are not of the same records";
+                let what = "the commit order index does not match the events";
                 return Err(JournalError::corrupt(source.path(), at, what));
             };
             self.after = last.position;
@@ -279,10 +286,10 @@ impl Tail {
         Ok(records)
     }
 
-    /// Finds the batches that follow `after` in the oldest file that has some.
+    /// Finds the batches after `after` in the oldest file that has any.
     fn look_up(&mut self) -> Result<bool, JournalError> {
-        // What is found in a later file may have been applied after an earlier one was looked at, and then there may
-        // be some before it there: they are seen by a second look.
+        // Records in a later file may have been applied after an earlier file was checked, which
+        // may by then have gained records that precede them. A second pass finds those.
         match self.look_once()? {
             None => Ok(false),
             Some(true) => Ok(true),
@@ -290,7 +297,8 @@ impl Tail {
         }
     }
 
-    /// Whether it was the first file that had some.
+    /// Searches the files once. Returns `None` if nothing was found, and otherwise whether it was
+    /// in the first file.
     fn look_once(&mut self) -> Result<Option<bool>, JournalError> {
         for (at, source) in self.files.now().of(self.shard).iter().enumerate() {
             let places = match source {

@@ -1,5 +1,5 @@
-//! Reading all that the log relies on, to find damage before somebody needs what is damaged; and whom
-//! damage concerns.
+//! Scrubbing: reads all data that the log relies on to find corruption before the data is needed,
+//! and identifies the affected shards.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Reads all frames that count, and says how many there are.
+/// Verifies all frames that are still in use and returns their count.
 pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
     let mut frames = 0;
     for source in set.sources() {
@@ -31,8 +31,8 @@ pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
     Ok(frames)
 }
 
-/// The frames of a file of which shards were replaced: those of the other shards. Theirs may be
-/// damaged, and nobody reads them.
+/// Verifies a file in which some shards were replaced. Frames of the replaced shards are skipped:
+/// they may be corrupted and are never read.
 fn rest(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalError> {
     let counts = |row: &&ShardRow| !set.replaced_after(row.shard, sealed.header.last);
     let rows: Vec<&ShardRow> = sealed.shards.iter().filter(counts).collect();
@@ -53,13 +53,13 @@ fn rest(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalE
     Ok(frames)
 }
 
-/// The shards whose events or index in a file cannot be read, those that count there.
+/// Returns the shards whose events or index in a file are unreadable, excluding replaced shards.
 pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId> {
     let mut damaged = BTreeSet::new();
     match source {
         Source::Live(live) => {
             let mut entities: Vec<_> = live.with(|index| index.entities.keys().cloned().collect());
-            // So that a simulation reads them in the same order each time.
+            // Sort to keep the read order deterministic in simulations.
             entities.sort_unstable();
             let damage = entities.iter().filter(|entity| {
                 let runs = live.runs(entity, Seq::ZERO, usize::MAX);

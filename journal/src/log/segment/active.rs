@@ -1,4 +1,4 @@
-//! A segment that is not sealed yet: its file, and its index in memory.
+//! An unsealed segment: its file and its in-memory index.
 
 use std::{
     io, iter,
@@ -18,27 +18,28 @@ use crate::{
     },
 };
 
-/// How much is zeroed at a time.
+/// Number of bytes zeroed per write.
 const ZERO_BYTES: usize = 256 << 10;
-/// So many entities are copied at a time: that takes about 0.1 ms, in which writes wait.
+/// Number of entities copied per lock acquisition. This takes about 0.1 ms, during which writes
+/// wait.
 const AT_ONCE: usize = 1024;
 
-/// A segment with its index. The index holds what is applied only.
+/// A segment and its index, which covers only applied entries.
 pub(crate) struct Live {
     pub id: u64,
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
     pub salt: u64,
-    /// The file's length: where its room ends.
+    /// The length of the file.
     pub capacity: u64,
-    /// Where the frames end that are durable.
+    /// End offset of the durable frames.
     pub written: AtomicU64,
     pub index: Mutex<SegmentIndex>,
 }
 
 impl Live {
-    /// Makes an empty segment of `capacity` bytes, filled with zeros: overwriting them later syncs
-    /// twice as fast as growing a file.
+    /// Creates an empty, zero-filled segment of `capacity` bytes. Syncing an overwrite is twice as
+    /// fast as syncing a growing file.
     pub(crate) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -54,7 +55,8 @@ impl Live {
             salt,
             log_id,
         };
-        // It is tried again and again on a full disk, and would take the last byte from others each time.
+        // Check first, because on a full disk this is retried repeatedly and would take the last
+        // free space from other writers each time.
         disk.check_room(dir, capacity)?;
         let name = segment_name(id);
         let (file, ()) = create_whole(disk, dir, &name, |file| {
@@ -66,7 +68,7 @@ impl Live {
         Ok(Live { id, path, file, salt, capacity, written, index: Mutex::default() })
     }
 
-    /// Makes room for more than the segment has.
+    /// Extends the segment to `capacity` bytes.
     pub(crate) fn extend(&mut self, capacity: u64) -> io::Result<()> {
         zero(&*self.file, self.capacity, capacity)?;
         self.file.sync_data()?;
@@ -74,7 +76,7 @@ impl Live {
         Ok(())
     }
 
-    /// Gives a segment that was never used another number. Not durable before the folder is synced.
+    /// Renumbers an unused segment. The change is durable only after the directory is synced.
     pub(crate) fn renumber(
         &mut self,
         disk: &dyn Disk,
@@ -92,18 +94,19 @@ impl Live {
         Ok(())
     }
 
-    /// Runs `look` on the index.
+    /// Runs `look` with the index locked.
     pub(crate) fn with<T>(&self, look: impl FnOnce(&mut SegmentIndex) -> T) -> T {
-        // Nothing panics between two changes of the index that belong together.
+        // Nothing panics between two related changes to the index.
         look(&mut self.index.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Where the frames end that are durable.
+    /// Returns the end offset of the durable frames.
     pub(crate) fn end(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
-    /// What the segment knows of an entity, without its runs.
+    /// Returns the entity's first sequence number in this segment and its index entry, without the
+    /// runs.
     pub(crate) fn head(&self, entity: &EntityId) -> Option<(Option<Seq>, EntityIndex)> {
         self.with(|index| {
             let known = index.entities.get(entity)?;
@@ -112,8 +115,8 @@ impl Live {
         })
     }
 
-    /// The entities of a shard that the segment knows, in the order in which they came. The index is locked
-    /// for some of them at a time.
+    /// Iterates over a shard's entities in this segment, in insertion order. The index is locked
+    /// for one chunk of them at a time.
     pub(crate) fn entities(&self, shard: ShardId) -> impl Iterator<Item = EntityId> {
         let mut from = 0;
         let piece = move || {
@@ -128,7 +131,7 @@ impl Live {
         iter::from_fn(piece).flatten()
     }
 
-    /// At most `max` runs of an entity that hold events at or after `from`.
+    /// Returns up to `max` runs of an entity that contain events at or after `from`.
     pub(crate) fn runs(&self, entity: &EntityId, from: Seq, max: usize) -> Vec<Run> {
         self.with(|index| {
             let runs = index.entities.get(entity).map_or(&[][..], |known| &known.runs);
@@ -137,7 +140,7 @@ impl Live {
         })
     }
 
-    /// At most `max` batches of a shard that hold records after `after`.
+    /// Returns up to `max` batches of a shard that contain records after `after`.
     pub(crate) fn order(&self, shard: ShardId, after: Position, max: usize) -> Vec<Place> {
         self.with(|index| {
             let places = index.shards.get(&shard).map_or(&[][..], |known| &known.places);
@@ -166,11 +169,11 @@ mod tests {
     use super::*;
     use crate::{id::Term, log::tests::disk::CrashDisk};
 
-    /// Cause: who went through the entities of a segment locked its index until all were seen. Consequence:
-    /// where there were many, writes waited for tens of milliseconds each time. Fix: it is locked for some of
-    /// them at a time. Here another one comes meanwhile.
+    /// Cause: iterating over a segment's entities held the index lock throughout. Consequence: with
+    /// many entities, each iteration stalled writes for tens of milliseconds. Fix: the lock is held
+    /// for one chunk at a time. This test adds an entity during the iteration.
     #[test]
-    fn entities_may_come_while_others_are_gone_through() {
+    fn entities_can_be_added_during_iteration() {
         let (disk, dir) = (CrashDisk::default(), Path::new("/log"));
         let live = Live::create(&disk, dir, 1, (5, 6), 16 << 10).expect("a segment");
         let id = |n: usize| EntityId::new("order", &n.to_string()).expect("valid");

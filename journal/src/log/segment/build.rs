@@ -1,7 +1,8 @@
-//! Writing a sealed file, front to back in one pass.
+//! Writing of a sealed file in a single sequential pass.
 //!
-//! The file's index comes last. What of it does not fit memory meanwhile is *put aside*: written between two
-//! entities, or runs of a large one, where nobody looks for it later, and read again when its turn has come.
+//! The file's index comes last. Index data that does not fit in memory is *spilled*: it is written
+//! between two entities, or between runs of a large entity, where readers never look, and is read
+//! back when the index is written.
 
 use std::{
     cmp::Reverse,
@@ -28,16 +29,16 @@ use crate::{
     },
 };
 
-/// How much is gathered before it is written.
+/// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
-/// A run is read at once, so it has a limit.
+/// Maximum size of a run, which is read in one piece.
 const RUN_BYTES: u32 = 64 << 10;
-/// Batches in a part of a shard's order.
+/// Number of batches per part of a shard's commit order.
 const ORDER_PLACES: usize = 512;
-/// So many batches and entities are indexed in memory: 24 bytes each, at most.
+/// Maximum number of batches and entities indexed in memory, at up to 24 bytes each.
 const MOST_ROWS: usize = 1 << 20;
 
-/// What a shard comes to in the file, beside its batches.
+/// A shard's metadata in the file, in addition to its batches.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ShardMark {
     pub last: Position,
@@ -51,39 +52,39 @@ pub(crate) struct Builder<F> {
     file: F,
     salt: u64,
     buffer: Vec<u8>,
-    /// Where the buffer's first byte goes.
+    /// File offset of the buffer's first byte.
     flushed: u64,
     synced: u64,
     current: EntityIndex,
     rows: Vec<(u64, u64)>,
     deletions: u64,
-    /// The shards' batches; [`SegmentIndex`] is used for its shards alone.
+    /// Each shard's batches. Only the shard part of [`SegmentIndex`] is used.
     order: SegmentIndex,
-    /// How many batches that has in memory.
+    /// Number of batches that `order` holds in memory.
     places: usize,
-    /// How many of these and of `rows` there may be.
+    /// Limit on the sum of `places` and the length of `rows`.
     most: usize,
-    /// What was put aside: where whole pages of the directory are, and the shards' batches.
+    /// Spilled data: the offsets of complete directory pages, and each shard's batches.
     pages: Vec<u64>,
     aside: BTreeMap<ShardId, Vec<Stretch>>,
 }
 
-/// Some of a shard's batches, in its order.
+/// A sorted run of a shard's batches, in commit order.
 struct Stretch {
-    /// Those at hand.
+    /// The batches that are in memory.
     places: std::vec::IntoIter<Place>,
-    /// Where frames with more of them begin and end.
+    /// Start and end offsets of the frames that hold the remaining batches.
     at: u64,
     end: u64,
 }
 
-/// What a shard's order comes to.
+/// Summary of a shard's commit order after it is written.
 #[derive(Default)]
 struct Ordered {
     first: Option<Position>,
     last: Position,
     events: u64,
-    /// Where the `OrderTop` frame is; 0 where there is none.
+    /// Offset of the `OrderTop` frame, or 0 if there is none.
     top: u64,
 }
 
@@ -110,15 +111,15 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.flushed + self.buffer.len() as u64
     }
 
-    /// Adds a batch of the current entity: `frame` with its old header and `seqs` its first and
-    /// last sequence number.
+    /// Adds a batch of the current entity. `frame` includes its old header, and `seqs` is its first
+    /// and last sequence number.
     pub(crate) fn batch(
         &mut self,
         header: Header,
         frame: &[u8],
         seqs: (u64, u64),
     ) -> io::Result<()> {
-        // One entity may have more batches than fit memory.
+        // A single entity may have more batches than fit in memory.
         self.bound_index()?;
         let offset = self.at();
         let place = Place {
@@ -132,7 +133,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.order.shard(header.shard, header.term, place.last()).places.push(place);
         self.places += 1;
         match self.current.runs.last_mut() {
-            // What was put aside ends a run.
+            // A spill ends the current run.
             Some(run)
                 if run.offset + u64::from(run.len) == offset
                     && run.len + place.len <= RUN_BYTES =>
@@ -150,8 +151,8 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(())
     }
 
-    /// Ends the current entity: its batches were added before this. Entities come in the order of
-    /// their hashes and ids.
+    /// Ends the current entity, whose batches have already been added. Entities must be added in
+    /// order of hash and id.
     pub(crate) fn entity(
         &mut self,
         entity: &EntityId,
@@ -167,7 +168,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.bound_index()
     }
 
-    /// Puts the index aside where it has as much as fits memory.
+    /// Spills the index if it has reached its memory limit.
     fn bound_index(&mut self) -> io::Result<()> {
         if self.places + self.rows.len() >= self.most || buggify("index_put_aside") {
             self.put_aside()?;
@@ -175,7 +176,8 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(())
     }
 
-    /// Writes the index so far. Within an entity, its next batch begins a new run.
+    /// Spills the in-memory index. If this happens within an entity, its next batch starts a new
+    /// run.
     fn put_aside(&mut self) -> io::Result<()> {
         self.places = 0;
         let mut shards = std::mem::take(&mut self.order.shards);
@@ -202,7 +204,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(())
     }
 
-    /// A frame that is in the file already: one that was put aside, or a page of the directory.
+    /// Reads back a frame that is already in the file: spilled data or a directory page.
     fn read_back(&self, at: u64) -> io::Result<Vec<u8>> {
         let mut frame = vec![0; HEADER_BYTES];
         self.file.read_exact_at(at, &mut frame)?;
@@ -210,12 +212,15 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         frame.resize(len, 0);
         self.file.read_exact_at(at, &mut frame)?;
         if verify(&frame, self.salt, at).is_none() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the index does not verify"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the index failed verification",
+            ));
         }
         Ok(frame)
     }
 
-    /// Writes the index and the rest of the buffer. The caller syncs.
+    /// Writes the index and flushes the buffer. The caller must sync the file.
     pub(crate) fn finish(mut self, marks: &BTreeMap<ShardId, ShardMark>) -> io::Result<()> {
         let mut trailer = Trailer {
             entities_end: self.at(),
@@ -227,7 +232,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         let end = vec![0; HEADER_BYTES];
         self.push(index_header(Kind::End, &end), &end)?;
         if !self.aside.is_empty() || !self.pages.is_empty() {
-            // It is read again.
+            // Flush, because the spilled data is about to be read back.
             self.flush()?;
         }
         let shards = self.shards(marks)?;
@@ -242,7 +247,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
             trailer.pages += 1;
             self.page(page)?;
         }
-        // A directory of one page is read as fast.
+        // A one-page directory is as fast to read as a filter.
         if trailer.pages > 1 || buggify("filter_of_few") {
             trailer.filter = self.filter(trailer.directory, trailer.pages)?;
         }
@@ -279,11 +284,11 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(rows)
     }
 
-    /// Writes a shard's order, brought together from these stretches.
+    /// Merges the sorted runs and writes them as a shard's commit order.
     fn order(&mut self, mut stretches: Vec<Stretch>) -> io::Result<Ordered> {
         let mut ordered = Ordered::default();
         let (mut parts, mut part) = (Vec::new(), Vec::new());
-        // What comes next in each: a large shard has hundreds of them.
+        // A heap of each run's next batch, because a large shard has hundreds of runs.
         let mut fronts: BinaryHeap<Reverse<(Position, usize)>> = BinaryHeap::new();
         for (n, stretch) in stretches.iter_mut().enumerate() {
             fronts.extend(self.front(stretch)?.map(|front| Reverse((front, n))));
@@ -311,7 +316,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(ordered)
     }
 
-    /// Where a stretch's next batch is in the shard's order.
+    /// Returns the position of a sorted run's next batch.
     fn front(&self, stretch: &mut Stretch) -> io::Result<Option<Position>> {
         if stretch.places.as_slice().is_empty() && stretch.at < stretch.end {
             let frame = self.read_back(stretch.at)?;
@@ -322,7 +327,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(stretch.places.as_slice().first().map(|place| place.position))
     }
 
-    /// Writes a part of a shard's order, and says where it is.
+    /// Writes one part of a shard's commit order and returns its offset.
     fn part(&mut self, places: &[Place]) -> io::Result<u64> {
         let at = self.at();
         let frame = encode_order(places);
@@ -341,8 +346,8 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.push(index_header(Kind::Directory, &frame), &frame)
     }
 
-    /// Writes the filter, and says where it is. The directory is read again for it: not all of that may
-    /// be in memory.
+    /// Writes the Bloom filter and returns its offset. Reads the directory back, because it may not
+    /// all be in memory.
     fn filter(&mut self, directory: u64, pages: u64) -> io::Result<u64> {
         self.flush()?;
         let (start, mut complete) = (self.at(), 0);
@@ -351,7 +356,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
             let frame = self.read_back(directory + n * PAGE_BYTES as u64)?;
             let rows = decode_page(&frame[HEADER_BYTES..]).ok_or(io::ErrorKind::InvalidData)?;
             for (hash, _) in rows {
-                // Hashes come in order: after this one there are no more for the pages before its own.
+                // Hashes are sorted, so all pages before this hash's page are complete.
                 while complete < page_of(hash, pages) {
                     self.push(index_header(Kind::Directory, &page), &page)?;
                     page.fill(0);
@@ -367,7 +372,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         Ok(start)
     }
 
-    /// Stamps a frame for its new place.
+    /// Appends a frame, stamped for its new offset.
     fn push(&mut self, header: Header, frame: &[u8]) -> io::Result<()> {
         let (offset, start) = (self.at(), self.buffer.len());
         self.buffer.extend_from_slice(frame);
@@ -406,7 +411,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    /// In the order that they have in a file.
+    /// Returns entities in file order.
     fn entities(numbers: Range<u64>) -> Vec<EntityId> {
         let entity = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
         let mut entities: Vec<_> = numbers.map(entity).collect();
@@ -414,7 +419,7 @@ mod tests {
         entities
     }
 
-    /// A file with a batch of each entity, of which so many rows are indexed in memory.
+    /// Builds a file with one batch per entity, indexing at most `most` rows in memory.
     fn build(entities: &[EntityId], most: usize) -> Sealed {
         let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
         let file = disk.create(path).expect("a file");
@@ -422,7 +427,7 @@ mod tests {
         let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
         let mut builder = Builder { most, ..Builder::new(file.clone(), header) };
         for (n, entity) in (0..).zip(entities) {
-            // Each position once, in no order.
+            // Use each position once, in scrambled order.
             let (position, term) = (Position::new(1 + n * 7919 % 2000, 0), Term(1));
             let kind = Kind::Batch;
             let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
@@ -443,14 +448,14 @@ mod tests {
         }
     }
 
-    /// Cause: the whole index of a file was in memory until the file was complete. Consequence: to receive a
-    /// copy of a large shard, or to rewrite that later, took gigabytes. Fix: what is too much waits in the
-    /// file.
+    /// Cause: a file's whole index stayed in memory until the file was complete. Consequence:
+    /// receiving a checkpoint of a large shard, or rewriting it later, took gigabytes. Fix: the
+    /// excess is spilled to the file.
     #[test]
-    fn an_index_that_was_put_aside_is_the_same() {
+    fn spilled_index_matches_in_memory_index() {
         let entities = entities(0..2000);
         let (small, whole) = (build(&entities, 300), build(&entities, MOST_ROWS));
-        assert!(small.len > whole.len, "something was put aside");
+        assert!(small.len > whole.len, "the index was spilled");
         assert_eq!(order(&whole), (1..=2000).collect::<Vec<_>>());
         assert_eq!(order(&small), order(&whole));
         assert_eq!(small.trailer.entities, 2000);
@@ -460,14 +465,14 @@ mod tests {
         }
     }
 
-    /// Files of earlier releases have no filter, and a damaged one hides nothing.
+    /// Files from earlier releases have no filter, and a damaged filter must not hide entities.
     #[test]
-    fn without_a_filter_the_directory_is_asked() {
+    fn lookup_falls_back_to_directory_without_filter() {
         let (there, others) = (entities(0..2000), entities(2000..4000));
         let [whole, mut old, damaged] = [(); 3].map(|()| build(&there, MOST_ROWS));
         old.trailer.filter = 0;
         let Trailer { filter, pages, .. } = damaged.trailer;
-        assert!(filter > 0, "there is one");
+        assert!(filter > 0, "the file has a filter");
         let spoilt = vec![0xff; pages as usize * FILTER_BYTES];
         damaged.file.write_at(filter, &spoilt).expect("written");
         for file in [whole, old, damaged] {
@@ -479,10 +484,11 @@ mod tests {
         }
     }
 
-    /// Cause: what was put aside waited for the end of an entity. Consequence: to receive a copy of a shard with one
-    /// entity of 100 million batches took 2.4 GB. Fix: a large entity's are put aside meanwhile.
+    /// Cause: the index was spilled only at the end of an entity. Consequence: receiving a shard
+    /// with one entity of 100 million batches took 2.4 GB. Fix: the index is also spilled within a
+    /// large entity.
     #[test]
-    fn the_batches_of_one_large_entity_are_put_aside() {
+    fn index_is_spilled_within_large_entity() {
         let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
         let file = disk.create(path).expect("a file");
         let kind = FileKind::Sealed;
@@ -502,7 +508,7 @@ mod tests {
 
         let known = sealed.entity(&entities[0], Access::Waiting).expect("readable");
         let mut found = Vec::new();
-        for run in known.expect("it is there").runs {
+        for run in known.expect("the entity exists").runs {
             let mut bytes = vec![0; run.len as usize];
             sealed.file.read_exact_at(run.offset, &mut bytes).expect("readable");
             for at in (0..bytes.len()).step_by(HEADER_BYTES) {

@@ -1,11 +1,11 @@
-//! Receiving a checkpoint: chunks go into a new sealed file, which takes the place of all that older
-//! files have of the shard when it is installed.
+//! Receiving a checkpoint. Chunks are written to a new sealed file which, once installed, replaces
+//! the shard's data in all older files.
 //!
 //! ```text
 //! Intake::begin → take(chunk)* → finish → Staged ─ the writer ─► installed
 //! ```
-//! Until it is installed the file has a temporary name: it is removed when it is given up, and
-//! when the log is opened after a crash.
+//! Until it is installed, the file has a temporary name. It is removed if the checkpoint is
+//! abandoned, or when the log is opened after a crash.
 
 use std::{
     collections::BTreeMap,
@@ -35,40 +35,45 @@ use crate::{
     },
 };
 
-/// Where checkpoints are received.
+/// The log into which checkpoints are received.
 #[derive(Clone)]
 pub(crate) struct Site {
     pub env: Env,
-    /// The log's folder, and what its files have in common.
+    /// The log's directory, followed by the properties that all of its files share.
     pub dir: PathBuf,
     pub log_id: u64,
     pub shards: u16,
 }
 
-/// A checkpoint that is being received. Its calls wait for the disk.
+/// A checkpoint that is being received. Its methods block on the disk.
 ///
-/// In memory it has a part of the file's index: some 30 MB at most, however large the shard is.
+/// It keeps part of the file's index in memory: at most about 30 MB, regardless of the shard's
+/// size.
 pub(crate) struct Intake {
     site: Site,
     cut: Cut,
     temporary: Temporary,
     header: FileHeader,
-    /// None where a write failed: the file is good for nothing.
+    /// `None` after a failed write, which makes the file unusable.
     builder: Option<Builder<Arc<dyn DiskFile>>>,
     place: Place,
-    /// The batch being added, and the last event of the current entity that was taken.
+    /// A buffer for the batch being added, and the last received sequence number of the current
+    /// entity.
     frame: Vec<u8>,
     last_seq: Seq,
-    /// The current entity's events before this one that are missing must turn out to be deleted.
+    /// The end of a gap in the current entity's events. Its deletion point must turn out to cover
+    /// the gap.
     missing_to: Seq,
 }
 
 impl Intake {
-    /// Begins to receive the checkpoint of a shard that is cut at the entry `at`, where the writer
-    /// epoch `epoch` was in force.
+    /// Starts receiving a shard's checkpoint that is cut at the entry `at`, at which the writer
+    /// epoch was `epoch`.
     ///
     /// # Errors
-    /// [`JournalError::DiskFull`], [`JournalError::Io`]: nothing is left behind.
+    ///
+    /// Returns [`JournalError::DiskFull`] or [`JournalError::Io`] if the file cannot be created.
+    /// Nothing is left behind.
     pub(crate) fn begin(
         site: Site,
         shard: ShardId,
@@ -99,35 +104,40 @@ impl Intake {
         })
     }
 
-    /// How far it has come: what an image must go on [after](super::image::Image::seek), when a link
-    /// was lost.
+    /// Returns the progress so far, from which an image must [resume](crate::log::read::checkpoint_source::Image::seek)
+    /// after a lost link.
     pub(crate) fn cursor(&self) -> Bytes {
         self.place.encode()
     }
 
-    /// Whether the last chunk was taken.
+    /// Returns whether the last chunk has been received.
     #[cfg(feature = "contract")]
     pub(crate) fn is_complete(&self) -> bool {
         self.place == Place::End
     }
 
-    /// Takes a chunk.
+    /// Adds a chunk.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`] where the chunk is damaged, [`JournalError::Unavailable`] where it
-    /// belongs to another checkpoint or does not follow what was taken: nothing of it counts, and
-    /// another chunk may follow. [`JournalError::DiskFull`], [`JournalError::Io`] and damage within a
-    /// chunk that verifies: this intake takes no more.
+    ///
+    /// After these errors the chunk is ignored, and another one may follow:
+    ///
+    /// - [`JournalError::Corrupt`] if the chunk fails verification.
+    /// - [`JournalError::Unavailable`] if it belongs to another checkpoint or does not continue the
+    ///   received data.
+    ///
+    /// After [`JournalError::DiskFull`], [`JournalError::Io`], or invalid contents in a chunk with
+    /// a valid checksum, no more chunks are accepted.
     pub(crate) fn take(&mut self, chunk: &[u8]) -> Result<(), JournalError> {
         let mut chunk = Chunk::read(chunk)?;
         if chunk.cut != self.cut {
             return Err(self.refuse("the chunk belongs to another checkpoint"));
         }
         if chunk.from != self.place {
-            return Err(self.refuse("the chunk does not follow what was received"));
+            return Err(self.refuse("the chunk does not continue the received data"));
         }
         let Some(mut builder) = self.builder.take() else {
-            return Err(self.refuse("receiving the checkpoint has failed"));
+            return Err(self.refuse("receiving the checkpoint has already failed"));
         };
         while let Some(record) = chunk.next()? {
             self.record(&mut builder, record)?;
@@ -144,7 +154,7 @@ impl Intake {
         match record {
             Record::Batch { epoch, position, head, payload } => {
                 if epoch > self.cut.epoch {
-                    return Err(damaged("a batch is of a later epoch than the checkpoint"));
+                    return Err(damaged("a batch has a later epoch than the checkpoint"));
                 }
                 self.check_batch(&head, position)?;
                 self.frame.clear();
@@ -174,7 +184,9 @@ impl Intake {
             }
             Record::End => match self.place {
                 Place::Start | Place::Entity(_) => self.place = Place::End,
-                Place::Batch(..) | Place::End => return Err(damaged("it ends within an entity")),
+                Place::Batch(..) | Place::End => {
+                    return Err(damaged("the checkpoint ends within an entity"));
+                }
             },
         }
         Ok(())
@@ -183,14 +195,14 @@ impl Intake {
     fn check_batch(&mut self, head: &BatchHead, position: Position) -> Result<(), JournalError> {
         let first = head.first_seq;
         if first == Seq::ZERO || first.0.checked_add(head.count).is_none() {
-            return Err(damaged("a batch has no sequence numbers"));
+            return Err(damaged("a batch has invalid sequence numbers"));
         }
         if !self.cut.holds(position) {
             return Err(damaged("a batch was written after the cut"));
         }
         match &self.place {
             Place::Batch(entity, _) if *entity == head.entity => {}
-            Place::Batch(..) => return Err(damaged("an entity has no end")),
+            Place::Batch(..) => return Err(damaged("an entity's end record is missing")),
             _ => self.check_order(&head.entity)?,
         }
         if first <= self.last_seq {
@@ -210,7 +222,7 @@ impl Intake {
     ) -> Result<(), JournalError> {
         match &self.place {
             Place::Batch(current, _) if current == entity => {}
-            Place::Batch(..) => return Err(damaged("an entity has no end")),
+            Place::Batch(..) => return Err(damaged("an entity's end record is missing")),
             _ => self.check_order(entity)?,
         }
         let complete =
@@ -243,11 +255,13 @@ impl Intake {
         JournalError::Unavailable { shard: self.cut.shard, reason: reason.into() }
     }
 
-    /// Completes the file, on disk. `membership` is that of the group as of the cut.
+    /// Completes and syncs the file. `membership` is the group's membership as of the cut.
     ///
     /// # Errors
-    /// [`JournalError::Unavailable`] before the last chunk was taken; [`JournalError::DiskFull`],
-    /// [`JournalError::Io`]. The file is removed.
+    ///
+    /// Returns [`JournalError::Unavailable`] if the last chunk has not been received, and
+    /// [`JournalError::DiskFull`] or [`JournalError::Io`] if writing fails. The file is then
+    /// removed.
     pub(crate) fn finish(
         mut self,
         membership: Option<(LogId, Bytes)>,
@@ -275,7 +289,7 @@ fn failed(path: &Path, error: &io::Error) -> JournalError {
     JournalError::write("receiving a checkpoint into", path, error)
 }
 
-/// A checkpoint that is complete and on disk, and does not count yet. Dropped, it is removed.
+/// A checkpoint that is complete and durable but not yet installed. Dropping it removes the file.
 pub(crate) struct Staged {
     pub cut: Cut,
     pub membership: Option<(LogId, Bytes)>,
@@ -284,21 +298,23 @@ pub(crate) struct Staged {
 }
 
 impl Staged {
-    /// Gives it its number, while its name is still the temporary one.
+    /// Writes the file's segment number, while it still has its temporary name.
     ///
     /// # Errors
-    /// What the disk says; nothing is changed then.
+    ///
+    /// Returns any error from the disk. The log is then unchanged.
     pub(crate) fn number(&mut self, segment: u64) -> io::Result<()> {
         (self.header.first, self.header.last) = (segment, segment);
         self.temporary.file.write_at(0, &self.header.to_bytes())?;
         self.temporary.file.sync_data()
     }
 
-    /// Gives it its own name, durably: from here on it counts.
+    /// Durably renames the file to its final name, which makes the checkpoint take effect.
     ///
     /// # Errors
-    /// What the disk says, or what is wrong with the file. Whether it counts is not known then: the
-    /// log must stop.
+    ///
+    /// Fails on a disk error or if the file is invalid. Whether the checkpoint took effect is then
+    /// unknown, so the log must stop.
     pub(crate) fn publish(self, dir: &Path) -> Result<Arc<Sealed>, JournalError> {
         let Temporary { disk, path: from, file } = &self.temporary;
         let to = dir.join(sealed_name(self.header.first, self.header.last, 1));
@@ -308,7 +324,7 @@ impl Staged {
     }
 }
 
-/// A file under a temporary name, removed with its owner.
+/// A file with a temporary name, which is removed on drop.
 struct Temporary {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -317,8 +333,8 @@ struct Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // Best effort: what is left is removed when the log is opened. Once the file has its own
-        // name, there is none under this one.
+        // Best effort: leftovers are removed when the log is opened. Once the file has been
+        // renamed, this path no longer exists.
         let _ = self.disk.remove(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! Going through the entities of a sealed file in order.
+//! Ordered iteration over the entities of a sealed file.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -9,45 +9,45 @@ use super::{
 };
 use crate::{error::JournalError, id::EntityId};
 
-/// Says by an entity's hash whether it is wanted: the frames of others are never read.
+/// A filter on entity hashes. The frames of entities that it excludes are never read.
 pub(crate) type Wanted = Box<dyn Fn(u64) -> bool + Send>;
 
-/// A place in a sealed file, between two entities. Reads wait for the disk.
+/// A position between two entities of a sealed file. Its reads block on the disk.
 pub(crate) struct Cursor {
     sealed: Arc<Sealed>,
     wanted: Wanted,
-    /// The next page to read.
+    /// The next directory page to read.
     page: u64,
-    /// Rows of the page before it that are still to come.
+    /// The remaining rows of the current page.
     rows: VecDeque<(u64, u64)>,
     front: Option<(u64, EntityId, EntityIndex)>,
 }
 
 impl Cursor {
-    /// In front of the first entity that is wanted.
+    /// Creates a cursor at the first entity that passes the filter.
     pub(crate) fn new(sealed: Arc<Sealed>, wanted: Wanted) -> Result<Self, JournalError> {
         let mut cursor = Self { sealed, wanted, page: 0, rows: VecDeque::new(), front: None };
         cursor.step()?;
         Ok(cursor)
     }
 
-    /// Behind the last entity of the file, which is not read.
+    /// Creates a cursor after the last entity, without reading the file.
     pub(crate) fn at_end(sealed: Arc<Sealed>) -> Self {
         let (page, wanted) = (sealed.trailer.pages, Box::new(|_| false));
         Self { sealed, wanted, page, rows: VecDeque::new(), front: None }
     }
 
-    /// The file.
+    /// Returns the file.
     pub(crate) fn sealed(&self) -> &Arc<Sealed> {
         &self.sealed
     }
 
-    /// The entity in front, and its hash.
+    /// Returns the next entity and its hash.
     pub(crate) fn front(&self) -> Option<(u64, &EntityId)> {
         self.front.as_ref().map(|(hash, entity, _)| (*hash, entity))
     }
 
-    /// What the file knows of the entity, if it is the one in front; the cursor goes on.
+    /// If `entity` is next, returns its index in this file and advances the cursor.
     pub(crate) fn take(&mut self, entity: &EntityId) -> Result<Option<EntityIndex>, JournalError> {
         if self.front.as_ref().is_none_or(|(_, front, _)| front != entity) {
             return Ok(None);
@@ -57,14 +57,14 @@ impl Cursor {
         Ok(taken)
     }
 
-    /// Goes to the first entity that is wanted.
+    /// Moves to the first entity that passes the filter.
     pub(crate) fn rewind(&mut self) -> Result<(), JournalError> {
         self.page = 0;
         self.rows.clear();
         self.step()
     }
 
-    /// Goes to the first entity that is not before this one.
+    /// Moves to the first entity at or after the given one.
     pub(crate) fn seek(&mut self, hash: u64, entity: &EntityId) -> Result<(), JournalError> {
         let page = self.sealed.first_page_reaching(hash, Access::Waiting);
         self.page = page.map_err(Missed::into_error)?.unwrap_or(self.sealed.trailer.pages);

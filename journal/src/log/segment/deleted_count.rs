@@ -1,5 +1,7 @@
-//! How many events of a sealed file are deleted. Deletions are counted as they come, in memory alone;
-//! those from before the log was opened, or while the file was made, are found here.
+//! Estimation of how many events in a sealed file are deleted.
+//!
+//! New deletions are counted as they happen, in memory only. This module finds those from before
+//! the log was opened or while the file was being built.
 
 use std::{
     collections::HashMap,
@@ -12,14 +14,15 @@ use crate::{
     id::{EntityId, Seq},
 };
 
-/// The events of about so many entities are looked at. Their hashes are evenly spread, so they stand for
-/// all: to look at each would mean to read most of the log whenever it is opened.
+/// Approximate number of entities to sample. Hashes are uniformly distributed, so the sample is
+/// representative. Checking every entity would read most of the log on every open.
 const SAMPLE: u64 = 256;
-/// Fewer do not stand for all.
+/// Minimum size of a representative sample.
 const FEWEST: u64 = 64;
 
-/// Estimates how many events of a file are taken away by deletions in newer files, those that a mark on
-/// disk tells of. What the file itself says is deleted has left it, as far as that is possible.
+/// Estimates how many events of a file are deleted by newer files, counting only deletions covered
+/// by a durable marker. The file's own deletions were already applied, as far as possible, when it
+/// was built.
 pub(crate) fn estimate_dead(
     set: &FileSet,
     sealed: &Arc<Sealed>,
@@ -33,12 +36,14 @@ pub(crate) fn estimate_dead(
     estimate(set, sealed, every, |entity, _| set.deleted_after(entity, last, marked))
 }
 
-/// Notes the same in all files, while it `goes_on`. To look for entities of each file in all newer ones takes
-/// four times as long for twice as many files. So the same entities are looked at in all of them, from the
-/// newest back: what newer files delete is known by then.
+/// Estimates and records the deleted events of all files, for as long as `goes_on` returns `true`.
 ///
-/// Not counted are files that cannot be read, and those with so few entities beside the others' that not
-/// enough of them are looked at.
+/// Looking up each file's entities in all newer files would take quadratic time. Instead, this
+/// samples the same entities in every file, from newest to oldest, so the deletions in newer files
+/// are already known.
+///
+/// Files that cannot be read, or that have too few entities relative to the others to yield a large
+/// enough sample, are not counted.
 pub(crate) fn estimate_all(
     set: &FileSet,
     marked: &[Option<u64>],
@@ -46,7 +51,7 @@ pub(crate) fn estimate_all(
 ) {
     let entities: u64 = set.sealed.iter().map(|sealed| sealed.trailer.entities).sum();
     let every = (entities / SAMPLE / (set.sealed.len() as u64).max(1)).max(1);
-    // By the entities' hashes: some 9 KB a file, at most.
+    // Keyed by entity hash. This takes at most about 9 KB per file.
     let mut deleted: HashMap<u64, Seq> = HashMap::new();
     for sealed in set.sealed.iter().rev().take_while(|_| goes_on()) {
         if sealed.trailer.deletions == 0 && !set.has_deletions_after(sealed.header.last) {
@@ -56,7 +61,7 @@ pub(crate) fn estimate_all(
             let hash = entity.hash64();
             let newer = deleted.get(&hash).copied();
             if let Some(to) = index.deleted_to {
-                // Each deletion goes farther than those before it.
+                // Each deletion extends further than all earlier ones.
                 deleted.entry(hash).or_insert(to);
             }
             Ok(newer.max(set.deleted_in_segments(entity, marked)))
@@ -70,14 +75,16 @@ pub(crate) fn estimate_all(
     }
 }
 
-/// Looks at one of so many entities of a file: `newer` says up to where newer files delete its events.
+/// Samples one in `every` entities of a file. `newer` returns how far newer files delete an
+/// entity's events.
 fn estimate(
     set: &FileSet,
     sealed: &Arc<Sealed>,
     every: u64,
     mut newer: impl FnMut(&EntityId, &EntityIndex) -> Result<Option<Seq>, JournalError>,
 ) -> Result<u64, JournalError> {
-    // The whole hash says of which shard an entity is: half of it says nothing of that.
+    // The whole hash determines the shard, so sample by its upper half, which is independent of the
+    // shard.
     let mut cursor = counting(set, sealed, move |hash| (hash >> 32) % every == 0)?;
     let (mut dead, mut all) = (0, 0);
     while let Some(entity) = cursor.front().map(|(_, entity)| entity.clone()) {
@@ -108,7 +115,8 @@ mod tests {
         },
     };
 
-    /// A file with the event `seq` of each entity, which deletes those before it of every third.
+    /// Builds a file with event `seq` of each entity, which also deletes the earlier events of
+    /// every third entity.
     fn file(entities: &[EntityId], seq: u64) -> Arc<Sealed> {
         let path = Path::new("/log/file");
         let file = CrashDisk::default().create(path).expect("a file");
@@ -128,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn some_entities_stand_for_all() {
+    fn sample_estimates_deleted_events() {
         let entity = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
         let mut entities: Vec<_> = (0..3000).map(entity).collect();
         entities.sort_unstable_by_key(|entity| (entity.hash64(), entity.clone()));
@@ -137,9 +145,9 @@ mod tests {
         files.change(|set| set.sealed = all.to_vec());
         estimate_all(&files.now(), &[None], || true);
         let counted = all.each_ref().map(|file| file.counted.load(Ordering::Relaxed));
-        assert_eq!(counted, [false, true, true], "the oldest has too few");
+        assert_eq!(counted, [false, true, true], "the oldest file has too few entities");
         let dead = all.each_ref().map(|file| file.dead.load(Ordering::Relaxed));
-        assert!((600..1400).contains(&dead[1]), "{dead:?}, and it is a third of 3000");
-        assert_eq!(dead[2], 0, "nothing is newer");
+        assert!((600..1400).contains(&dead[1]), "{dead:?}, expected about a third of 3000");
+        assert_eq!(dead[2], 0, "no file is newer");
     }
 }

@@ -1,78 +1,79 @@
-//! A group's entries, as its replica has them: where each lies on disk, and the newest ones in
-//! memory. Pure bookkeeping.
+//! Bookkeeping for a replica's entries: the disk location of each, and an in-memory cache of the
+//! newest. It performs no I/O.
 
 use std::collections::VecDeque;
 
 use crate::log::format::entry::{Entry, LogId};
 
-/// Where an entry lies: whole, in one segment.
+/// The location of an entry, which never spans segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spot {
-    /// The segment's number, from 1.
+    /// The segment number, starting at 1.
     pub segment: u64,
     pub offset: u64,
     pub len: u32,
 }
 
-/// An entry that is not purged.
+/// An entry that has not been purged.
 #[derive(Debug, Clone, Copy)]
 struct Slot {
     term: u64,
-    /// 0 until it is durable.
+    /// 0 until the entry is durable.
     segment: u64,
     offset: u32,
     len: u32,
 }
 
-/// What is to be read: from memory, or from these places.
+/// The result of a lookup: cached entries, or their locations on disk.
 pub(crate) enum Lookup {
     Memory(Vec<Entry>),
     Disk(Vec<(LogId, Spot)>),
 }
 
-/// The entries of a group that are not purged.
+/// A group's unpurged entries.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     purged: Option<LogId>,
     slots: VecDeque<Slot>,
-    /// The last of them, in memory.
+    /// The newest entries, cached in memory.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
-    /// How many of the slots, from the front, are durable.
+    /// Number of leading slots that are durable.
     durable: usize,
-    /// Some were written again, and those after them perhaps not yet: then they are not in order.
+    /// Set if some entries were rewritten and later ones perhaps not yet, so that their locations
+    /// may be out of order.
     moved: bool,
-    /// While a log is opened: what was found once more the last time, and where it was before.
+    /// During recovery, the entries of the latest rewrite with their previous locations.
     again: Vec<(LogId, Spot)>,
 }
 
 impl Entries {
-    /// Nothing is needed up to here.
+    /// Returns the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.purged
     }
 
-    /// The index of the first entry that is here or will come.
+    /// Returns the index of the first unpurged entry, which may not exist yet.
     pub(crate) fn first(&self) -> u64 {
         self.purged.map_or(0, |id| id.index + 1)
     }
 
-    /// The last entry, purged or not.
+    /// Returns the last entry, whether or not it is purged.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.id_before(self.slots.len())
     }
 
-    /// Whether all entries are durable.
+    /// Returns whether all entries are durable.
     pub(crate) fn is_durable(&self) -> bool {
         self.durable == self.slots.len()
     }
 
-    /// The last entry that is durable.
+    /// Returns the last durable entry.
     pub(crate) fn durable(&self) -> Option<LogId> {
         self.id_before(self.durable)
     }
 
-    /// The entry before the slot number `at`.
+    /// Returns the id of the entry before slot `at`.
     fn id_before(&self, at: usize) -> Option<LogId> {
         match at.checked_sub(1) {
             None => self.purged,
@@ -85,7 +86,7 @@ impl Entries {
         (at < self.slots.len()).then_some(at)
     }
 
-    /// Where the entry is on disk; `None` where it is not durable, or another is there.
+    /// Returns the entry's location, or `None` if it is not durable or has been replaced.
     pub(crate) fn spot(&self, id: LogId) -> Option<Spot> {
         let slot = self.slots.get(self.slot(id.index)?)?;
         (slot.term == id.term && slot.segment > 0).then_some(Spot {
@@ -95,7 +96,7 @@ impl Entries {
         })
     }
 
-    /// Adds an entry that follows the last one. False where it does not follow.
+    /// Appends an entry. Returns `false` if it does not directly follow the last one.
     pub(crate) fn push(&mut self, entry: Entry) -> bool {
         if entry.id.index != self.first() + self.slots.len() as u64 {
             return false;
@@ -106,8 +107,8 @@ impl Entries {
         true
     }
 
-    /// Adds an entry that was found on disk, in place of those at and after its index. False where
-    /// entries before it are missing.
+    /// Adds an entry that was found on disk, replacing those at and after its index. Returns
+    /// `false` if earlier entries are missing.
     pub(crate) fn found(&mut self, id: LogId, spot: Spot) -> bool {
         if id.index < self.first() {
             return true;
@@ -117,8 +118,8 @@ impl Entries {
             return false;
         }
         if self.slots.get(at).is_some_and(|slot| slot.term == id.term) {
-            // The same entry once more: it was written again, and those that follow it as well, as far as
-            // that went.
+            // The same entry again: it was rewritten, as were its successors, as far as the rewrite
+            // got.
             if self.again.last().is_some_and(|(last, _)| last.index + 1 != id.index) {
                 self.settle();
             }
@@ -136,8 +137,9 @@ impl Entries {
         true
     }
 
-    /// All entries were found, or all that were written again at one time. Where those that follow them were not,
-    /// they count where they were before: events are looked for in the order of entries.
+    /// Finishes recovery, or one rewrite pass within it. If the rewrite did not reach the later
+    /// entries, the previous locations are restored, because event lookups rely on entries being in
+    /// order.
     pub(crate) fn settle(&mut self) {
         let again = std::mem::take(&mut self.again);
         if !self.in_order() {
@@ -146,7 +148,7 @@ impl Entries {
         self.moved = !self.in_order();
     }
 
-    /// Notes where an entry became durable. Nothing happens where another has taken its place.
+    /// Records where an entry became durable. Does nothing if the entry has been replaced.
     pub(crate) fn place(&mut self, id: LogId, spot: Spot) {
         let Some(at) = self.slot(id.index).filter(|at| self.slots[*at].term == id.term) else {
             return;
@@ -157,7 +159,7 @@ impl Entries {
         self.durable = self.durable.max(at + 1);
     }
 
-    /// Forgets the entries after `last`.
+    /// Removes the entries after `last`.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
         let next = last.map_or(0, |id| id.index + 1);
         let keep = next.saturating_sub(self.first()) as usize;
@@ -166,15 +168,15 @@ impl Entries {
         }
     }
 
-    /// Whether what follows `committed` belongs to another history than that entry: then the next one
-    /// has an earlier term. A leader of its term or a later one had the entry itself before it added
-    /// more.
+    /// Returns whether the entries after `committed` belong to a different history, which is the
+    /// case if the next one has an earlier term. A leader of that term or a later one would have
+    /// had `committed` before it appended more.
     pub(crate) fn diverges_after(&self, committed: LogId) -> bool {
         let next = self.slot(committed.index + 1).map(|at| self.slots[at].term);
         next.is_some_and(|term| term < committed.term)
     }
 
-    /// Keeps so many slots.
+    /// Keeps only the first `keep` slots.
     fn truncate(&mut self, keep: usize) {
         let gone = self.slots.len().saturating_sub(keep);
         self.slots.truncate(keep);
@@ -184,8 +186,8 @@ impl Entries {
         self.durable = self.durable.min(keep);
     }
 
-    /// Forgets the entries up to `upto`, which count as durable. Where that is past the last one,
-    /// the log begins after it.
+    /// Removes the entries up to `upto`, which then count as durable. If `upto` is past the last
+    /// entry, the log continues after it.
     pub(crate) fn purge(&mut self, upto: LogId) {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return;
@@ -201,19 +203,19 @@ impl Entries {
         self.moved = self.moved && !self.in_order();
     }
 
-    /// Whether the durable entries lie in the order in which they follow one another.
+    /// Returns whether the locations of the durable entries are in log order.
     fn in_order(&self) -> bool {
         let durable = self.slots.iter().filter(|slot| slot.segment > 0);
         durable.map(|slot| (slot.segment, slot.offset)).is_sorted()
     }
 
-    /// Bytes of the entries in memory.
+    /// Returns the size of the cached entries in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.recent_bytes
     }
 
-    /// Forgets the oldest entry in memory, if it is durable and its index is at most `upto`. False
-    /// where nothing was forgotten.
+    /// Evicts the oldest cached entry if it is durable and its index is at most `upto`. Returns
+    /// whether it did.
     pub(crate) fn evict(&mut self, upto: u64) -> bool {
         let durable = self.slots.len() - self.recent.len() < self.durable;
         let oldest = self.recent.front().is_some_and(|entry| entry.id.index <= upto);
@@ -229,8 +231,8 @@ impl Entries {
         }
     }
 
-    /// Where to get the entries from `from` to before `to`, about `max_bytes` of them and at least
-    /// one. `None` where the first one is not here.
+    /// Locates the entries in `from..to`, limited to about `max_bytes` but at least one entry.
+    /// Returns `None` if the first one is not in the log.
     pub(crate) fn look_up(&self, from: u64, to: u64, max_bytes: usize) -> Option<Lookup> {
         let at = self.slot(from)?;
         let to = usize::try_from(to - self.first()).ok()?.min(self.slots.len());
@@ -265,8 +267,8 @@ impl Entries {
         ))
     }
 
-    /// Entries from before a term and after `after`, to ask another replica for: the last one, and then others,
-    /// each eight times as far from the end.
+    /// Returns entries from before `term` and after `after` with which to probe another replica:
+    /// the last one, and then others whose distance from the end grows by a factor of eight.
     pub(crate) fn milestones(&self, term: u64, after: Option<LogId>) -> Vec<LogId> {
         let end = self.slots.partition_point(|slot| slot.term < term);
         let backs = std::iter::successors(Some(1_usize), |back| back.checked_mul(8));
@@ -274,12 +276,12 @@ impl Entries {
         backs.map_while(|at| self.id_before(at).filter(|id| Some(*id) > after)).collect()
     }
 
-    /// The last entry that needs this segment or those before it and is not purged.
+    /// Returns the last unpurged entry that depends on this segment or an earlier one.
     pub(crate) fn last_within(&self, segment: u64) -> Option<LogId> {
         let within = |slot: &Slot| slot.segment > 0 && slot.segment <= segment;
         let end = match self.moved {
-            // Some were written again in part. When the log is opened, all count where they were before:
-            // nothing of that may go.
+            // A rewrite is incomplete. Recovery would use the previous locations, so all of them
+            // must be kept.
             true if !self.in_order() => self.durable,
             true => self.slots.iter().rposition(within).map_or(0, |at| at + 1),
             false => self.slots.partition_point(within),
@@ -287,7 +289,8 @@ impl Entries {
         if end == 0 { None } else { self.id_before(end) }
     }
 
-    /// The durable entries after `after` in segments before this one, and where they are.
+    /// Returns the durable entries after `after` that are in segments before this one, with their
+    /// locations.
     pub(crate) fn older_than(&self, segment: u64, after: Option<LogId>) -> Vec<(LogId, Spot)> {
         let found = self.slots.iter().zip(self.first()..);
         let ids = found.filter(|(slot, _)| slot.segment > 0 && slot.segment < segment);
@@ -299,7 +302,7 @@ impl Entries {
             .collect()
     }
 
-    /// The entries in a segment up to an index, and where they are.
+    /// Returns the entries of a segment up to index `upto`, with their locations.
     pub(crate) fn of_segment(&self, segment: u64, upto: u64) -> Vec<(LogId, Spot)> {
         let start = match self.moved {
             true => 0,
@@ -343,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn milestones_are_close_where_others_most_likely_are() {
+    fn milestones_are_densest_near_the_end() {
         let mut entries = filled(1000);
         for index in 1000..1003 {
             assert!(entries.push(entry(2, index)));
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_durable_is_what_was_placed_and_not_replaced() {
+    fn only_placed_and_unreplaced_entries_are_durable() {
         let mut entries = filled(4);
         assert_eq!((entries.last(), entries.durable()), (Some(id(1, 3)), None));
         entries.place(id(1, 0), spot(1, 64));
@@ -372,38 +375,43 @@ mod tests {
         assert!(entries.push(entry(2, 1)));
         entries.place(id(1, 1), spot(1, 104));
         entries.place(id(1, 2), spot(1, 144));
-        assert_eq!(entries.durable(), Some(id(1, 0)), "the old entry came late");
+        assert_eq!(entries.durable(), Some(id(1, 0)), "the replaced entry became durable late");
         entries.place(id(2, 1), spot(1, 184));
         assert_eq!(entries.durable(), Some(id(2, 1)));
         assert!(!entries.push(entry(2, 3)), "a gap");
-        assert!(!entries.push(entry(2, 1)), "a repeat");
+        assert!(!entries.push(entry(2, 1)), "a duplicate");
     }
 
-    /// Cause: entries are brought over to a newer segment in parts, and their places were searched as if they were in
-    /// order. Consequence: a segment seemed to be free that still had some of them.
+    /// Cause: entries are moved to a newer segment in several parts, but their locations were
+    /// searched as if they were sorted. Consequence: a segment that still held some of them
+    /// appeared to be free.
     #[test]
-    fn entries_that_were_brought_over_in_part_are_found() {
+    fn partially_moved_entries_are_found() {
         let mut entries = Entries::default();
         for index in 0..6 {
             assert!(entries.found(id(1, index), spot(1 + index / 3, index)));
         }
-        // The first two now stand in segment 3.
+        // The first two are now in segment 3.
         (0..2).for_each(|index| entries.place(id(1, index), spot(3, index)));
-        assert_eq!(entries.last_within(1), Some(id(1, 5)), "all need the first place of those two");
+        assert_eq!(
+            entries.last_within(1),
+            Some(id(1, 5)),
+            "all entries depend on the old locations of those two"
+        );
         assert_eq!(entries.of_segment(1, 9).len(), 1);
         assert_eq!(entries.of_segment(3, 9).len(), 2);
         entries.purge(id(1, 1));
-        assert!(!entries.moved, "those that are left are in order");
+        assert!(!entries.moved, "the remaining entries are in order");
         assert_eq!(entries.last_within(1), Some(id(1, 2)));
     }
 
     #[test]
-    fn entries_that_were_written_again_count_there_when_all_were() {
+    fn complete_rewrite_uses_new_locations() {
         let mut entries = Entries::default();
         for index in 0..4 {
             assert!(entries.found(id(1, index), spot(1 + index / 2, index)));
         }
-        // All of them once more, and then one, before the power failed.
+        // All entries are rewritten, and then the first one again, before a power failure.
         (0..4).for_each(|index| assert!(entries.found(id(1, index), spot(3, index))));
         assert!(entries.found(id(1, 0), spot(4, 0)));
         entries.settle();
@@ -413,18 +421,18 @@ mod tests {
         assert_eq!((entries.last_within(2), entries.moved), (None, false));
     }
 
-    /// Cause: of entries that were written again and again, each time in part, the last place but one counted.
-    /// Consequence: they lay behind those that follow them, and events were not found. Fix: each time is judged by
-    /// itself.
+    /// Cause: after repeated partial rewrites, the second-to-last location of an entry was used.
+    /// Consequence: entries were located after their successors, and events were not found. Fix:
+    /// each rewrite is evaluated separately.
     #[test]
-    fn entries_that_were_written_again_in_part_count_where_they_were() {
+    fn partial_rewrite_keeps_old_locations() {
         let mut entries = Entries::default();
         (0..3).for_each(|index| assert!(entries.found(id(1, index), spot(1, index))));
         assert!(entries.found(id(1, 0), spot(2, 0)));
         assert!(entries.found(id(1, 0), spot(3, 0)));
         entries.settle();
         (0..3).for_each(|index| assert_eq!(entries.spot(id(1, index)), Some(spot(1, index))));
-        // All of them, a new one, and again in part.
+        // A complete rewrite, a new entry, and another partial rewrite.
         (0..4).for_each(|index| assert!(entries.found(id(1, index), spot(4, index))));
         assert!(entries.found(id(1, 3), spot(5, 0)) && entries.found(id(1, 0), spot(6, 0)));
         entries.settle();
@@ -446,31 +454,31 @@ mod tests {
         assert_eq!(entries.of_segment(1, 9).len(), 2);
         entries.purge(id(1, 1));
         assert_eq!((entries.last_within(1), entries.first()), (None, 2));
-        assert!(entries.found(id(1, 1), spot(3, 0)), "purged: of no interest");
+        assert!(entries.found(id(1, 1), spot(3, 0)), "a purged entry is ignored");
         assert_eq!(entries.last(), Some(id(2, 2)));
     }
 
     #[test]
-    fn memory_keeps_what_is_not_durable() {
+    fn cache_keeps_entries_until_durable() {
         let mut entries = filled(6);
         let bytes = entries.recent_bytes();
         assert!(!entries.evict(9), "nothing is durable");
         entries.place(id(1, 0), spot(1, 0));
         entries.place(id(1, 1), spot(1, 40));
-        assert!(entries.evict(0) && !entries.evict(0), "the next one is to stay");
-        assert!(entries.evict(9) && !entries.evict(9), "the next one is not durable");
+        assert!(entries.evict(0) && !entries.evict(0), "the next entry is beyond the limit");
+        assert!(entries.evict(9) && !entries.evict(9), "the next entry is not durable");
         assert_eq!(entries.recent_bytes(), bytes / 6 * 4);
         match entries.look_up(1, 6, usize::MAX) {
             Some(Lookup::Disk(found)) => assert_eq!(found, [(id(1, 1), spot(1, 40))]),
-            _ => panic!("it was evicted"),
+            _ => panic!("the entry was evicted"),
         }
         match entries.look_up(2, 5, usize::MAX) {
             Some(Lookup::Memory(found)) => assert_eq!(found.len(), 3),
-            _ => panic!("it is in memory"),
+            _ => panic!("the entry is cached"),
         }
         match entries.look_up(2, 6, 1) {
             Some(Lookup::Memory(found)) => assert_eq!(found.len(), 1, "at least one"),
-            _ => panic!("it is in memory"),
+            _ => panic!("the entry is cached"),
         }
         entries.purge(id(1, 3));
         assert!(entries.look_up(3, 5, 1).is_none());

@@ -1,5 +1,4 @@
-//! Entries as they lie on disk: read back, checked, and brought into the shape in which Raft has
-//! them.
+//! Reading, verifying and decoding stored entries into the form that Raft uses.
 
 use bytes::{Bytes, BytesMut};
 
@@ -18,12 +17,12 @@ use crate::{
     },
 };
 
-/// Entries that lie closer together than this are read at once.
+/// Entries at most this far apart are fetched in one read.
 const GAP_BYTES: u64 = 4096;
-/// Most bytes of one read, beside those of its last entry.
+/// Maximum size of one read, excluding its last entry.
 const READ_BYTES: u64 = 1 << 20;
 
-/// An entry, and where it lies.
+/// An entry's id and location.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stored {
     pub shard: ShardId,
@@ -31,7 +30,7 @@ pub(crate) struct Stored {
     pub spot: Spot,
 }
 
-/// Reads entries of a segment, in the order of their places, and hands each on. Waits for the disk.
+/// Reads entries from a segment in offset order and passes each to `each`. Blocks on disk I/O.
 pub(crate) fn read_entries(
     live: &Live,
     entries: &[Stored],
@@ -40,7 +39,8 @@ pub(crate) fn read_entries(
     read_entries_by(Access::Waiting, live, entries, each).map_err(Missed::into_error)
 }
 
-/// As [`read_entries`]; some may have been handed on before one that would wait.
+/// Like [`read_entries`], with the given read mode. Some entries may have been passed to `each`
+/// before a read that would block.
 pub(crate) fn read_entries_by(
     access: Access,
     live: &Live,
@@ -72,17 +72,17 @@ pub(crate) fn read_entries_by(
     Ok(())
 }
 
-/// The entry that these bytes of the segment hold.
+/// Decodes an entry from its bytes in the segment.
 fn decode(live: &Live, stored: &Stored, bytes: &Bytes) -> Result<Entry, JournalError> {
     let Stored { shard, id, spot: Spot { offset, .. } } = *stored;
     let corrupt = |at: u64, what: &str| JournalError::corrupt(&live.path, at, what);
     let (header, payload) = verify(bytes, live.salt, offset)
-        .ok_or_else(|| corrupt(offset, "a frame does not verify"))?;
+        .ok_or_else(|| corrupt(offset, "frame failed verification"))?;
     let ours = header.kind == Kind::Entry
         && header.shard == shard
         && (header.term.0, header.position.index()) == (id.term, id.index);
     let begin = ours.then(|| decode_begin(payload)).flatten();
-    let body = match begin.ok_or_else(|| corrupt(offset, "this is not the entry"))? {
+    let body = match begin.ok_or_else(|| corrupt(offset, "frame is not the expected entry"))? {
         Begin::Blank => Body::Blank,
         Begin::Membership(members) => Body::Membership(members),
         Begin::Ops { .. } => {
@@ -92,14 +92,14 @@ fn decode(live: &Live, stored: &Stored, bytes: &Bytes) -> Result<Entry, JournalE
             while at < bytes.len() {
                 let place = offset + at as u64;
                 let (header, payload) = verify(&bytes[at..], live.salt, place)
-                    .ok_or_else(|| corrupt(place, "a frame does not verify"))?;
+                    .ok_or_else(|| corrupt(place, "frame failed verification"))?;
                 let position = Position::new(0, header.position.offset());
                 at += header.frame_bytes();
                 ops.extend_from_slice(&Header { flush: 0, position, ..header }.unstamped());
                 ops.extend_from_slice(payload);
             }
             let ops = Ops::parse(shard, ops.freeze());
-            Body::Ops(ops.ok_or_else(|| corrupt(offset, "the entry's writes have no meaning"))?)
+            Body::Ops(ops.ok_or_else(|| corrupt(offset, "entry contains invalid writes"))?)
         }
     };
     Ok(Entry { id, body })

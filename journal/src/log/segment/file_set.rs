@@ -1,7 +1,7 @@
-//! The files that the log is made of right now, and questions that are put to all of them.
+//! The log's current set of files, and queries across all of them.
 //!
-//! Readers take the set as it is and keep it: files that are replaced meanwhile stay readable
-//! through it.
+//! A reader holds a snapshot of the set, through which files that are replaced in the meantime stay
+//! readable.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +39,7 @@ impl Source {
         }
     }
 
-    /// The first segment whose frames the file holds.
+    /// Returns the first segment whose frames the file holds.
     pub(crate) fn first_segment(&self) -> u64 {
         match self {
             Source::Live(live) => live.id,
@@ -47,7 +47,7 @@ impl Source {
         }
     }
 
-    /// The last segment whose frames the file holds.
+    /// Returns the last segment whose frames the file holds.
     pub(crate) fn last_segment(&self) -> u64 {
         match self {
             Source::Live(live) => live.id,
@@ -55,8 +55,8 @@ impl Source {
         }
     }
 
-    /// The newest deletion of an entity in the file, by entries up to `upto`. What a sealed file has is
-    /// within that: it was sealed so.
+    /// Returns the entity's latest deletion in this file among the entries up to `upto`. Sealing
+    /// guarantees that all deletions in a sealed file are within that bound.
     fn deleted_by(&self, entity: &EntityId, upto: u64) -> Result<Option<Seq>, JournalError> {
         match self {
             Source::Live(live) => Ok(live.with(|index| index.deleted_by(entity, upto))),
@@ -68,8 +68,8 @@ impl Source {
         }
     }
 
-    /// What the file knows of an entity, and the sequence number of its oldest event there. Runs
-    /// come with it from a sealed file, where they are few.
+    /// Returns the sequence number of the entity's oldest event in this file, and its index entry.
+    /// Runs are included only for a sealed file, which has few.
     pub(crate) fn head(
         &self,
         entity: &EntityId,
@@ -87,27 +87,27 @@ impl Source {
 /// An entity's head, and the files that hold its events.
 pub(crate) type Found = (Head, Vec<(Source, Vec<Run>)>);
 
-/// All files. Never changed, only replaced: by [`Files::change`], which keeps the two lists in the
-/// order of segments. Sealed files and segments form one chain of segment numbers, in which a
-/// sealed file may lie between segments.
+/// An immutable set of all files, which [`Files::change`] replaces while keeping both lists in
+/// segment order. Sealed files and segments form one chain of segment numbers, in which a sealed
+/// file may lie between segments.
 ///
-/// Where a file *replaces* a shard, it begins with all that the shard has: no older file is asked
-/// for it.
+/// A file that *replaces* a shard holds all of that shard's data up to that point, so older files
+/// are not consulted for the shard.
 #[derive(Clone, Default)]
 pub(crate) struct FileSet {
     pub sealed: Vec<Arc<Sealed>>,
-    /// The last one is written to.
+    /// The unsealed segments. The last one is being written.
     pub live: Vec<Arc<Live>>,
-    /// All of them, the oldest first.
+    /// All files, oldest first.
     chain: Vec<Source>,
-    /// Where in the chain a shard begins that was replaced.
+    /// For each replaced shard, the index in `chain` at which its data starts.
     floors: BTreeMap<ShardId, usize>,
-    /// How many shards there are.
+    /// Number of shards.
     shards: u16,
 }
 
 impl FileSet {
-    /// Brings everything in order after the lists were changed.
+    /// Sorts the lists and rebuilds the derived fields after a change.
     fn arrange(&mut self) {
         self.sealed.sort_by_key(|sealed| sealed.header.first);
         self.live.sort_by_key(|live| live.id);
@@ -122,42 +122,42 @@ impl FileSet {
         }
     }
 
-    /// All files, the oldest first.
+    /// Returns all files, oldest first.
     pub(crate) fn sources(&self) -> &[Source] {
         &self.chain
     }
 
-    /// The files that count for a shard, the oldest first.
+    /// Returns the files that are valid for a shard, oldest first.
     pub(crate) fn of(&self, shard: ShardId) -> &[Source] {
         let from = self.floors.get(&shard).copied().unwrap_or(0);
         &self.chain[from..]
     }
 
-    /// The files that count for an entity, the oldest first.
+    /// Returns the files that are valid for an entity, oldest first.
     fn of_entity(&self, entity: &EntityId) -> &[Source] {
-        // As a rule no shard was replaced, and no hash is needed.
+        // Usually no shard has been replaced, so the hash is not needed.
         if self.floors.is_empty() { &self.chain } else { self.of(entity.shard(self.shards)) }
     }
 
-    /// Whether a file after the segment `after` replaces the shard: then what is in this segment
-    /// and before counts for nothing.
+    /// Returns whether a file after segment `after` replaces the shard, which makes its data in
+    /// that segment and earlier ones obsolete.
     pub(crate) fn replaced_after(&self, shard: ShardId, after: u64) -> bool {
         self.floors.get(&shard).is_some_and(|at| self.chain[*at].first_segment() > after)
     }
 
-    /// The file that replaces a shard, and what it says of it: the newest, if there are more.
+    /// Returns the newest file that replaces a shard, with its row for that shard.
     pub(crate) fn checkpoint(&self, shard: ShardId) -> Option<(&Arc<Sealed>, &ShardRow)> {
         let Source::Sealed(sealed) = &self.chain[*self.floors.get(&shard)?] else { return None };
         Some((sealed, sealed.shard(shard)?))
     }
 
-    /// How many events of a sealed file count for nothing because their shard was replaced.
+    /// Returns how many events of a sealed file are obsolete because their shard was replaced.
     pub(crate) fn replaced_events(&self, sealed: &Sealed) -> u64 {
         let gone = |row: &&ShardRow| self.replaced_after(row.shard, sealed.header.last);
         sealed.shards.iter().filter(gone).map(|row| row.events).sum()
     }
 
-    /// About how many bytes the sealed files have of a shard.
+    /// Returns the approximate size of a shard's data in the sealed files.
     pub(crate) fn bytes_of(&self, shard: ShardId) -> u64 {
         let bytes = |source: &Source| match source {
             Source::Sealed(sealed) => {
@@ -168,20 +168,22 @@ impl FileSet {
         self.of(shard).iter().map(bytes).sum()
     }
 
-    /// How many shards there are.
+    /// Returns the number of shards.
     pub(crate) fn shards(&self) -> u16 {
         self.shards
     }
 
-    /// The oldest full segment, if it `may` be sealed. Never a newer one before it, also where it became free while
-    /// this looked: the footer of a sealed segment says that everything before it is sealed.
+    /// Returns the oldest full segment if `may` allows sealing it.
+    ///
+    /// It never returns a newer segment first, even one that became free during the check, because
+    /// the footer of a sealed segment asserts that all earlier segments are sealed.
     pub(crate) fn sealable(&self, may: impl Fn(&Live) -> bool) -> Option<&Arc<Live>> {
         let (_, full) = self.live.split_last()?;
         full.first().filter(|live| may(live))
     }
 
-    /// The sealed files that `may` be merged, in stretches without a segment or another file between
-    /// them, as ranges of [`sealed`](Self::sealed): only such may be.
+    /// Returns the contiguous ranges of [`sealed`](Self::sealed) whose files `may` allows merging.
+    /// Only files with no segment or other file between them can be merged.
     pub(crate) fn neighbours(&self, may: impl Fn(&Sealed) -> bool) -> Vec<Range<usize>> {
         let mut stretches: Vec<Range<usize>> = Vec::new();
         for (at, sealed) in self.sealed.iter().enumerate().filter(|(_, sealed)| may(sealed)) {
@@ -196,9 +198,11 @@ impl FileSet {
         stretches
     }
 
-    /// An entity's head, and its sources from the oldest on that hold events from `from` on after the
-    /// deleted ones, each with the runs that are known already. Older files are not asked: the head does not
-    /// tell of deletions before `from` that are known there alone.
+    /// Returns an entity's head and, oldest first, the files that hold its undeleted events from
+    /// `from` onwards, each with the runs that are already known.
+    ///
+    /// Older files are not consulted, so the head omits deletions before `from` that only they
+    /// record.
     pub(crate) fn find(
         &self,
         entity: &EntityId,
@@ -212,13 +216,13 @@ impl FileSet {
             head.last_seq = head.last_seq.max(known.last_seq);
             head.deleted_to = head.deleted_to.max(known.deleted_to.unwrap_or_default());
             let wanted = from.max(head.deleted_to.next());
-            // Neither this file nor an older one has any of those.
+            // Neither this file nor any older one has the requested events.
             if known.last_seq > Seq::ZERO && known.last_seq < wanted {
                 break;
             }
             let Some(first) = first else { continue };
             sources.push((source.clone(), known.runs));
-            // Before this event was written, only events before it could be deleted.
+            // Older files can record only deletions of events before this one.
             if first <= wanted {
                 break;
             }
@@ -227,13 +231,13 @@ impl FileSet {
         Ok((head, sources))
     }
 
-    /// An entity's head.
+    /// Returns an entity's head.
     pub(crate) fn head(&self, entity: &EntityId, access: Access) -> Result<Head, Missed> {
         self.find(entity, Seq::ZERO, access).map(|(head, _)| head)
     }
 
-    /// An entity's newest event: the newest file that has some of it tells. With `deletions` also how far
-    /// they are deleted, which may take a look into much older files.
+    /// Returns an entity's highest sequence number, from the newest file that has its events. With
+    /// `deletions`, also returns its deletion point, which may require reading much older files.
     pub(crate) fn known(
         &self,
         entity: &EntityId,
@@ -242,20 +246,20 @@ impl FileSet {
     ) -> Result<Known, Missed> {
         let from = if deletions { Seq::ZERO } else { Seq::MAX };
         let (Head { last_seq, deleted_to }, _) = self.find(entity, from, access)?;
-        // Of an entity without events all files were asked.
+        // For an entity without events, all files were consulted anyway.
         let asked = deletions || last_seq == Seq::ZERO;
         Ok(Known { last_seq, deleted_to: asked.then_some(deleted_to) })
     }
 
-    /// Notes in the sealed files how many events of an entity a deletion takes away: those after `after`,
-    /// up to `to`. On a thread that may wait.
+    /// Adds an entity's events after `after` and up to `to` to the deleted counts of the sealed
+    /// files. Call this on a thread that may block.
     pub(crate) fn count_dead(&self, entity: &EntityId, after: Seq, to: Seq) -> Result<(), Missed> {
         for source in self.of_entity(entity).iter().rev() {
             let Some((first, known)) = source.head(entity, Access::Waiting)? else { continue };
             if let Source::Sealed(sealed) = source {
                 sealed.dead.fetch_add(known.events_between(after, to), Ordering::Relaxed);
             }
-            // What is older was deleted before.
+            // Older events were already deleted.
             if first.is_some_and(|first| first <= after.next()) {
                 break;
             }
@@ -263,7 +267,7 @@ impl FileSet {
         Ok(())
     }
 
-    /// Whether files after the segment `after` have deletions.
+    /// Returns whether any file after segment `after` contains deletions.
     pub(crate) fn has_deletions_after(&self, after: u64) -> bool {
         self.chain.iter().filter(|source| source.last_segment() > after).any(
             |source| match source {
@@ -273,9 +277,11 @@ impl FileSet {
         )
     }
 
-    /// The newest deletion of an entity in files after the segment `after`, by entries that a mark on
-    /// disk tells of: `marked` has how far these go, by shard. What was deleted by later ones must stay,
-    /// for after a crash it may count again.
+    /// Returns an entity's latest deletion in the files after segment `after`, among the entries
+    /// covered by a durable marker. `marked` holds the last such index of each shard.
+    ///
+    /// Events deleted by later entries must be kept, because they may become visible again after a
+    /// crash.
     pub(crate) fn deleted_after(
         &self,
         entity: &EntityId,
@@ -285,7 +291,8 @@ impl FileSet {
         let shard = usize::from(entity.shard(self.shards).0);
         let Some(upto) = marked.get(shard).copied().flatten() else { return Ok(None) };
         let newer = |source: &&Source| source.last_segment() > after;
-        // From the newest back: each deletion goes farther than those before it.
+        // Search from newest to oldest, because each deletion extends further than all earlier
+        // ones.
         for source in self.of_entity(entity).iter().rev().take_while(newer) {
             if let Some(to) = source.deleted_by(entity, upto)? {
                 return Ok(Some(to));
@@ -294,7 +301,7 @@ impl FileSet {
         Ok(None)
     }
 
-    /// The same for the segments that are not sealed.
+    /// Like `deleted_after`, for the unsealed segments only.
     pub(crate) fn deleted_in_segments(
         &self,
         entity: &EntityId,
@@ -312,17 +319,17 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// No files yet, of a log with so many shards.
+    /// Creates an empty set for a log with `shards` shards.
     pub(crate) fn new(shards: u16) -> Self {
         Self { current: RwLock::new(Arc::new(FileSet { shards, ..FileSet::default() })) }
     }
 
-    /// The set as it is now.
+    /// Returns a snapshot of the current set.
     pub(crate) fn now(&self) -> Arc<FileSet> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces the set by a changed copy: files may be added and removed in any order.
+    /// Replaces the set with a modified copy. Files may be added and removed in any order.
     pub(crate) fn change(&self, change: impl FnOnce(&mut FileSet)) {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         let mut set = FileSet::clone(&current);

@@ -1,5 +1,5 @@
-//! What a sealed file's index is made of, as bytes and back. See [`sealed`](super::sealed) for where
-//! each part stands.
+//! Encoding and decoding of the parts of a sealed file's index. See [`sealed`](super::sealed) for
+//! the file layout.
 
 use bytes::Bytes;
 
@@ -13,30 +13,30 @@ use crate::{
     },
 };
 
-/// A page of the directory, header included.
+/// Size of a directory page, including its header.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// A row of the directory: hash and offset.
+/// Size of a directory row: a hash and an offset.
 pub(crate) const ROW_BYTES: usize = 16;
-/// Rows of a page.
+/// Number of rows per page.
 pub(crate) const PAGE_ROWS: usize = (PAGE_BYTES - HEADER_BYTES) / ROW_BYTES;
-/// The trailer, header included.
+/// Size of the trailer, including its header.
 pub(crate) const TRAILER_BYTES: usize = HEADER_BYTES + 64;
-/// Says that a shard's row is a checkpoint; 0 that it is none, and 1 is not used.
+/// The tag that marks a shard's row as a checkpoint. 0 means no checkpoint, and 1 is unused.
 const CHECKPOINT: u8 = 2;
 
-/// Where the parts of a sealed file are.
+/// The offsets of the parts of a sealed file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Trailer {
-    /// The end of the entities' frames.
+    /// End offset of the entities' frames.
     pub entities_end: u64,
     pub directory: u64,
     pub pages: u64,
     pub shards: u64,
     pub entities: u64,
     pub events: u64,
-    /// Entities of which the file knows a deletion.
+    /// Number of entities for which the file records a deletion.
     pub deletions: u64,
-    /// Where the filter begins; 0 in a file that has none, as those of releases without filters.
+    /// Offset of the filter, or 0 if the file has none, as in releases without filters.
     pub filter: u64,
 }
 
@@ -75,43 +75,43 @@ impl Trailer {
     }
 }
 
-/// What a sealed file knows of a shard.
+/// A sealed file's metadata for one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardRow {
     pub shard: ShardId,
-    /// The first and last batch in the file; both zero where it has none.
+    /// Positions of the first and last batch in the file. Both are zero if it has none.
     pub first: Position,
     pub last_batch: Position,
-    /// The last position used, by whatever kind of frame.
+    /// The last position used by any kind of frame.
     pub last: Position,
     pub epoch: Term,
-    /// Where the `OrderTop` frame is.
+    /// Offset of the `OrderTop` frame.
     pub top: u64,
     /// The Raft term of the shard's last entry in or before the file.
     pub term: Term,
-    /// How many of the shard's events are in the file.
+    /// Number of the shard's events in the file.
     pub events: u64,
-    /// Set where the file holds all that the shard has up to here: then whatever older files have of
-    /// the shard counts for nothing.
+    /// Set if the file holds all of the shard's data up to this point, which makes its data in
+    /// older files obsolete.
     pub checkpoint: Option<Checkpoint>,
 }
 
-/// What comes with a checkpoint beside the shard's records. Entries that follow it and lie in older
-/// segments are the group's log still, unless they are [another
+/// The metadata of a checkpoint. Entries that follow it but lie in older segments remain part of
+/// the group's log, unless they belong to a [different
 /// history](super::entries::Entries::diverges_after).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
-    /// The members of the shard's group, encoded by the Raft layer, and the entry that made them so.
+    /// The group's membership, encoded by the Raft layer, and the entry that established it.
     pub membership: Option<(LogId, Bytes)>,
 }
 
 impl ShardRow {
-    /// The shard's last entry in or before the file.
+    /// Returns the shard's last entry in or before the file.
     pub(crate) fn entry(&self) -> LogId {
         LogId { term: self.term.0, index: self.last.index() }
     }
 
-    /// Whether older files count for nothing as to this shard.
+    /// Returns whether this file makes the shard's data in older files obsolete.
     pub(crate) fn replaces(&self) -> bool {
         self.checkpoint.is_some()
     }
@@ -129,7 +129,7 @@ pub(crate) fn encode_shards(rows: &[ShardRow]) -> Vec<u8> {
             put_varint(&mut out, n);
         }
     }
-    // Left out where it says nothing.
+    // Omit the group section if it holds no information.
     if rows.iter().any(|row| row.term > Term(0) || row.replaces()) {
         rows.iter().for_each(|row| put_group(&mut out, row));
     }
@@ -191,7 +191,7 @@ pub(crate) fn decode_shards(payload: &[u8]) -> Option<Vec<ShardRow>> {
     Some(rows)
 }
 
-/// Decodes a page of the directory: hashes, and offsets of `Entity` frames.
+/// Decodes a directory page into hashes and the offsets of their `Entity` frames.
 pub(crate) fn decode_page(payload: &[u8]) -> Option<Vec<(u64, u64)>> {
     let row = |bytes: &[u8]| {
         let (hash, at) = bytes.split_at(8);
@@ -237,7 +237,7 @@ pub(crate) fn decode_entity(payload: &[u8]) -> Option<(EntityId, EntityIndex)> {
     Some((entity, EntityIndex { runs, last_seq, deleted_to }))
 }
 
-/// Encodes a part of a shard's commit order.
+/// Encodes one part of a shard's commit order.
 pub(crate) fn encode_order(places: &[Place]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_varint(&mut out, places.len() as u64);
@@ -271,7 +271,7 @@ pub(crate) fn decode_order(payload: &[u8]) -> Option<Vec<Place>> {
     Some(places)
 }
 
-/// Encodes where the parts of a shard's order are: the last position of each, and its offset.
+/// Encodes the index of a shard's commit order: the last position and the offset of each part.
 pub(crate) fn encode_order_top(parts: &[(Position, u64)]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_varint(&mut out, parts.len() as u64);
@@ -288,7 +288,7 @@ pub(crate) fn decode_order_top(payload: &[u8]) -> Option<Vec<(Position, u64)>> {
     (0..count).map(|_| Some((Position::from_u64(reader.varint()?), reader.varint()?))).collect()
 }
 
-/// The header of a frame of a sealed file that is no batch.
+/// Returns the header for a sealed file's frame other than a batch.
 pub(crate) fn index_header(kind: Kind, frame: &[u8]) -> Header {
     Header {
         len: (frame.len() - HEADER_BYTES) as u32,

@@ -1,4 +1,4 @@
-//! Entities' heads, as the entries that are applied make them: those that were used last.
+//! A cache of the most recently used entity heads, as of the applied entries.
 
 use std::collections::{HashMap, hash_map::Entry};
 
@@ -7,23 +7,26 @@ use crate::{
     log::format::codec::Name,
 };
 
-/// What is known of an entity.
+/// The cached head of an entity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Known {
-    /// Its newest event, deleted or not; zero where it never had one.
+    /// The sequence number of the newest event, even if it is deleted. Zero if the entity never had
+    /// an event.
     pub last_seq: Seq,
-    /// Its events up to here are deleted. `None` where nobody has asked: it may stand in a much older file.
+    /// The deletion point, or `None` if it has not been needed yet, because finding it may require
+    /// a much older file.
     pub deleted_to: Option<Seq>,
 }
 
-/// Heads of one shard's entities, by the entities' hashes. Of two with the same hash one is known.
+/// The cached heads of one shard's entities, keyed by hash. Of two entities with the same hash,
+/// only one is cached.
 #[derive(Debug, Default)]
 pub(crate) struct Heads {
-    /// Two generations: what is used moves to the young one; when that is full, it becomes the old
-    /// one, and what was old is forgotten.
+    /// Two generations approximate an LRU cache. Used entries move to the young generation. When
+    /// that is full, it becomes the old one, and the previous old one is dropped.
     young: HashMap<u64, (EntityId, Known)>,
     old: HashMap<u64, (EntityId, Known)>,
-    /// How many entities a generation holds.
+    /// Number of entities per generation.
     capacity: usize,
 }
 
@@ -32,7 +35,7 @@ impl Heads {
         Self { capacity: capacity.max(1), ..Self::default() }
     }
 
-    /// The entity and its head, if it is at hand. Change it in place.
+    /// Returns the entity and a mutable reference to its head, if it is cached.
     pub(crate) fn get(&mut self, name: Name<'_>) -> Option<(&EntityId, &mut Known)> {
         if self.young.len() > self.capacity {
             self.old = std::mem::take(&mut self.young);
@@ -45,7 +48,7 @@ impl Heads {
         name.is_of(&known.0).then_some((&known.0, &mut known.1))
     }
 
-    /// Notes what was read.
+    /// Inserts a head into the cache.
     pub(crate) fn put(&mut self, entity: EntityId, head: Known) {
         if self.young.len() >= self.capacity {
             self.old = std::mem::take(&mut self.young);
@@ -53,7 +56,7 @@ impl Heads {
         self.young.insert(entity.hash64(), (entity, head));
     }
 
-    /// Forgets all of them.
+    /// Empties the cache.
     pub(crate) fn clear(&mut self) {
         self.young.clear();
         self.old.clear();
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_stays() {
+    fn recently_used_heads_stay_cached() {
         let mut heads = Heads::new(2);
         let id = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
         let head = |n: u64| Known { last_seq: Seq(n), deleted_to: None };
@@ -75,7 +78,7 @@ mod tests {
             let known = heads.get(Name::of(&id(0))).map(|(_, head)| *head);
             assert_eq!(known, Some(head(7)), "after {n}");
         }
-        assert_eq!(heads.get(Name::of(&id(1))), None, "long not used");
+        assert_eq!(heads.get(Name::of(&id(1))), None, "an unused head is evicted");
         heads.clear();
         assert_eq!(heads.get(Name::of(&id(0))), None);
     }

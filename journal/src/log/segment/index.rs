@@ -1,9 +1,11 @@
-//! The index of a segment, in memory: where each entity's events are, and each shard's records in
-//! commit order. A segment has one until it is sealed; so memory does not grow with the log.
+//! The in-memory index of a segment: the locations of each entity's events, and each shard's
+//! records in commit order. It is dropped when the segment is sealed, so memory use does not grow
+//! with the log.
 
 use std::collections::{BTreeMap, HashMap};
 
-// Every event that is written looks here, and every one that is read when a log is opened.
+// The index is on the hot path of every event that is written, and of every event that is read
+// during recovery.
 use foldhash::quality::RandomState;
 use indexmap::IndexMap;
 
@@ -12,7 +14,7 @@ use crate::{
     log::format::entry::LogId,
 };
 
-/// Frames of one entity that follow one another in a file: `len` bytes from `offset`.
+/// Consecutive frames of one entity in a file: `len` bytes starting at `offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub first_seq: u64,
@@ -21,10 +23,10 @@ pub(crate) struct Run {
     pub len: u32,
 }
 
-/// A batch's frame in a shard's commit order.
+/// The location of a batch's frame in a shard's commit order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Of its first record.
+    /// The position of the first record.
     pub position: Position,
     pub records: u32,
     pub len: u32,
@@ -32,31 +34,31 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// The position of its last record.
+    /// Returns the position of the last record.
     pub(crate) fn last(&self) -> Position {
         Position::from_u64(self.position.to_u64() + u64::from(self.records) - 1)
     }
 }
 
-/// What one file knows of an entity.
+/// One file's index entry for an entity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EntityIndex {
-    /// In the order of sequence numbers.
+    /// Sorted by sequence number.
     pub runs: Vec<Run>,
-    /// The newest event that was ever in this file or before it; zero where the file has only a
+    /// The newest event that was ever in this file or an earlier one. Zero if the file has only a
     /// deletion.
     pub last_seq: Seq,
-    /// The newest deletion in this file; `None` where older files must be asked.
+    /// The latest deletion in this file, or `None` if older files must be consulted.
     pub deleted_to: Option<Seq>,
 }
 
 impl EntityIndex {
-    /// The oldest event of the entity in this file.
+    /// Returns the sequence number of the entity's oldest event in this file.
     pub(crate) fn first_seq(&self) -> Option<Seq> {
         self.runs.first().map(|run| Seq(run.first_seq))
     }
 
-    /// How many events the file has after `after`, up to `to`.
+    /// Returns how many events after `after` and up to `to` the file contains.
     pub(crate) fn events_between(&self, after: Seq, to: Seq) -> u64 {
         let within =
             |run: &Run| run.last_seq.min(to.0).saturating_sub(run.first_seq.max(after.0 + 1) - 1);
@@ -64,14 +66,14 @@ impl EntityIndex {
     }
 }
 
-/// What one file knows of a shard.
+/// One file's index entry for a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardIndex {
-    /// Which of [`SegmentIndex::entities`] are the shard's, in the order in which they came.
+    /// Indexes of the shard's entities in [`SegmentIndex::entities`], in insertion order.
     pub entities: Vec<u32>,
     /// The batches, in commit order.
     pub places: Vec<Place>,
-    /// The last position used, by whatever kind of frame.
+    /// The last position used by any kind of frame.
     pub last: Position,
     /// The newest epoch.
     pub epoch: Term,
@@ -82,18 +84,19 @@ pub(crate) struct ShardIndex {
 /// The index of one segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentIndex {
-    /// Side by side, with their hashes: a segment may have half a million, and a plain hash map of so many takes
-    /// most of the time that a log needs to open, in growing and in touching memory. None is ever removed.
+    /// Stored contiguously with their hashes. A segment may have half a million entities, and
+    /// growing a plain hash map of that size and touching its memory would dominate the time to
+    /// open a log. Entries are never removed.
     pub entities: IndexMap<EntityId, EntityIndex, RandomState>,
     pub shards: BTreeMap<ShardId, ShardIndex>,
     pub events: u64,
-    /// Every deletion that took effect: where it stands, and up to which event. Segments without are
-    /// skipped when nothing but deletions is looked for.
+    /// The position and upper sequence number of every deletion that took effect. Searches for
+    /// deletions skip segments that have none.
     deletions: HashMap<EntityId, Vec<(Position, Seq)>>,
 }
 
 impl SegmentIndex {
-    /// Notes a batch's frame.
+    /// Indexes a batch frame.
     pub(crate) fn batch(
         &mut self,
         entity: &EntityId,
@@ -114,7 +117,7 @@ impl SegmentIndex {
         self.shard(shard, epoch, place.last()).places.push(place);
     }
 
-    /// Notes a deletion's frame.
+    /// Indexes a deletion frame.
     pub(crate) fn delete(
         &mut self,
         entity: &EntityId,
@@ -129,32 +132,33 @@ impl SegmentIndex {
         self.shard(shard, epoch, position);
     }
 
-    /// What is known of an entity, which is noted if it is new.
+    /// Returns an entity's index entry, creating it if necessary.
     fn entity(&mut self, entity: &EntityId, shard: ShardId) -> &mut EntityIndex {
         let at = self.entities.get_index_of(entity).unwrap_or_else(|| {
-            // Where there are many, most have one batch; a first push would make room for four.
+            // If there are many entities, most have one batch, and the first push would allocate
+            // space for four.
             let known = EntityIndex { runs: Vec::with_capacity(1), ..EntityIndex::default() };
             let (at, _) = self.entities.insert_full(entity.clone(), known);
-            // Fewer than the segment has bytes.
+            // The cast is safe, because a segment has fewer entities than bytes.
             self.shards.entry(shard).or_default().entities.push(at as u32);
             at
         });
         &mut self.entities[at]
     }
 
-    /// Whether any deletion took effect.
+    /// Returns whether any deletion took effect.
     pub(crate) fn has_deletions(&self) -> bool {
         !self.deletions.is_empty()
     }
 
-    /// The newest deletion of an entity in the entries up to `upto`.
+    /// Returns an entity's latest deletion among the entries up to `upto`.
     pub(crate) fn deleted_by(&self, entity: &EntityId, upto: u64) -> Option<Seq> {
         let known = self.deletions.get(entity)?.iter();
         known.rev().find(|(position, _)| position.index() <= upto).map(|(_, to)| *to)
     }
 
-    /// All that there is of a shard up to an entry was replaced: the segment says nothing of what comes
-    /// after it, which an entry may have left that could be applied in part only.
+    /// Records that a shard's data up to the entry `at` was replaced. Resets any later last
+    /// position, which a partially applied entry may have left behind.
     pub(crate) fn replaced(&mut self, shard: ShardId, at: LogId) {
         if let Some(index) = self.shards.get_mut(&shard)
             && index.last.index() > at.index
@@ -163,7 +167,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Notes that a shard's order has come to `last`.
+    /// Advances a shard's last position and epoch, and returns its index entry.
     pub(crate) fn shard(&mut self, shard: ShardId, epoch: Term, last: Position) -> &mut ShardIndex {
         let index = self.shards.entry(shard).or_default();
         index.epoch = index.epoch.max(epoch);

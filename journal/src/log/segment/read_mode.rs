@@ -1,26 +1,26 @@
-//! How to read: now or not at all, or waiting for the disk if need be.
+//! Read modes: non-blocking from the page cache, or blocking on the disk.
 //!
-//! Most of what recovery reads is in the operating system's memory, and handing such a read to
-//! another thread costs several times the read itself. So a reader first tries what needs no
-//! waiting, where it is, and only the rest goes by the offload seam.
+//! Most of what recovery reads is in the operating system's page cache, and offloading such a read
+//! costs several times more than the read itself. A reader therefore first tries a non-blocking
+//! read on its own thread, and offloads only reads that would block.
 
 use std::path::Path;
 
 use crate::{disk::DiskFile, env::Env, error::JournalError};
 
-/// Whether a read may wait for the disk.
+/// Whether a read may block on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Only what is in memory.
+    /// Read only data that is in memory.
     Cached,
-    /// Whatever it takes: on a thread that may block.
+    /// Read from disk if necessary. Use this only on a thread that may block.
     Waiting,
 }
 
-/// Why a read gave nothing.
+/// The reason that a read returned no data.
 #[derive(Debug)]
 pub(crate) enum Missed {
-    /// It would have waited.
+    /// The read would have blocked.
     Waits,
     Failed(JournalError),
 }
@@ -32,7 +32,7 @@ impl From<JournalError> for Missed {
 }
 
 impl Missed {
-    /// The error of a read that was allowed to wait.
+    /// Converts the failure of a blocking read to an error.
     pub(crate) fn into_error(self) -> JournalError {
         match self {
             Missed::Failed(error) => error,
@@ -41,7 +41,7 @@ impl Missed {
     }
 }
 
-/// Reads what is in memory where it is asked for, and the rest by the offload seam.
+/// Runs `read` on this thread if its data is cached, and offloads it otherwise.
 pub(crate) async fn cached_first<T: Send + 'static>(
     env: &Env,
     read: impl Fn(Access) -> Result<T, Missed> + Send + 'static,
@@ -56,7 +56,7 @@ pub(crate) async fn cached_first<T: Send + 'static>(
 }
 
 impl Access {
-    /// Fills `buf` from a place in a file.
+    /// Fills `buf` from `offset` in a file.
     pub(crate) fn read(
         self,
         path: &Path,

@@ -1,27 +1,28 @@
-//! Reading a segment from its first frame, when the log is opened: lists what it says of the groups,
-//! finds the end, and tells a torn tail from damage.
+//! Segment scanning during recovery: lists the records of each group, finds the end of the segment,
+//! and distinguishes a torn tail from corruption.
 //!
-//! The log is written by one writer, group commit by group commit: write, fsync, the next. So after
-//! a crash only the last group commit can be incomplete, and any part of it may be missing. A frame
-//! knows where its group commit began (`flush`). Let `end` be the place where the chain of valid
-//! frames stops, and look for valid frames after it:
+//! A single writer appends to the log one group commit at a time: write, fsync, repeat. After a
+//! crash, only the last group commit can therefore be incomplete, and any part of it may be
+//! missing. Each frame records the offset at which its group commit began (`flush`). Let `end` be
+//! the offset at which the chain of valid frames stops. The scan looks for valid frames after it:
 //!
-//! - one whose `flush` is greater than `end`: what stands at `end` was durable before that frame
-//!   was written, and does not verify now. That is damage; cutting it off would lose committed
-//!   records. The log refuses to open.
-//! - none, or only frames of the group commit that covers `end`: a torn tail, never acknowledged.
-//!   It is overwritten with zeros, for a later frame must not chain to a leftover. Should the zeros
-//!   be lost, too, the chain tells: a frame belongs to the group commit of the frame before it, or
-//!   begins one. The writer begins with a mark, so nothing new begins where the torn one did.
+//! - If one has a `flush` greater than `end`, the data at `end` was durable before that frame was
+//!   written but no longer verifies. This is corruption. Truncating would lose committed records,
+//!   so opening the log fails.
+//! - If there are none, or only frames of the group commit that covers `end`, this is a torn tail
+//!   that was never acknowledged. It is zeroed so that a leftover frame cannot chain to a later
+//!   one. If the zeros are lost too, the chain rule detects the leftover: a frame must belong to
+//!   the group commit of the preceding frame, or start a new one. The writer starts with a marker
+//!   frame, so no new group commit starts where the torn one did.
 //!
-//! An entry of which some writes are missing at the end was never acknowledged either, and goes with
+//! A final entry that lacks some of its writes was never acknowledged either, and is discarded with
 //! the torn tail.
 //!
-//! Where a frame has the right checksum and is nothing that is known here, a later release wrote it. The log
-//! refuses to open then, too.
+//! A frame that has a valid checksum but is not recognized was written by a later release. Opening
+//! the log fails in that case too.
 //!
-//! Damage in the very last group commit before a crash looks like a torn tail, for nothing after it
-//! tells that it was durable; on a log that was closed in good order a mark tells it.
+//! Corruption in the last group commit before a crash looks like a torn tail, because no later
+//! frame proves that it was durable. After a graceful shutdown, a marker frame provides that proof.
 
 use std::{io, path::Path};
 
@@ -39,10 +40,10 @@ use crate::{
     },
 };
 
-/// How much of a file is read at a time.
+/// Size of each read from the file.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// Reads all frames from the first up to `end`, and says how many there are.
+/// Verifies all frames before `end` and returns their count.
 pub(crate) fn verify_frames(
     path: &Path,
     file: &dyn DiskFile,
@@ -54,35 +55,35 @@ pub(crate) fn verify_frames(
     let (mut at, mut frames) = (FILE_HEADER_BYTES, 0);
     while at < end {
         let (header, _) = verify(window.frame_at(at)?, salt, at)
-            .ok_or_else(|| JournalError::corrupt(path, at, "a frame does not verify"))?;
+            .ok_or_else(|| JournalError::corrupt(path, at, "frame failed verification"))?;
         at += header.frame_bytes() as u64;
         frames += 1;
     }
     Ok(frames)
 }
 
-/// What a segment holds, beside the writes of entries.
+/// The result of scanning a segment. Excludes the individual writes of entries.
 pub(crate) struct Scanned {
-    /// In the order in which they were written.
+    /// The records, in write order.
     pub items: Vec<(ShardId, Item)>,
-    /// Where the next frame goes.
+    /// Offset of the next frame to write.
     pub end: u64,
-    /// Whether the last frame is an [`Kind::End`]: the segment is full.
+    /// Whether the last frame is a [`Kind::End`], which means that the segment is full.
     pub complete: bool,
-    /// Where the last group commit begins.
+    /// Offset at which the last group commit starts.
     pub last_commit: u64,
-    /// Bytes that were zeroed because they are a torn tail.
+    /// Number of torn tail bytes that were zeroed.
     pub torn: u64,
 }
 
 impl Scanned {
-    /// Whether there is no frame.
+    /// Returns whether the segment has no frames.
     pub(crate) fn is_empty(&self) -> bool {
         self.end == FILE_HEADER_BYTES
     }
 }
 
-/// Something that a segment says of a group.
+/// A per-group record in a segment.
 pub(crate) enum Item {
     Entry { id: LogId, offset: u64, len: u32 },
     Vote(Bytes),
@@ -91,7 +92,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    /// Where it stands, if that is known.
+    /// Returns the offset of an entry, or 0 for other records.
     pub(crate) fn offset(&self) -> u64 {
         match self {
             Item::Entry { offset, .. } => *offset,
@@ -100,12 +101,12 @@ impl Item {
     }
 }
 
-/// What may be at the end of a segment.
+/// The state allowed at the end of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
-    /// Nothing was written after this segment: its last group commit may be torn.
+    /// No later segment has data, so the last group commit may be torn.
     MayBeTorn,
-    /// There are frames in a later segment: this one must be complete.
+    /// A later segment has frames, so this one must be complete.
     MustBeComplete,
 }
 
@@ -131,7 +132,8 @@ pub(crate) fn scan(
         let bytes = window.frame_at(scanned.end)?;
         let Some((header, payload)) = verify(bytes, salt, scanned.end) else {
             if is_of_later_release(bytes, salt, scanned.end) {
-                let reason = format!("a later release wrote what is at byte {}", scanned.end);
+                let reason =
+                    format!("the frame at byte {} was written by a later release", scanned.end);
                 return Err(JournalError::Incompatible { path: path.to_owned(), reason });
             }
             break;
@@ -139,8 +141,9 @@ pub(crate) fn scan(
         if !chain.takes(&header, scanned.end) {
             break;
         }
-        note(&mut scanned, &mut open, &header, payload)
-            .ok_or_else(|| JournalError::corrupt(path, scanned.end, "a frame has no meaning"))?;
+        note(&mut scanned, &mut open, &header, payload).ok_or_else(|| {
+            JournalError::corrupt(path, scanned.end, "frame has invalid contents")
+        })?;
         scanned.end += header.frame_bytes() as u64;
         scanned.last_commit = u64::from(header.flush);
         scanned.complete = header.kind == Kind::End;
@@ -149,17 +152,18 @@ pub(crate) fn scan(
         return Ok(scanned);
     }
     if tail == Tail::MustBeComplete {
-        let what = "the segment ends here, and there are records in later segments";
+        let what = "segment ends prematurely although later segments have records";
         return Err(JournalError::corrupt(path, scanned.end, what));
     }
     if let Some(found) = later_commit(&mut window, salt, scanned.end)? {
         let what = format!(
-            "a frame does not verify, and the one at byte {found} says that it was durable"
+            "frame failed verification although the frame at byte {found} shows that it was \
+             durable"
         );
         return Err(JournalError::corrupt(path, scanned.end, what));
     }
     if let Some(entry) = open {
-        // The writes of the last entry are not all there: it never was.
+        // Discard the last entry: some of its writes are missing.
         scanned.end = entry.offset;
         scanned.last_commit = scanned.last_commit.min(entry.offset);
     }
@@ -167,22 +171,23 @@ pub(crate) fn scan(
     Ok(scanned)
 }
 
-/// An entry whose frames are not all read.
+/// A partially read entry.
 struct OpenEntry {
     shard: ShardId,
     id: LogId,
     offset: u64,
-    /// How many writes are to come, and how many bytes of them.
+    /// Number and total size of the remaining writes.
     count: u32,
     bytes: u64,
 }
 
-/// Where the group commit of the frame before began.
+/// Start offset of the preceding frame's group commit.
 struct Chain(u64);
 
 impl Chain {
-    /// Whether the frame at `offset` may follow: it belongs to the group commit of the frame before
-    /// it, or begins one. Nothing belongs to that of a mark.
+    /// Returns whether the frame at `offset` continues the chain: it must belong to the preceding
+    /// frame's group commit or start a new one. A marker is always the last frame of its group
+    /// commit.
     fn takes(&mut self, header: &Header, offset: u64) -> bool {
         let flush = u64::from(header.flush);
         let takes = flush == self.0 || flush == offset;
@@ -193,7 +198,7 @@ impl Chain {
     }
 }
 
-/// Notes what a frame says. `None` where it does not belong there.
+/// Records a frame. Returns `None` if the frame is invalid at this position.
 fn note(
     scanned: &mut Scanned,
     open: &mut Option<OpenEntry>,
@@ -225,7 +230,7 @@ fn note(
     Some(())
 }
 
-/// Notes a write of the entry that is being read. False where it does not belong to it.
+/// Records a write of the open entry. Returns `false` if it does not belong to that entry.
 fn write_of(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &Header) -> bool {
     let Some(entry) = open else { return false };
     let bytes = header.frame_bytes() as u64;
@@ -249,7 +254,7 @@ fn write_of(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &Header
     true
 }
 
-/// The first valid frame after `end` that was written when everything up to `end` was durable.
+/// Finds the first valid frame after `end` that was written once all data up to `end` was durable.
 fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u64>, JournalError> {
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::CutAtDamage) {
@@ -257,7 +262,7 @@ fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u
     }
     let mut at = end + 1;
     while let Some(next) = window.next_nonzero(at)? {
-        // A header's first byte may be zero: step back so far that no frame is missed.
+        // A header may start with zero bytes, so step back far enough not to miss a frame.
         let from = next.saturating_sub(HEADER_BYTES as u64).max(at);
         for offset in from..=next {
             let frame = claimed(window.at_least(offset, HEADER_BYTES)?);
@@ -272,7 +277,7 @@ fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u
     Ok(None)
 }
 
-/// Zeroes what is left after `end`, and says how many bytes that were.
+/// Zeroes any data after `end` and returns its length.
 fn cut(window: &mut Window<'_>, end: u64) -> Result<u64, JournalError> {
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::LeftoverTail) {
@@ -293,13 +298,13 @@ fn cut(window: &mut Window<'_>, end: u64) -> Result<u64, JournalError> {
         window
             .file
             .write_at(offset, &zeros[..n])
-            .map_err(|e| JournalError::io("cutting the torn tail of", window.path, &e))?;
+            .map_err(|e| JournalError::io("zeroing the torn tail of", window.path, &e))?;
         offset += n as u64;
     }
     Ok(torn)
 }
 
-/// A moving view of a file.
+/// A sliding read window over a file.
 struct Window<'a> {
     path: &'a Path,
     file: &'a dyn DiskFile,
@@ -309,8 +314,8 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// The bytes from `offset` on: all of the frame that is claimed to be there, or less at the
-    /// end of the file.
+    /// Returns the bytes from `offset` on, including the whole frame that the header there
+    /// describes. Returns fewer at the end of the file.
     fn frame_at(&mut self, offset: u64) -> Result<&[u8], JournalError> {
         let Some(bytes) = claimed_bytes(self.at_least(offset, HEADER_BYTES)?) else {
             return Ok(&[]);
@@ -335,7 +340,7 @@ impl Window<'_> {
         Ok(self.bytes.get(from..).unwrap_or(&[]))
     }
 
-    /// The first byte at or after `offset` that is not zero.
+    /// Returns the offset of the first non-zero byte at or after `offset`.
     fn next_nonzero(&mut self, mut offset: u64) -> Result<Option<u64>, JournalError> {
         while offset < self.len {
             let bytes = self.at_least(offset, 1)?;
@@ -350,7 +355,7 @@ impl Window<'_> {
     }
 }
 
-/// How many bytes at the start are zero; sixteen at a time.
+/// Counts leading zero bytes, 16 at a time.
 fn leading_zeros(bytes: &[u8]) -> usize {
     let whole = bytes.chunks_exact(16).take_while(|chunk| **chunk == [0; 16]).count() * 16;
     whole + bytes[whole..].iter().take_while(|byte| **byte == 0).count()

@@ -1,7 +1,7 @@
-//! Making sealed files: out of a full segment, or out of sealed files that lie side by side.
+//! Creation of sealed files, from a full segment or by merging adjacent sealed files.
 //!
-//! Either way the frames come out by entity, deleted events and those of shards that were replaced
-//! stay behind, and every frame is checked before it gets its new checksum.
+//! In both cases, the output groups frames by entity and omits deleted events and the events of
+//! replaced shards. Every frame is verified before it gets its new checksum.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
@@ -25,20 +25,20 @@ use crate::{
     },
 };
 
-/// How much is read at a time, as a rule: memory stays small whatever the files' sizes.
+/// Target size of each read, which bounds memory use regardless of file size.
 const READ_BYTES: u64 = 256 << 10;
 
-/// What a new sealed file needs to know of its surroundings.
+/// Context for building a sealed file.
 pub(crate) struct Sealing<'a> {
     pub disk: &'a dyn Disk,
     pub dir: &'a Path,
     pub salt: u64,
     pub log_id: u64,
-    /// All files: deletions in newer ones count.
+    /// All files of the log, because deletions in newer files also apply.
     pub set: &'a FileSet,
-    /// By shard, up to which entry deletions count: what marks on disk tell of.
+    /// Per shard, the last entry whose deletions apply: the applied index recorded on disk.
     pub marked: &'a [Option<u64>],
-    /// Asked now and then: the work is given up when the log stops.
+    /// Polled periodically to cancel the work when the log stops.
     pub stopped: &'a dyn Fn() -> bool,
 }
 
@@ -52,7 +52,7 @@ impl Sealing<'_> {
                 term: i.term,
                 checkpoint: None,
             };
-            // Of all shards: entries that follow may lie in segments which still are there.
+            // Keep every shard: its later entries may be in segments that still exist.
             index.shards.iter().map(|(shard, i)| (*shard, mark(i))).collect()
         });
         let shards = marks.keys().filter(|shard| !self.set.replaced_after(**shard, live.id));
@@ -89,8 +89,8 @@ impl Sealing<'_> {
         })
     }
 
-    /// Merges sealed files that lie side by side, the oldest first; also a single one, to leave
-    /// deleted events behind.
+    /// Merges adjacent sealed files, given oldest first. With a single input, compacts it by
+    /// dropping deleted events.
     pub(crate) fn merge(&self, inputs: &[Arc<Sealed>]) -> Result<Arc<Sealed>, JournalError> {
         let (Some(first), Some(last)) = (inputs.first(), inputs.last()) else {
             return Err(JournalError::io("merging", self.dir, &io::ErrorKind::InvalidInput.into()));
@@ -169,11 +169,11 @@ impl Sealing<'_> {
     }
 }
 
-/// Why a sealed file was not made.
+/// An error while building a sealed file.
 enum Failure {
-    /// The inputs cannot be read.
+    /// Reading the inputs failed.
     Read(JournalError),
-    /// The output cannot be written.
+    /// Writing the output failed.
     Write(io::Error),
 }
 
@@ -189,14 +189,13 @@ impl From<JournalError> for Failure {
     }
 }
 
-/// The runs that hold events which are not deleted.
+/// Returns the runs that contain undeleted events.
 fn kept(runs: &[Run], deleted_to: Option<Seq>) -> Vec<Run> {
     let deleted = deleted_to.unwrap_or_default().0;
     runs.iter().filter(|run| run.last_seq > deleted).copied().collect()
 }
 
-/// Reads runs, those that follow one another in the file together, and hands each on with its
-/// bytes.
+/// Reads `runs`, coalescing contiguous ones, and passes each to `each` with its bytes.
 fn read_runs(
     file: &dyn DiskFile,
     (path, _): (&Path, u64),
@@ -223,7 +222,7 @@ fn read_runs(
     Ok(())
 }
 
-/// Copies the batches of a run that hold events which are not deleted.
+/// Copies the batches of a run that contain undeleted events.
 fn copy(
     builder: &mut Builder<&dyn DiskFile>,
     stretch: &[u8],
@@ -235,14 +234,14 @@ fn copy(
     while at < stretch.len() {
         let offset = run.offset + at as u64;
         let (header, payload) = verify(&stretch[at..], salt, offset)
-            .ok_or_else(|| JournalError::corrupt(path, offset, "a frame does not verify"))?;
+            .ok_or_else(|| JournalError::corrupt(path, offset, "frame failed verification"))?;
         let frame = &stretch[at..at + header.frame_bytes()];
         at += frame.len();
         if header.kind != Kind::Batch {
             continue;
         }
         let head = decode_batch_name(payload)
-            .ok_or_else(|| JournalError::corrupt(path, offset, "a frame has no meaning"))?;
+            .ok_or_else(|| JournalError::corrupt(path, offset, "frame has invalid contents"))?;
         let last = head.first_seq.plus(head.count - 1);
         if last > deleted_to.unwrap_or_default() {
             builder.batch(header, frame, (head.first_seq.0, last.0))?;
@@ -251,7 +250,7 @@ fn copy(
     Ok(())
 }
 
-/// What is said of the shards in a file that takes the place of these.
+/// Computes the shard metadata of the file that replaces `inputs`.
 fn merged_marks(inputs: &[Arc<Sealed>]) -> BTreeMap<ShardId, ShardMark> {
     let mut marks: BTreeMap<ShardId, ShardMark> = BTreeMap::new();
     for row in inputs.iter().flat_map(|input| &input.shards) {
@@ -266,9 +265,9 @@ fn merged_marks(inputs: &[Arc<Sealed>]) -> BTreeMap<ShardId, ShardMark> {
     marks
 }
 
-/// In front of the entities of a sealed file whose shard was not replaced by a newer one, those whose
-/// hashes are `wanted`. Of the others no frame is read: they may be damaged, that being why they were
-/// replaced.
+/// Returns a cursor over the entities of a sealed file whose hash is `wanted` and whose shard has
+/// not been replaced by a newer file. Frames of other entities are never read: their shard may have
+/// been replaced because they are corrupted.
 pub(crate) fn counting(
     set: &FileSet,
     sealed: &Arc<Sealed>,
@@ -286,7 +285,7 @@ pub(crate) fn counting(
     )
 }
 
-/// The entity that comes first of those in front.
+/// Returns the smallest entity at the front of any cursor.
 fn least(cursors: &[Cursor]) -> Option<EntityId> {
     cursors.iter().filter_map(Cursor::front).min().map(|(_, entity)| entity.clone())
 }

@@ -1,4 +1,4 @@
-//! Sealed files: the frames of one or more segments, brought together by entity, with an index.
+//! Sealed files: the frames of one or more segments, grouped by entity and indexed.
 //!
 //! ```text
 //! file header
@@ -11,13 +11,15 @@
 //! Shards frame                                           per shard: positions and epoch
 //! Trailer                                                where the above are
 //! ```
-//! Everything is a frame, so everything is checksummed and bound to its place. Nothing but the
-//! `Shards` rows stays in memory; a look-up reads one or two directory pages (hashes are evenly
-//! spread, so the page is guessed) and one Entity frame. Before that it asks the [filter](super::filter):
-//! most files do not have the entity, and then that is all.
 //!
-//! In a large file there are more Order and Directory frames between entities, and within large ones: what
-//! `build` put aside meanwhile. Nobody reads them later.
+//! Everything is stored in frames, so everything is checksummed and bound to its offset. Only the
+//! `Shards` rows stay in memory. A lookup reads one Entity frame and one or two directory pages;
+//! hashes are uniformly distributed, so the page is found by interpolation. The lookup checks the
+//! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do not contain
+//! the entity.
+//!
+//! A large file has extra Order and Directory frames between entities and within large entities.
+//! `build` spilled them while writing the file, and they are never read afterwards.
 
 use std::{
     path::PathBuf,
@@ -46,7 +48,7 @@ use crate::{
     },
 };
 
-/// A sealed file, open to read.
+/// A sealed file, open for reading.
 pub(crate) struct Sealed {
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
@@ -54,14 +56,14 @@ pub(crate) struct Sealed {
     pub trailer: Trailer,
     pub shards: Vec<ShardRow>,
     pub len: u64,
-    /// Events of the file that are deleted: an estimate that decides when to rewrite it.
+    /// Estimated number of deleted events in the file. Used to decide when to compact it.
     pub dead: AtomicU64,
-    /// Whether that includes what was deleted before the file was opened.
+    /// Whether `dead` includes deletions from before the file was opened.
     pub counted: AtomicBool,
 }
 
 impl Sealed {
-    /// Reads header, trailer and the shards' rows.
+    /// Reads the header, the trailer and the shard rows.
     pub(crate) fn open(path: PathBuf, file: Arc<dyn DiskFile>) -> Result<Sealed, JournalError> {
         let header = FileHeader::read(&path, &*file)?;
         let len = file.len().map_err(|e| JournalError::read(&path, &e))?;
@@ -77,7 +79,7 @@ impl Sealed {
             counted: AtomicBool::new(false),
         };
         if header.kind != FileKind::Sealed {
-            return Err(JournalError::corrupt(sealed.path, 0, "this is no sealed file"));
+            return Err(JournalError::corrupt(sealed.path, 0, "not a sealed file"));
         }
         let at = len.saturating_sub(TRAILER_BYTES as u64);
         sealed.trailer = sealed.frame_waiting(at, Kind::Trailer, Trailer::decode)?;
@@ -87,13 +89,17 @@ impl Sealed {
             bytes.and_then(|bytes| bytes.checked_add(start)).is_some_and(|end| end <= len)
         };
         if !is_within(directory, PAGE_BYTES) || !is_within(filter, FILTER_BYTES) {
-            return Err(JournalError::corrupt(sealed.path, at, "the directory is not in the file"));
+            return Err(JournalError::corrupt(
+                sealed.path,
+                at,
+                "directory extends past the end of the file",
+            ));
         }
         sealed.shards = sealed.frame_waiting(sealed.trailer.shards, Kind::Shards, decode_shards)?;
         Ok(sealed)
     }
 
-    /// Reads, checks and decodes the frame of a kind at an offset.
+    /// Reads, verifies and decodes the frame of the given kind at `offset`.
     fn frame<T>(
         &self,
         offset: u64,
@@ -101,7 +107,7 @@ impl Sealed {
         access: Access,
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, Missed> {
-        // Most frames of the index fit the first read.
+        // Most index frames fit in the first read.
         let mut bytes = self.read(offset, PAGE_BYTES, access)?;
         if let Some(header) = claimed(&bytes)
             && header.frame_bytes() > bytes.len()
@@ -118,7 +124,7 @@ impl Sealed {
             })
     }
 
-    /// [`frame`](Self::frame), on a thread that may wait.
+    /// Blocking version of [`frame`](Self::frame).
     fn frame_waiting<T>(
         &self,
         offset: u64,
@@ -128,7 +134,7 @@ impl Sealed {
         self.frame(offset, kind, Access::Waiting, decode).map_err(Missed::into_error)
     }
 
-    /// Up to `len` bytes from `offset`.
+    /// Reads up to `len` bytes at `offset`.
     fn read(&self, offset: u64, len: usize, access: Access) -> Result<Vec<u8>, Missed> {
         let len = len.min(self.len.saturating_sub(offset) as usize);
         let mut bytes = vec![0; len];
@@ -136,7 +142,7 @@ impl Sealed {
         Ok(bytes)
     }
 
-    /// What the file knows of an entity.
+    /// Looks up an entity's index in this file.
     pub(crate) fn entity(
         &self,
         entity: &EntityId,
@@ -162,7 +168,8 @@ impl Sealed {
         }
     }
 
-    /// Whether the directory is to be asked for an entity with this hash.
+    /// Returns whether the file may contain an entity with this hash, according to the Bloom
+    /// filter.
     fn may_know(&self, hash: u64, access: Access) -> Result<bool, Missed> {
         let Trailer { filter, pages, .. } = self.trailer;
         if filter == 0 {
@@ -171,7 +178,7 @@ impl Sealed {
         let offset = filter + page_of(hash, pages) * FILTER_BYTES as u64;
         let bytes = match self.read(offset, FILTER_BYTES, access) {
             Err(Missed::Waits) => return Err(Missed::Waits),
-            // The directory knows as much: without this page it only takes longer.
+            // The filter is only an optimization, so fall back to the directory.
             Err(Missed::Failed(_)) => return Ok(true),
             Ok(bytes) => bytes,
         };
@@ -180,13 +187,13 @@ impl Sealed {
         Ok(page.is_none_or(|(_, page)| may_have(page, hash)))
     }
 
-    /// The first page whose last hash is not below `hash`.
+    /// Finds the first page whose last hash is at least `hash`.
     pub(crate) fn first_page_reaching(
         &self,
         hash: u64,
         access: Access,
     ) -> Result<Option<u64>, Missed> {
-        // The page is at or after `low`, and at or before `high`.
+        // Invariant: the page is in `low..=high`.
         let (mut low, mut high) = (0, self.trailer.pages);
         let mut guess = page_of(hash, high);
         let mut tries = 0;
@@ -202,7 +209,7 @@ impl Sealed {
             } else {
                 high = guess;
             }
-            // The first guess is off by a page or two: look next door before halving.
+            // The first guess is within a page or two, so try its neighbors before bisecting.
             tries += 1;
             guess = match tries {
                 4.. => low + (high - low) / 2,
@@ -213,7 +220,7 @@ impl Sealed {
         Ok((low < self.trailer.pages).then_some(low))
     }
 
-    /// The rows of a page: hashes, and offsets of `Entity` frames.
+    /// Reads the rows of a directory page: hashes and `Entity` frame offsets.
     pub(crate) fn page(&self, page: u64, access: Access) -> Result<Vec<(u64, u64)>, Missed> {
         let offset = self.trailer.directory + page * PAGE_BYTES as u64;
         self.frame(offset, Kind::Directory, access, decode_page)
@@ -221,21 +228,21 @@ impl Sealed {
 
     fn bad_page(&self, page: u64) -> JournalError {
         let offset = self.trailer.directory + page * PAGE_BYTES as u64;
-        JournalError::corrupt(&self.path, offset, "an empty directory page")
+        JournalError::corrupt(&self.path, offset, "empty directory page")
     }
 
-    /// The row of a shard.
+    /// Returns a shard's row.
     pub(crate) fn shard(&self, shard: ShardId) -> Option<&ShardRow> {
         self.shards.iter().find(|row| row.shard == shard)
     }
 
-    /// About how many bytes so many of its events take.
+    /// Estimates the size in bytes of `events` events in this file.
     pub(crate) fn bytes_of(&self, events: u64) -> u64 {
         self.len / self.trailer.events.max(1) * events
     }
 
-    /// A part of a shard's commit order: the first that has a record after `after`. Empty where
-    /// there is none.
+    /// Reads the first part of a shard's commit order that has a record after `after`. Returns an
+    /// empty list if there is none.
     pub(crate) fn order(
         &self,
         shard: ShardId,
@@ -249,13 +256,13 @@ impl Sealed {
         let Some((last, offset)) = top.iter().find(|(last, _)| *last > after) else {
             return Ok(Vec::new());
         };
-        // Whoever goes on from the last one would come back here for ever.
+        // If a part ended early, a reader resuming from its last record would loop forever.
         let is_whole = |part: &Vec<Place>| part.last().is_some_and(|place| place.last() == *last);
         let decode = |payload: &[u8]| decode_order(payload).filter(is_whole);
         self.frame_waiting(*offset, Kind::Order, decode)
     }
 
-    /// The entity whose `Entity` frame is at an offset.
+    /// Reads the `Entity` frame at `offset`.
     pub(crate) fn entity_at(
         &self,
         offset: u64,

@@ -1,7 +1,9 @@
-//! Applying a group's entries: what each write comes to, decided on every replica alike.
+//! Deterministic application of a group's entries, so that every replica reaches the same outcome
+//! for each write.
 //!
-//! A decision depends on the entries before it alone. What it reads from files was put there by
-//! them; where a read would have to wait, the decision is put off and taken again.
+//! An outcome depends only on earlier entries, which also produced everything that it reads from
+//! files. If a read would block, the decision is suspended and retried after the data has been
+//! fetched.
 
 use std::sync::Arc;
 
@@ -33,45 +35,47 @@ use crate::{
     record::RequestId,
 };
 
-/// What became of one write of an entry that was applied.
+/// The outcome of one write in an applied entry.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
-    /// The events are in; also where a repeat found them there already.
+    /// The events were appended, or already existed because the request is a duplicate.
     Appended(Appended),
-    /// All of these batches are in.
+    /// All batches of an atomic append were appended.
     Together(Vec<Appended>),
-    /// The deletion is in force.
+    /// The deletion took effect.
     Deleted,
     /// The new writer epoch.
     Claimed(Term),
-    /// Nothing changed: [`JournalError::StaleEpoch`] or [`JournalError::WrongExpectedSeq`].
+    /// Nothing changed, because of [`JournalError::StaleEpoch`] or
+    /// [`JournalError::WrongExpectedSeq`].
     Refused(JournalError),
 }
 
-/// What must be read before the next write can be decided.
+/// Data that must be read before the next write can be decided.
 #[derive(Debug)]
 pub(crate) enum Need {
-    /// The entity's newest event, and with `deletions` also how far its events are deleted.
+    /// The entity's highest sequence number and, if `deletions` is set, its deletion point.
     Head { entity: EntityId, deletions: bool },
-    /// The batches of the entity in this range, and in which of them the request was answered.
+    /// The entity's batch in this range that carries the request id, if any.
     Repeat(EntityId, ReplayRange, RequestId),
 }
 
-/// What was read for a [`Need`].
+/// The data fetched for a [`Need`].
 #[derive(Debug)]
 pub(crate) enum Fetched {
     Head(EntityId, Known),
     Repeat(Option<Appended>),
 }
 
-/// Why an entry is not applied yet.
+/// The reason that applying an entry was suspended.
 #[derive(Debug)]
 pub(crate) enum Pause {
     Needs(Need),
     Failed(JournalError),
 }
 
-/// A deletion that took effect: where it stands, whose events, after which one and up to which.
+/// A deletion that took effect: its position, its entity, and the range of deleted events (`after`
+/// exclusive, `to` inclusive).
 #[derive(Debug, Clone)]
 pub(crate) struct Deletion {
     pub position: Position,
@@ -86,26 +90,26 @@ pub(crate) struct Machine {
     shard: ShardId,
     pub epoch: Term,
     pub heads: Heads,
-    /// The first outcomes of an entry whose application was put off.
+    /// The outcomes so far of an entry whose application was suspended.
     partial: Vec<Outcome>,
     fetched: Option<Option<Appended>>,
-    /// Of the batches that go together and are being decided: the heads of those that fit, and why
-    /// the others do not.
+    /// For the atomic append being decided, the head of each valid batch's entity or the error of
+    /// each invalid one.
     checked: Vec<Result<Known, JournalError>>,
-    /// Writes that did not take effect as they stand; for whoever writes the next mark.
+    /// Writes that did not take effect as written, to be recorded in the next marker.
     pub amended: Vec<Amended>,
-    /// For whoever counts what can be cleaned up.
+    /// Deletions, for counting reclaimable events.
     pub deletions: Vec<Deletion>,
 }
 
-/// What a write leaves in the index of its segment.
+/// An update that a write makes to its segment's index.
 enum Note {
     Batch(EntityId, (Seq, Seq), Term, Place),
     Delete(EntityId, Seq, Term, Position),
     Other(Term, Position),
 }
 
-/// An entry, and where it lies.
+/// An entry and its location on disk.
 pub(crate) struct Placed<'a> {
     pub entry: &'a Entry,
     pub spot: Spot,
@@ -126,12 +130,12 @@ impl Machine {
         }
     }
 
-    /// Whether an entry is applied in part.
+    /// Returns whether an entry is partially applied.
     pub(crate) fn is_midway(&self) -> bool {
         !self.partial.is_empty()
     }
 
-    /// Starts anew on other contents.
+    /// Resets the state machine after the shard's contents were replaced.
     pub(crate) fn restart(&mut self, epoch: Term) {
         self.epoch = epoch;
         self.heads.clear();
@@ -142,7 +146,7 @@ impl Machine {
         self.deletions.clear();
     }
 
-    /// Takes what was asked for.
+    /// Supplies the data that was requested.
     pub(crate) fn fetched(&mut self, fetched: Fetched) {
         match fetched {
             Fetched::Head(entity, head) => self.heads.put(entity, head),
@@ -150,8 +154,8 @@ impl Machine {
         }
     }
 
-    /// Applies an entry: says what became of each write and notes in the index what took effect.
-    /// After a pause it goes on with the same entry where it stopped.
+    /// Applies an entry, returns the outcome of each write, and indexes those that took effect.
+    /// After a suspension, calling it again with the same entry resumes where it stopped.
     pub(crate) fn apply(
         &mut self,
         placed: &Placed<'_>,
@@ -218,7 +222,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Has the entity's head at hand, if that needs no waiting.
+    /// Loads the entity's head into the cache if that is possible without blocking.
     fn read_head(
         &mut self,
         placed: &Placed<'_>,
@@ -226,7 +230,7 @@ impl Machine {
         files: &Files,
         notes: &mut Vec<Note>,
     ) -> Result<(), Pause> {
-        // What was decided before counts for what is read now.
+        // Index the earlier writes first, so that this read sees them.
         self.note(placed.live, placed.entry.id, notes);
         match files.now().known(&entity, deletions, Access::Cached) {
             Ok(head) => self.heads.put(entity, head),
@@ -236,10 +240,10 @@ impl Machine {
         Ok(())
     }
 
-    /// What batches come to that go together: first all are checked and nothing is changed, then all
-    /// are noted, or none. The outcomes of the frame that binds them and of each of them.
+    /// Decides an atomic append: validates all batches without side effects, then indexes all or
+    /// none. Returns the outcome of the linking frame followed by that of each batch.
     ///
-    /// A repeat of a request is not recognised here: it does not fit.
+    /// A duplicate request is not detected here and fails the sequence number check.
     fn together(
         &mut self,
         placed: &Placed<'_>,
@@ -247,7 +251,7 @@ impl Machine {
         files: &Files,
         notes: &mut Vec<Note>,
     ) -> Result<Vec<Outcome>, Pause> {
-        // After a pause those that are checked stay so: nobody else changes anything meanwhile.
+        // Earlier checks remain valid after a suspension, because nothing else changes the state.
         while let Some((op, _)) = batches.get(self.checked.len()) {
             match self.check_one(placed.entry.id, op) {
                 Ok(checked) => self.checked.push(checked),
@@ -294,7 +298,7 @@ impl Machine {
         Ok(std::iter::once(Outcome::Together(appended)).chain(each).collect())
     }
 
-    /// Whether a batch fits: its entity's head before it.
+    /// Validates a batch and returns its entity's head before it.
     fn check_one(&mut self, id: LogId, op: &Op) -> Result<Result<Known, JournalError>, Pause> {
         let (batch, _) = fits(id, op)?;
         if let Err(stale) = self.check_epoch(op.header.term) {
@@ -311,7 +315,7 @@ impl Machine {
         Ok(Err(JournalError::WrongExpectedSeq { entity, expected, actual }))
     }
 
-    /// What a write comes to.
+    /// Decides the outcome of a write.
     fn decide(
         &mut self,
         id: LogId,
@@ -386,7 +390,8 @@ impl Machine {
         Ok(self.refuse(position, error))
     }
 
-    /// Where the same request was answered at the same place: the batch is a repeat.
+    /// Detects a duplicate batch: one whose request id is already stored in the same sequence
+    /// number range.
     fn repeat(
         &mut self,
         op: &Op,
@@ -454,7 +459,7 @@ impl Machine {
     }
 }
 
-/// What a batch leaves in the index.
+/// Returns the index update for a batch.
 fn batch_note(
     entity: EntityId,
     batch: &BatchName<'_>,
@@ -467,7 +472,7 @@ fn batch_note(
     Note::Batch(entity, (batch.first_seq, last), op.header.term, place)
 }
 
-/// Whose batch it is and which events it has, and the last of them.
+/// Decodes a batch's entity and sequence numbers, and returns them with its last sequence number.
 fn fits(id: LogId, op: &Op) -> Result<(BatchName<'_>, Seq), Pause> {
     let batch = decode_batch_name(&op.payload).filter(|_| op.header.kind == Kind::Batch);
     let batch = batch.ok_or_else(|| Pause::Failed(no_meaning(id)))?;
@@ -487,8 +492,8 @@ fn write_note(index: &mut SegmentIndex, shard: ShardId, note: Note) {
     }
 }
 
-/// Notes an entry that was applied before, with what is known to have been amended; without any
-/// checks. `None` where its writes have no meaning.
+/// Re-indexes an entry that was applied before, using the recorded amendments instead of any
+/// checks. Returns `None` if its writes are malformed.
 pub(crate) fn note_again(
     index: &mut SegmentIndex,
     shard: ShardId,
@@ -523,12 +528,12 @@ pub(crate) fn note_again(
     Some(())
 }
 
-/// The head of this entity must be read. `None` where it is no entity's name.
+/// Returns a request to read the entity's head, or `None` if the name is not a valid id.
 fn no_head(name: Name<'_>, deletions: bool) -> Option<Pause> {
     name.to_id().map(|entity| Pause::Needs(Need::Head { entity, deletions }))
 }
 
-/// The last position of an entry.
+/// Returns the last position of an entry.
 fn last_position(entry: &Entry) -> Position {
     let records = match &entry.body {
         Body::Ops(ops) => ops.records(),
@@ -538,10 +543,10 @@ fn last_position(entry: &Entry) -> Position {
 }
 
 fn no_meaning(id: LogId) -> JournalError {
-    JournalError::corrupt("the log", 0, format!("a write of entry {} has no meaning", id.index))
+    JournalError::corrupt("the log", 0, format!("a write in entry {} is malformed", id.index))
 }
 
-/// Reads what a decision needs, on a thread that may wait.
+/// Reads the data that a decision needs. Call this on a thread that may block.
 pub(crate) fn fetch(files: &Arc<Files>, need: Need) -> Result<Fetched, JournalError> {
     match need {
         Need::Head { entity, deletions } => {

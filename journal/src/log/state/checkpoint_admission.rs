@@ -1,5 +1,7 @@
-//! When copies of whole shards may arrive. Each needs room beside all that it replaces, which goes only
-//! after it is installed: so where room is short, one comes at a time.
+//! Admission control for incoming checkpoints.
+//!
+//! A checkpoint needs disk space in addition to the data that it replaces, which is removed only
+//! after installation. If space is low, checkpoints are therefore received one at a time.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -11,20 +13,21 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// How long a copy waits for its turn at most. Then its sender hears so, and asks again.
+/// Maximum wait for a permit. After that, the request is rejected and the sender retries.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// After a copy that had no room, the next one waits three times as long as that one took, within these
-/// bounds: others need room, too, and maintenance to make some.
+/// Bounds of the pause after a checkpoint runs out of disk space. The pause is three times the
+/// duration of the failed attempt, so that other writers can use the space and maintenance can free
+/// some.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-/// For so long after that, room counts as short.
+/// How long disk space is considered low after that pause.
 const SHORT: Duration = Duration::from_secs(300);
 
-/// The copies that a node receives.
+/// The admission state of a node's incoming checkpoints.
 #[derive(Debug)]
 pub(crate) struct Copies {
-    /// For the one that may arrive though there may be no room for it.
+    /// The permit for the one checkpoint that may proceed although space may be insufficient.
     one: Arc<Semaphore>,
-    /// When the next one may begin after the last one that had no room.
+    /// The earliest start of the next checkpoint after one ran out of space.
     again: Mutex<Option<Instant>>,
 }
 
@@ -39,13 +42,14 @@ impl Copies {
         self.again.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The turn of one more, to be kept until it is installed or given up; `None` where others come first.
-    /// `room` says that there is enough for it beside others.
+    /// Acquires a permit, to be held until the checkpoint is installed or abandoned. Returns `None`
+    /// if others are ahead. `room` is whether there is enough disk space to receive it concurrently
+    /// with others.
     pub(crate) async fn turn(&self, room: bool) -> Option<OwnedSemaphorePermit> {
         let turn = async {
             let alone = !room || self.lack_room();
             let turn = self.one.clone().acquire_many_owned(u32::from(alone)).await.ok()?;
-            // The one before may just have had no room.
+            // The previous checkpoint may just have run out of space.
             let again = *self.lock();
             if let Some(again) = again {
                 sleep_until(again).await;
@@ -55,20 +59,21 @@ impl Copies {
         timeout(PATIENCE, turn).await.ok().flatten()
     }
 
-    /// Whether one had no room, and that is not long ago.
+    /// Returns whether a checkpoint ran out of disk space recently.
     pub(crate) fn lack_room(&self) -> bool {
         let again = *self.lock();
         again.is_some_and(|again| again.elapsed() < SHORT)
     }
 
-    /// One had no room, which it took so long to find out.
+    /// Records that a checkpoint ran out of disk space after running for `took`.
     pub(crate) fn had_no_room(&self, took: Duration) {
         let again = Instant::now() + (3 * took).clamp(PAUSE.0, PAUSE.1);
         let mut known = self.lock();
         *known = (*known).max(Some(again));
     }
 
-    /// One is installed. Where room was short it is so still, but what was replaced gives some back.
+    /// Records an installed checkpoint. Space still counts as low if it did before, but the pause
+    /// ends because the replaced data frees some.
     pub(crate) fn installed(&self) {
         if self.lack_room() {
             *self.lock() = Some(Instant::now());
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn copies_come_one_after_the_other_where_there_may_be_no_room() {
+    async fn checkpoints_are_serialized_if_space_is_low() {
         let copies = Copies::default();
         let (beside, alone) = (copies.turn(true).await, copies.turn(false).await);
         assert!(beside.is_some() && alone.is_some());
@@ -94,19 +99,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_that_had_no_room_leaves_some_to_others_for_a_while() {
+    async fn checkpoints_pause_after_running_out_of_space() {
         let (copies, took) = (Copies::default(), Duration::from_secs(10));
         copies.had_no_room(took);
         assert!(copies.turn(true).await.is_none());
         advance(3 * took).await;
-        // Whatever the disk said of its room was wrong.
+        // The disk's report of free space turned out to be wrong.
         let alone = copies.turn(true).await;
         assert!(alone.is_some() && copies.turn(true).await.is_none());
         drop(alone);
 
         copies.had_no_room(took);
         copies.installed();
-        assert!(copies.turn(true).await.is_some(), "what it replaced gives room");
+        assert!(copies.turn(true).await.is_some(), "the replaced data frees space");
         assert!(copies.lack_room());
         advance(SHORT).await;
         assert!(!copies.lack_room());

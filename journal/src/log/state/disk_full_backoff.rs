@@ -1,5 +1,8 @@
-//! Work for which the disk had no room. Each try writes until there is none, and takes the last of it from
-//! others: so it is tried less and less often, until there is reason to think that room came.
+//! Exponential backoff for work that failed on a full disk.
+//!
+//! Each attempt writes until the disk is full again, and takes the last free space from other
+//! writers. Attempts are therefore spaced further apart until there is a sign that space has been
+//! freed.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -11,11 +14,11 @@ use tokio::time::Instant;
 use super::checkpoint_admission::Copies;
 use crate::error::JournalError;
 
-/// How long it waits after the first time; then twice as long each time.
+/// Initial delay, which doubles after each failure.
 const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// What is put off while the disk is full.
+/// The backoff state of the work that is deferred while the disk is full.
 #[derive(Debug, Default)]
 pub(crate) struct Full {
     pub sealing: PutOff,
@@ -24,18 +27,18 @@ pub(crate) struct Full {
     pub copies: Copies,
 }
 
-/// Until when, and how long that is.
+/// The time of the next attempt and the current delay.
 #[derive(Debug, Default)]
 pub(crate) struct PutOff(Mutex<Option<(Instant, Duration)>>);
 
 impl Full {
-    /// Room came: nothing is put off any more.
+    /// Resets the backoff of sealing and rewriting, because space may have been freed.
     pub(crate) fn ends(&self) {
         self.sealing.ends();
         self.rewriting.ends();
     }
 
-    /// How long it is until something is to be tried again.
+    /// Returns the time until the next retry.
     pub(crate) fn left(&self) -> Option<Duration> {
         [self.sealing.left(), self.rewriting.left()].into_iter().flatten().min()
     }
@@ -50,14 +53,15 @@ impl PutOff {
         *self.lock() = None;
     }
 
-    /// How long it is put off still: zero where it is due. That must not be forgotten where its time comes
-    /// just before the worker goes to sleep.
+    /// Returns the remaining delay, or zero if the work is due. Work that becomes due just before
+    /// the worker sleeps must still be reported.
     fn left(&self) -> Option<Duration> {
         let (until, _) = (*self.lock())?;
         Some(until.saturating_duration_since(Instant::now()))
     }
 
-    /// Does the work, which says whether there was any. While it is put off, it is as if there was none.
+    /// Runs `work`, which returns whether it had anything to do. Returns `Ok(false)` without
+    /// running it during the backoff.
     pub(crate) fn attempt(
         &self,
         work: impl FnOnce() -> Result<bool, JournalError>,
@@ -82,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    /// How often work is tried that comes each second, with room or without.
+    /// Offers work once per second, with or without disk space, and returns the number of attempts.
     async fn tries(put_off: &PutOff, seconds: usize, room: bool) -> usize {
         let mut tries = 0;
         for _ in 0..seconds {
@@ -96,14 +100,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_has_no_room_is_tried_less_and_less_often() {
+    async fn full_disk_causes_exponential_backoff() {
         let put_off = PutOff::default();
         assert_eq!(tries(&put_off, 63, false).await, 6, "after 1, 2, 4, 8, 16, 32 s");
         assert_eq!(tries(&put_off, 3600, false).await, 14, "after 64, 128, 256, then 300 s each");
         put_off.ends();
         assert_eq!(put_off.left(), None);
         assert_eq!(tries(&put_off, 1, false).await, 1);
-        assert_eq!(put_off.left(), Some(Duration::ZERO), "it is due");
-        assert_eq!(tries(&put_off, 10, true).await, 10, "there is room");
+        assert_eq!(put_off.left(), Some(Duration::ZERO), "the retry is due");
+        assert_eq!(tries(&put_off, 10, true).await, 10, "disk space is available");
     }
 }

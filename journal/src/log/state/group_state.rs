@@ -1,5 +1,5 @@
-//! A group's replica on this node, as the log knows it: its entries, what it promised, up to where
-//! it is applied and what of that is on disk.
+//! The log's state for a group's local replica: its entries, its vote, its last applied entry, and
+//! how much of that is durable.
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,
@@ -21,32 +21,32 @@ use crate::{
     },
 };
 
-/// How far a group's log is.
+/// A summary of a group's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GroupState {
-    /// Entries up to here are gone.
+    /// The last purged entry.
     pub purged: Option<LogId>,
     /// The last entry, durable or not.
     pub last: Option<LogId>,
     pub applied: Option<LogId>,
     pub vote: Option<Bytes>,
-    /// The last membership that is applied.
+    /// The last applied membership.
     pub membership: Option<(LogId, Bytes)>,
-    /// The writer epoch in force.
+    /// The current writer epoch.
     pub epoch: Term,
 }
 
-/// A mark that is on disk.
+/// The state recorded by an applied marker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Marked {
     pub applied: Option<LogId>,
-    /// Of the last membership that was written.
+    /// The id of the last membership that was written.
     pub membership: Option<LogId>,
-    /// The segment that it stands in; 0 where there is none.
+    /// The segment that contains the marker, or 0 if there is none.
     pub segment: u64,
 }
 
-/// What changes of a group.
+/// The mutable state of a group.
 #[derive(Debug, Default)]
 pub(crate) struct Replica {
     pub entries: Entries,
@@ -54,25 +54,25 @@ pub(crate) struct Replica {
     pub applied: Option<LogId>,
     pub membership: Option<(LogId, Bytes)>,
     pub epoch: Term,
-    /// Writes that were amended and stand in no mark yet.
+    /// Amended writes that no marker records yet.
     pub amended: Vec<Amended>,
-    /// Deletions that no mark on disk tells of: what they take away must stay until then.
+    /// Deletions that no durable marker covers yet. Their events must be kept until one does.
     pub deletions: Vec<Deletion>,
-    /// The newest mark on disk, and the newest that is about to be written.
+    /// The newest durable marker, and the newest one that is staged for writing.
     pub marked: Marked,
     pub staged: Marked,
 }
 
-/// A mark about to be written: the frame's payload, and what it will have marked.
+/// A marker that is about to be written: its frame payload and the state that it records.
 pub(crate) struct Mark<T> {
     pub what: T,
     pub marked: Marked,
-    /// How many of the amended writes it tells of.
+    /// Number of amended writes that it records.
     amended: usize,
 }
 
 impl<T> Mark<T> {
-    /// The mark when its frame is made.
+    /// Returns the marker without its payload, for use once its frame has been encoded.
     pub(crate) fn done(&self) -> Mark<()> {
         Mark { what: (), marked: self.marked.clone(), amended: self.amended }
     }
@@ -90,12 +90,12 @@ impl Replica {
         }
     }
 
-    /// Whether there is nothing to remember of it.
+    /// Returns whether the group has no entries, no vote and nothing applied.
     pub(crate) fn is_fresh(&self) -> bool {
         self.entries.last().is_none() && self.vote.is_none() && self.applied.is_none()
     }
 
-    /// What a mark in this segment has to say, if anything is new.
+    /// Returns the marker to write in this segment, if anything was applied since the last one.
     pub(crate) fn mark(&self, segment: u64) -> Option<Mark<Applied>> {
         if self.staged.applied == self.applied {
             return None;
@@ -111,7 +111,7 @@ impl Replica {
         Some(Mark { what, marked: self.marked_in(segment), amended: self.amended.len() })
     }
 
-    /// What a new segment has to begin with, if there is anything.
+    /// Returns the state with which a new segment must start, if there is any.
     pub(crate) fn carry(&self, segment: u64) -> Option<Mark<Carried>> {
         if self.applied.is_none() && self.vote.is_none() {
             return None;
@@ -131,13 +131,13 @@ impl Replica {
         Marked { applied: self.applied, membership, segment }
     }
 
-    /// The mark stands in the writer's buffer.
+    /// Records that the marker is in the writer's buffer.
     pub(crate) fn stage<T>(&mut self, mark: &Mark<T>) {
         self.amended.drain(..mark.amended);
         self.staged = mark.marked.clone();
     }
 
-    /// A mark is on disk. Gives the deletions that count from now on.
+    /// Records that a marker is durable, and returns the deletions that it newly covers.
     pub(crate) fn is_marked(&mut self, marked: Marked) -> Vec<Deletion> {
         self.marked = marked;
         let upto = self.marked.applied.map(|id| id.index);
@@ -145,7 +145,7 @@ impl Replica {
         self.deletions.drain(..count).collect()
     }
 
-    /// A checkpoint took the place of everything up to `at`, and is durable.
+    /// Records that a durable checkpoint has replaced everything up to `at`.
     pub(crate) fn installed(&mut self, at: LogId, epoch: Term, membership: Option<(LogId, Bytes)>) {
         if self.entries.diverges_after(at) {
             self.entries.truncate_after(Some(at));
@@ -158,38 +158,38 @@ impl Replica {
         self.membership = membership;
     }
 
-    /// Whether a segment can go, as far as this group is concerned.
+    /// Returns the reason that this group prevents a segment from being sealed, if any.
     pub(crate) fn stands_in_the_way(&self, segment: u64) -> Option<Obstacle> {
         if let Some(id) = self.entries.last_within(segment) {
             return Some(Obstacle::Entries(id));
         }
-        // What is gone with the segment must be in a mark that stays.
+        // The state that is removed with the segment must be recorded by a marker in a later one.
         let known = self.marked.segment > segment && self.marked.applied >= self.entries.purged();
         (!known && !self.is_fresh()).then_some(Obstacle::Mark)
     }
 }
 
-/// Why a segment cannot be sealed yet.
+/// The reason that a segment cannot be sealed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// Entries up to here are not released.
+    /// Entries up to this one have not been released.
     Entries(LogId),
-    /// There is no mark after it.
+    /// No later segment has a marker.
     Mark,
 }
 
-/// A group's replica.
+/// A group's local replica.
 pub(crate) struct Group {
     pub shard: ShardId,
     replica: Mutex<Replica>,
     machine: Mutex<Machine>,
-    /// Locked while entries are applied; the number of who may.
+    /// Held while entries are applied. The value identifies the current applier.
     pub applier: tokio::sync::Mutex<u64>,
-    /// Entries were applied that no mark tells of.
+    /// Whether entries were applied that no marker records.
     pub unmarked: AtomicBool,
-    /// Woken when entries became durable, and when the log stops.
+    /// Notified when entries become durable and when the log stops.
     pub durable: Notify,
-    /// Woken when entries were applied, and when the log stops.
+    /// Notified when entries are applied and when the log stops.
     pub applied: Notify,
 }
 
@@ -207,10 +207,9 @@ impl Group {
         }
     }
 
-    /// Whoever needs both locks takes the machine's first.
+    /// Locks the replica. A caller that needs both locks must lock the state machine first.
     pub(crate) fn replica(&self) -> MutexGuard<'_, Replica> {
-        // A panic between two changes that belong together is not possible: the guarded code calls
-        // nothing of the user's.
+        // The guarded code never calls user code, so it cannot panic between two related changes.
         self.replica.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -218,7 +217,7 @@ impl Group {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be called when something was applied that no mark tells of.
+    /// Records that entries were applied that no marker records yet, and wakes readers.
     pub(crate) fn was_applied(&self) {
         self.unmarked.store(true, Ordering::Release);
         self.applied.notify_waiters();

@@ -1,4 +1,4 @@
-//! Opening a log: which files count, what they hold, and where to go on writing.
+//! Opening a log: selecting the valid files, reading them, and finding the write position.
 
 use std::{
     cmp::Reverse,
@@ -28,32 +28,33 @@ use crate::{
     },
 };
 
-/// What was found.
+/// The state recovered by opening a log.
 pub(crate) struct Opened {
-    /// The log's folder.
+    /// The log's directory.
     pub dir: PathBuf,
     pub lock: SharedLock,
     pub meta: Meta,
     pub files: Files,
-    /// The segment to go on writing, and where; none where a new one must be made.
+    /// The segment and offset at which writing continues, or `None` if a new segment is needed.
     pub active: Option<(Arc<Live>, u64)>,
-    /// An empty segment for later.
+    /// A preallocated empty segment.
     pub spare: Option<Live>,
-    /// The first segment number that was never used.
+    /// The first unused segment number.
     pub next_segment: u64,
-    /// By shard.
+    /// Indexed by shard.
     pub groups: Vec<Recovered>,
 }
 
-/// Opens the files of a log, made new if there is none.
+/// Opens the files of a log, creating the log if it does not exist.
 pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError> {
     check(config)?;
     let (disk, dir) = (&*env.disk, config.dir.as_path());
-    // Each file of the log stays open.
+    // Every file of the log is kept open.
     disk.allow_open_files();
     create_dir_durably(disk, dir).map_err(|e| JournalError::io("creating", dir, &e))?;
     let lock = lock(disk, dir)?;
-    // A process that died may have left names that are not durable; from here on they are built on.
+    // A crashed process may have left directory entries that are not durable. Sync them before
+    // relying on them.
     disk.sync_dir(dir).map_err(|e| JournalError::io("syncing", dir, &e))?;
     let new = Meta { log_id: env.entropy.next_u64(), shards: config.shards };
     let meta = Meta::open_or_create(disk, dir, new, config.log_id)?;
@@ -61,15 +62,15 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         return Err(JournalError::Incompatible {
             path: Meta::path(dir),
             reason: format!(
-                "the log was made with {} shards, and {} are configured",
+                "the log was created with {} shards, but {} are configured",
                 meta.shards, config.shards
             ),
         });
     }
     let found = list(disk, dir, &meta)?;
-    // A log that was open once has a segment for ever.
+    // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {
-        return Err(JournalError::corrupt(dir, 0, "the segments that were here are gone"));
+        return Err(JournalError::corrupt(dir, 0, "the log's segments are missing"));
     }
     let mut opened = Opened {
         dir: config.dir.clone(),
@@ -112,9 +113,9 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<SharedLock, JournalError> {
     })
 }
 
-/// The files that count: those that were replaced and not removed yet are removed now.
+/// The valid files. Files that were superseded but not yet removed are removed while listing.
 struct Found {
-    /// The oldest first.
+    /// Oldest first.
     files: Vec<FoundFile>,
     next_segment: u64,
 }
@@ -129,7 +130,8 @@ fn list(disk: &dyn Disk, dir: &Path, meta: &Meta) -> Result<Found, JournalError>
     let (mut files, mut stale) = (Vec::new(), Vec::new());
     for name in names {
         match parse_name(&name) {
-            // Generation 0: of a sealed file and a segment of the same number, the file counts.
+            // Use generation 0, so that a sealed file takes precedence over a segment with the same
+            // number.
             Named::Segment(id) => files.push((id, Reverse((id, 0)), name)),
             Named::Sealed { first, last, generation } => {
                 files.push((first, Reverse((last, generation)), name));
@@ -181,10 +183,11 @@ fn open_file(
     Ok(FoundFile::Segment(Live { id, path, file, salt, capacity, written, index }))
 }
 
-/// Which of the files to use, out of what segments each holds (the first and the last, in order of
-/// the first; where that is the same, the preferred one first): those that follow one another
-/// without a gap and reach farthest. The others were replaced; or they are left over from a merge
-/// that failed, and then they may overlap two that are used.
+/// Selects the gapless chain of files that reaches furthest.
+///
+/// `ranges` holds each file's first and last segment, sorted by the first, with the preferred file
+/// first on ties. The other files were superseded, or are left over from a failed merge and may
+/// overlap two of the selected files.
 fn chain(ranges: &[(u64, u64)]) -> Vec<usize> {
     let mut reached: BTreeMap<u64, Vec<usize>> = BTreeMap::from([(0, Vec::new())]);
     for (at, (first, last)) in ranges.iter().enumerate() {
@@ -214,15 +217,15 @@ fn check_header(
         FileKind::Sealed
     };
     if (header.first, header.last) != (first, last) || header.kind != kinds {
-        return Err(JournalError::corrupt(path, 0, "the file's header and its name do not agree"));
+        return Err(JournalError::corrupt(path, 0, "the file's header does not match its name"));
     }
     Ok(())
 }
 
-/// Reads the segments, and finds out where to go on.
+/// Scans the segments and determines where writing continues.
 fn read(disk: &dyn Disk, found: Vec<FoundFile>, opened: &mut Opened) -> Result<(), JournalError> {
-    // From the newest: a segment with frames says that all before it are complete, and so does a
-    // sealed file.
+    // Go from newest to oldest. A non-empty segment or a sealed file proves that all earlier
+    // segments are complete.
     let mut tail = Tail::MayBeTorn;
     let mut files = Vec::new();
     for file in found.into_iter().rev() {
@@ -259,9 +262,10 @@ fn read(disk: &dyn Disk, found: Vec<FoundFile>, opened: &mut Opened) -> Result<(
     Ok(())
 }
 
-/// Makes durable what was read. It may not be, if only the process had died. An fsync alone does
-/// not do: after a failed one, the operating system may hold pages that it takes for written. Only
-/// the last group commit can be like that, so it is written once more.
+/// Makes the scanned data durable, which it may not be if only the process crashed.
+///
+/// An fsync alone is not enough: after a failed fsync, the operating system may hold pages that it
+/// wrongly considers written. Only the last group commit can be affected, so it is rewritten first.
 fn settle(live: &Live, scanned: &Scanned) -> io::Result<()> {
     let from = scanned.last_commit.min(scanned.end);
     let mut bytes = vec![0; (scanned.end - from) as usize];
@@ -279,7 +283,7 @@ impl Opened {
         Ok(Arc::new(sealed))
     }
 
-    /// Takes a segment, before which there are sealed files or not.
+    /// Adds a scanned segment. `sealed` is whether any sealed file precedes it.
     fn take_segment(
         &mut self,
         live: Live,
@@ -291,7 +295,7 @@ impl Opened {
                 path = %live.path.display(),
                 at = scanned.end,
                 bytes = scanned.torn,
-                "cut off a torn tail: writes that were never acknowledged"
+                "truncated a torn tail of the log; its writes were never acknowledged"
             );
         }
         settle(&live, &scanned).map_err(|e| JournalError::io("syncing", &live.path, &e))?;
@@ -308,9 +312,11 @@ impl Opened {
         Ok(live)
     }
 
-    /// Takes an empty segment after the one to go on writing. There are two where the log had stopped at the
-    /// fsync of that one's end, and the next spare was made already: the end must be there before any has
-    /// frames.
+    /// Adds an empty segment that follows the active one.
+    ///
+    /// There can be two if the log stopped at the fsync of the active segment's end frame after the
+    /// next one had been preallocated. The second is removed, because the end frame must exist
+    /// before any later segment has frames.
     fn take_spare(&mut self, disk: &dyn Disk, segment: Live) -> Result<(), JournalError> {
         if self.spare.is_some() {
             let removed = disk.remove(&segment.path);
@@ -326,7 +332,8 @@ impl Opened {
         self.groups.get_mut(usize::from(shard.0)).ok_or_else(missing)
     }
 
-    /// The segment to go on writing, and where: made where there is none.
+    /// Returns the segment and offset at which writing continues, creating a segment if there is
+    /// none.
     pub(crate) fn take_active(
         &mut self,
         config: &LogConfig,
@@ -340,7 +347,7 @@ impl Opened {
         let made = Live::create(&*env.disk, &config.dir, self.next_segment, key, bytes);
         let live = made.map_err(|error| match error.kind() {
             io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },
-            _ => JournalError::io("making a segment in", &config.dir, &error),
+            _ => JournalError::io("creating a segment in", &config.dir, &error),
         })?;
         self.next_segment += 1;
         let live = Arc::new(live);
@@ -354,12 +361,16 @@ mod tests {
     use super::chain;
 
     #[test]
-    fn the_files_that_follow_one_another_are_used() {
+    fn chain_selects_gapless_files() {
         assert_eq!(chain(&[]), Vec::<usize>::new());
-        assert_eq!(chain(&[(1, 4), (1, 2), (3, 4), (5, 5)]), [0, 3], "merged, inputs left");
+        assert_eq!(
+            chain(&[(1, 4), (1, 2), (3, 4), (5, 5)]),
+            [0, 3],
+            "merged, with the inputs left over"
+        );
         assert_eq!(chain(&[(1, 2), (3, 8), (3, 6), (7, 10)]), [0, 2, 3], "a failed merge");
         assert_eq!(chain(&[(1, 4), (1, 3), (4, 6)]), [1, 2], "another");
         assert_eq!(chain(&[(1, 2), (4, 6)]), [0], "a gap");
-        assert_eq!(chain(&[(1, 1), (2, 2), (3, 3), (3, 3), (4, 4)]), [0, 1, 2, 4], "one of each");
+        assert_eq!(chain(&[(1, 1), (2, 2), (3, 3), (3, 3), (4, 4)]), [0, 1, 2, 4], "duplicates");
     }
 }

@@ -1,63 +1,71 @@
-//! What can be set of a log.
+//! The log's settings.
 
 use std::path::PathBuf;
 
 use crate::{id::DEFAULT_SHARDS, record::Limits};
 
-/// Settings of a [`LogJournal`](crate::LogJournal). Make one with [`LogConfig::new`] and change
-/// what you want changed.
+/// The settings of a [`LogJournal`](crate::LogJournal). Create one with [`LogConfig::new`], and
+/// then set the fields that you want to change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogConfig {
-    /// The log's folder. Made if need be; held by one process at a time.
+    /// The log's directory. It is created if necessary, and locked by one process at a time.
     pub dir: PathBuf,
-    /// Into how many shards a new log is cut, 1 to 256; 12 unless set. A log that is there keeps
-    /// the number that it was made with, and opening it with another is refused.
+    /// The number of shards in a new log, from 1 to 256. Defaults to 12. An existing log keeps the
+    /// number that it was created with, and opening it with a different one fails.
     pub shards: u16,
-    /// The [id](crate::LogJournal::log_id) of the log that is in the folder, where it is remembered. Where
-    /// that log is gone or another one is in its place, opening fails with [`JournalError::Corrupt`] instead
-    /// of beginning anew: a replica must not forget what it has acknowledged. `None`, unless set: any log, or
-    /// a new one.
+    /// The expected [id](crate::LogJournal::log_id) of the log in the directory.
+    ///
+    /// If that log is missing or has been replaced, opening fails with [`JournalError::Corrupt`]
+    /// instead of starting afresh, because a replica must not forget what it has acknowledged.
+    /// Defaults to `None`, which accepts any log or creates one.
     ///
     /// [`JournalError::Corrupt`]: crate::JournalError::Corrupt
     pub log_id: Option<u64>,
-    /// What an append may hold.
+    /// Size limits for an append.
     pub limits: Limits,
-    /// Bytes of a segment: 64 MiB unless set, 16 KiB to 1 GiB. A batch that is larger gets a
-    /// segment of its own. Where copies of shards arrive, some segments have a quarter of that.
+    /// The size of a segment, from 16 KiB to 1 GiB. Defaults to 64 MiB. A larger batch gets its own
+    /// segment. While checkpoints are being received, some segments are a quarter of this size.
     pub segment_bytes: u64,
-    /// Sealed files are merged as long as [`fan_in`](Self::fan_in) of one size have at most this many
-    /// bytes together: 512 MiB unless set, at most 2 GiB. So with the defaults they stop at about
-    /// 256 MiB, four of which are too many. Merging takes 24 bytes a batch and 16 an entity in memory, and
-    /// some 30 MB at most.
+    /// The maximum total size of the [`fan_in`](Self::fan_in) similar-sized sealed files in a
+    /// merge. Defaults to 512 MiB, and must be at most 2 GiB.
+    ///
+    /// With the defaults, files stop growing at about 256 MiB, because four of those exceed the
+    /// limit. Merging uses 24 bytes of memory per batch and 16 per entity, up to about 30 MB.
     pub merged_bytes: u64,
-    /// How many neighbouring files of about one size are merged: 4 unless set. Fewer mean quicker
-    /// reads of cold entities and more writing.
+    /// The number of adjacent, similar-sized files that are merged at once. Defaults to 4. A lower
+    /// value speeds up reads of cold entities but increases write amplification.
     pub fan_in: usize,
-    /// A sealed file is rewritten when this percentage of its events is deleted: 30 unless set. 1 % is enough
-    /// while room is short.
+    /// The percentage of deleted events at which a sealed file is compacted. Defaults to 30. While
+    /// disk space is low, 1% is enough.
     pub compact_at_percent: u8,
-    /// Bytes that may wait to be written before appends are refused as busy: 64 MiB unless set.
+    /// The size of the write queue in bytes, beyond which appends are rejected as busy. Defaults to
+    /// 64 MiB.
     pub queue_bytes: usize,
-    /// How many entities' heads are kept in memory, over all shards: 262 144 unless set; about
-    /// 100 bytes each.
+    /// The number of entity heads to cache across all shards, at about 100 bytes each. Defaults to
+    /// 262,144.
     pub cached_heads: usize,
-    /// How many full segments may wait to be sealed before the groups are asked to release the entries
-    /// in them: 4 unless set. From two more on, appends wait for those that can be sealed. Each keeps its
-    /// index in memory, 50 to 100 bytes an event. Replicas that are no farther behind catch up from these
-    /// segments; while one that is up does, four times as many may wait.
+    /// The number of full segments that may wait to be sealed before the groups are asked to
+    /// release their entries. Defaults to 4.
+    ///
+    /// With two more than this, appends wait for any segments that can be sealed. Each segment
+    /// keeps its index in memory, at 50 to 100 bytes per event. Lagging replicas catch up from
+    /// these segments if they are no further behind, and while a live replica is doing so, four
+    /// times as many may wait.
     pub unsealed_segments: usize,
-    /// Bytes of the newest entries that are kept in memory, over all groups, for replicas that
-    /// follow closely: 32 MiB unless set. What is not durable or not applied yet always stays.
+    /// Bytes of recent entries to cache across all groups, for replicas that follow closely.
+    /// Defaults to 32 MiB. Entries that are not yet durable or applied are always kept.
     pub recent_bytes: usize,
-    /// How many bytes a second this node sends at most of copies of whole shards, of all of them together: for
-    /// replicas that are new, lag too far behind, or have damaged files. 0 for no bound, unless set. A copy for
-    /// damaged files gets a piece of about 256 KiB a second in any case, and the others wait for that.
+    /// The rate limit, in bytes per second, across all whole-shard copies that this node sends to
+    /// new, lagging or damaged replicas. Defaults to 0, which means unlimited.
+    ///
+    /// A repair of damaged files always gets at least one chunk of about 256 KiB per second, and
+    /// other copies are delayed accordingly.
     pub copy_bytes_per_s: u64,
 }
 
 impl LogConfig {
-    /// The defaults, in this folder.
+    /// Creates the default settings for a log in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -77,13 +85,13 @@ impl LogConfig {
     }
 }
 
-/// What a log takes on disk.
+/// The disk usage of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogUsage {
-    /// Files of sealed segments.
+    /// The number of sealed files.
     pub sealed_files: usize,
-    /// Segments that are not sealed yet, the one being written among them.
+    /// The number of unsealed segments, including the one being written.
     pub segments: usize,
-    /// Bytes of all these.
+    /// The total size of these files in bytes.
     pub bytes: u64,
 }

@@ -1,9 +1,9 @@
-//! What a log's files say of its groups, put together when the log is opened.
+//! Recovery of the groups' state from the files when a log is opened.
 //!
-//! The files are gone through from the oldest to the newest. Later entries supersede earlier ones of
-//! the same group; the newest mark says up to where the group is applied, and those entries are
-//! noted in the index again without any checks, but for what marks say was amended. Entries after
-//! that wait for Raft to commit them again.
+//! Files are processed from oldest to newest, and later entries supersede earlier ones of the same
+//! group. The newest marker gives the group's last applied entry. Entries up to it are re-indexed
+//! without any checks, using the amendments recorded in markers. Later entries wait for Raft to
+//! commit them again.
 
 use std::collections::BTreeMap;
 
@@ -26,17 +26,17 @@ use crate::{
     },
 };
 
-/// One group, as far as the files were read.
+/// One group's state, as far as the files have been read.
 #[derive(Default)]
 pub(crate) struct Recovered {
     pub replica: Replica,
-    /// Of applied entries, as marks tell.
+    /// The amended writes of applied entries, as recorded in markers.
     amended: BTreeMap<Position, Amended>,
 }
 
 impl Recovered {
-    /// A sealed file has a row of the group: everything up to it is applied and gone from Raft's
-    /// log.
+    /// Processes a sealed file's row for the group. Everything up to that row is applied and purged
+    /// from Raft's log.
     pub(crate) fn sealed(&mut self, row: &ShardRow) {
         let (upto, replica) = (row.entry(), &mut self.replica);
         if let Some(checkpoint) = &row.checkpoint {
@@ -49,14 +49,15 @@ impl Recovered {
         replica.epoch = replica.epoch.max(row.epoch);
     }
 
-    /// A segment, before which there are sealed files or not, says something of the group. `None`
-    /// where that cannot be.
+    /// Processes an item of the group from a segment. `sealed` is whether any sealed file precedes
+    /// the segment. Returns `None` if the item is inconsistent with the earlier ones.
     pub(crate) fn item(&mut self, (segment, sealed): (u64, bool), item: Item) -> Option<()> {
         match item {
             Item::Entry { id, offset, len } => {
                 let spot = Spot { segment, offset, len };
-                // What was superseded or written again does not keep its segment from being sealed, and
-                // what follows it may lie in the next one: that was superseded or written again, too.
+                // Superseded or rewritten entries do not prevent their segment from being sealed.
+                // Their successors may be in the next segment and appear to follow a gap, but they
+                // were superseded or rewritten too.
                 (self.replica.entries.found(id, spot) || sealed).then_some(())?;
             }
             Item::Vote(vote) => self.replica.vote = Some(vote),
@@ -81,17 +82,18 @@ impl Recovered {
         self.amended.extend(applied.amended.into_iter().map(|a| (a.position, a)));
     }
 
-    /// All files were read. False where something is applied that is nowhere.
+    /// Finishes recovery after all files have been read. Returns `false` if an applied entry is
+    /// missing.
     pub(crate) fn settle(&mut self) -> bool {
         let replica = &mut self.replica;
         replica.entries.settle();
-        // Sealing goes on while the newest mark waits for its group commit.
+        // Sealing can advance while the newest marker is still waiting for its group commit.
         replica.applied = replica.applied.max(replica.entries.purged());
         replica.staged = replica.marked.clone();
         replica.applied <= replica.entries.last()
     }
 
-    /// The applied entries of a segment.
+    /// Returns the applied entries of a segment.
     pub(crate) fn applied_in(&self, shard: ShardId, segment: u64) -> Vec<Stored> {
         let Some(applied) = self.replica.applied else { return Vec::new() };
         let found = self.replica.entries.of_segment(segment, applied.index);
@@ -99,7 +101,7 @@ impl Recovered {
     }
 }
 
-/// Notes the applied entries of a segment in its index.
+/// Adds the applied entries of a segment to its index.
 pub(crate) fn note_applied(groups: &[Recovered], live: &Live) -> Result<(), JournalError> {
     let of = |(n, group): (usize, &Recovered)| group.applied_in(ShardId(n as u16), live.id);
     let mut entries: Vec<Stored> = groups.iter().enumerate().flat_map(of).collect();
@@ -108,7 +110,7 @@ pub(crate) fn note_applied(groups: &[Recovered], live: &Live) -> Result<(), Jour
         let amended = &groups[usize::from(shard.0)].amended;
         let amended = |position| amended.get(&position).copied();
         live.with(|index| note_again(index, *shard, (&entry, *spot), amended)).ok_or_else(|| {
-            let what = "the entry's writes have no meaning";
+            let what = "the entry's writes are malformed";
             JournalError::corrupt(&live.path, spot.offset, what)
         })
     })

@@ -1,4 +1,4 @@
-//! What the groups, the writer and the maintenance share.
+//! State shared by the groups, the writer and the maintenance worker.
 
 use std::{
     path::PathBuf,
@@ -35,18 +35,18 @@ use crate::{
     wait::until,
 };
 
-/// How long a checkpoint waits for the next segment.
+/// How long a checkpoint installation waits for the next segment.
 const SEGMENT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Hears that a write is durable, or why not. Called on the writer: it must be quick.
+/// Callback that reports whether a write became durable. It runs on the writer, so it must be fast.
 pub(crate) type Flushed = Box<dyn FnOnce(Result<(), JournalError>) + Send>;
 
-/// What the writer is asked for.
+/// A request to the writer.
 pub(crate) enum Task {
     Append {
         shard: ShardId,
         entries: Vec<Entry>,
-        /// What they count for in the queue's limit.
+        /// Size counted against the queue limit.
         bytes: usize,
         done: Flushed,
     },
@@ -55,26 +55,26 @@ pub(crate) enum Task {
         vote: Bytes,
         done: Flushed,
     },
-    /// Write the marks that are due.
+    /// Write the pending markers.
     Mark(Flushed),
-    /// Go on with a new segment.
+    /// Start a new segment.
     Roll(oneshot::Sender<Result<(), JournalError>>),
-    /// Let a checkpoint take the place of what there is of its shard.
+    /// Replace a shard's data with a checkpoint.
     Install(Box<StagedCheckpoint>, oneshot::Sender<Result<(), JournalError>>),
-    /// Write entries again that lie in segments older than their shard's checkpoint.
+    /// Rewrite the entries that are in segments older than their shard's checkpoint.
     BringOver(ShardId, oneshot::Sender<Result<(), JournalError>>),
-    /// Write the entries of a shard again that are not applied.
+    /// Rewrite a shard's unapplied entries.
     Renew(ShardId, oneshot::Sender<Result<(), JournalError>>),
-    /// Close in good order.
+    /// Close gracefully.
     Close,
-    /// Write nothing more.
+    /// Stop writing immediately.
     Stop,
 }
 
-/// The data directory's lock: held until the last part of the log is gone.
+/// The data directory lock, held until every component of the log is dropped.
 pub(crate) type SharedLock = Arc<dyn DiskLock>;
 
-/// Whether writes are taken.
+/// Whether the log accepts writes.
 #[derive(Debug, Clone)]
 pub(crate) enum State {
     Open,
@@ -82,7 +82,7 @@ pub(crate) enum State {
     Failed(String),
 }
 
-/// The shared part of a log.
+/// State shared by the components of a log.
 pub(crate) struct Shared {
     pub config: LogConfig,
     pub env: Env,
@@ -90,46 +90,46 @@ pub(crate) struct Shared {
     pub files: Arc<Files>,
     pub groups: Vec<Arc<Group>>,
     state: Mutex<State>,
-    /// Fast answer to "is it not open?".
+    /// Lock-free check that `state` is no longer `Open`.
     stopped: AtomicBool,
-    /// Bytes of entries that are not written yet.
+    /// Total size of the entries waiting to be written.
     pub queued_bytes: AtomicUsize,
-    /// Bytes of entries in memory.
+    /// Total size of the entries cached in memory.
     pub recent_bytes: AtomicUsize,
     pub room: Room,
-    /// Locked while a checkpoint is installed.
+    /// Held while a checkpoint is being installed.
     pub installing: tokio::sync::Mutex<()>,
     pub full: Full,
     pub pace: Pace,
-    /// Of copies for other replicas.
+    /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
     /// Wakes the maintenance worker.
     pub work: Notify,
-    /// Woken when a segment was sealed, or could not be.
+    /// Notified after each attempt to seal a segment.
     pub sealed_one: Notify,
-    /// Woken when the log stops.
+    /// Notified when the log stops.
     pub ended: Notify,
-    /// Sealing fails, or must wait for others: appends must not wait for it.
+    /// Set while sealing is failing or blocked, so that appends do not wait for it.
     pub sealing_stuck: AtomicBool,
 }
 
-/// What room the log knows of.
+/// Preallocated disk space available to the log.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
-    /// Bytes left in the segment that is written.
+    /// Bytes left in the active segment.
     pub active: AtomicU64,
-    /// Bytes of the spare.
+    /// Capacity of the preallocated segment, in bytes.
     pub spare: AtomicU64,
-    /// Whether the newest attempt to make a segment failed: every command asks.
+    /// Whether the latest attempt to create a segment failed. Checked for every command.
     is_short: AtomicBool,
-    /// Why it did.
+    /// The error from that attempt.
     lack: Mutex<Option<JournalError>>,
-    /// Woken when a segment was made or taken, or none could be made.
+    /// Notified when a segment is created or taken, or when creation fails.
     noted: Notify,
 }
 
 impl Room {
-    /// Why no segment could be made, if so.
+    /// Returns the error from the latest attempt to create a segment, if it failed.
     pub(crate) fn lack(&self) -> Option<JournalError> {
         if !self.is_short.load(Ordering::Acquire) {
             return None;
@@ -137,7 +137,7 @@ impl Room {
         self.lack.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Notes how the newest attempt to make a segment ended.
+    /// Records the result of an attempt to create a segment.
     pub(crate) fn note(&self, lack: Option<JournalError>) {
         let mut known = self.lack.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_short.store(lack.is_some(), Ordering::Release);
@@ -184,12 +184,13 @@ impl Shared {
         &self.groups[usize::from(shard.0)]
     }
 
-    /// Room in a segment that entries leave to votes and marks while no next one is at hand.
+    /// Returns the bytes of a segment reserved for votes and markers while no next segment is
+    /// ready.
     pub(crate) fn reserve(&self) -> u64 {
         self.config.segment_bytes / 8
     }
 
-    /// Whether entries of so many bytes may be proposed, or accepted from a leader.
+    /// Checks whether `bytes` of entries may be proposed, or accepted from a leader.
     pub(crate) fn admit(&self, bytes: usize) -> Result<(), JournalError> {
         self.check_open()?;
         match self.shortage() {
@@ -198,8 +199,8 @@ impl Shared {
         }
     }
 
-    /// For how many bytes of entries there is room, and why for no more. `None` where nothing is short: that is
-    /// said without a lock.
+    /// Returns how many bytes of entries can still be accepted, and the error for anything larger.
+    /// Returns `None`, without locking, if there is no backpressure.
     pub(crate) fn shortage(&self) -> Option<(u64, JournalError)> {
         let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
         if queued_bytes > self.config.queue_bytes {
@@ -211,17 +212,17 @@ impl Shared {
         Some((known.saturating_sub(queued_bytes as u64 + self.reserve()), lack))
     }
 
-    /// Waits until the next segment is made, or none can be.
+    /// Waits until the next segment is ready or its creation has failed.
     pub(crate) async fn wait_for_segment(&self) {
         let look = || {
             let made = self.room.spare.load(Ordering::Acquire) > 0;
             (made || self.room.lack().is_some() || self.is_stopped()).then_some(())
         };
-        // Where it takes too long, the writer makes it.
+        // On timeout, the writer creates the segment.
         let _ = timeout(SEGMENT_PATIENCE, until(&self.room.noted, look)).await;
     }
 
-    /// An error where writes are not taken.
+    /// Returns an error if the log does not accept writes.
     pub(crate) fn check_open(&self) -> Result<(), JournalError> {
         if !self.stopped.load(Ordering::Acquire) {
             return Ok(());
@@ -233,7 +234,7 @@ impl Shared {
         }
     }
 
-    /// An error where the log was shut down. One that failed can still be read.
+    /// Returns an error if the log was shut down. A failed log can still be read.
     pub(crate) fn check_not_closed(&self) -> Result<(), JournalError> {
         match self.check_open() {
             Err(JournalError::Closed) => Err(JournalError::Closed),
@@ -241,7 +242,7 @@ impl Shared {
         }
     }
 
-    /// An error where a write or fsync failed.
+    /// Returns an error if a write or fsync has failed.
     pub(crate) fn check_not_failed(&self) -> Result<(), JournalError> {
         match self.check_open() {
             Err(failed @ JournalError::Failed { .. }) => Err(failed),
@@ -253,12 +254,12 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether nothing will be written any more.
+    /// Returns whether the log has stopped writing.
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Stops taking writes: for good, and the first reason stays.
+    /// Permanently stops accepting writes. Only a failure overrides an earlier reason.
     pub(crate) fn stop(&self, state: State) {
         let mut current = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*current, State::Open) || matches!(state, State::Failed(_)) {
@@ -267,16 +268,17 @@ impl Shared {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// One of the log's workers has panicked, as a logger does that cannot write its lines to a full disk. Others
-    /// would wait for it for ever, and the node would seem to be well.
+    /// Fails the log after one of its workers panicked, for example in a logger writing to a full
+    /// disk. Otherwise, other tasks would wait for the worker forever while the node appeared
+    /// healthy.
     pub(crate) fn panicked(&self, worker: &str) {
         if !self.is_stopped() {
-            self.stop(State::Failed(format!("{worker} has panicked")));
+            self.stop(State::Failed(format!("{worker} panicked")));
         }
         self.wake_all();
     }
 
-    /// Lets everybody who waits for something look again.
+    /// Wakes all waiting tasks so that they recheck their conditions.
     pub(crate) fn wake_all(&self) {
         for group in &self.groups {
             group.durable.notify_waiters();
@@ -288,28 +290,29 @@ impl Shared {
         self.sealed_one.notify_one();
     }
 
-    /// What stands in the way of sealing a segment, group by group.
+    /// Returns, per group, what prevents a segment from being sealed.
     pub(crate) fn obstacles(&self, live: &Live) -> Vec<(ShardId, Obstacle)> {
         let of =
             |group: &Arc<Group>| Some((group.shard, group.replica().stands_in_the_way(live.id)?));
         self.groups.iter().filter_map(of).collect()
     }
 
-    /// By shard, up to which entry the group is applied by a mark on disk.
+    /// Returns, per shard, the applied index recorded by a marker on disk.
     pub(crate) fn marked(&self) -> Vec<Option<u64>> {
         let of = |group: &Arc<Group>| group.replica().marked.applied.map(|id| id.index);
         self.groups.iter().map(of).collect()
     }
 
-    /// Whether more than `allowed` full segments wait, and one of them could be sealed right now.
+    /// Returns whether more than `allowed` full segments are unsealed and one of them can be sealed
+    /// now.
     pub(crate) fn sealing_is_due(&self, allowed: usize) -> bool {
         let set = self.files.now();
         set.live.len().saturating_sub(1) > allowed
             && set.sealable(|live| self.obstacles(live).is_empty()).is_some()
     }
 
-    /// Changes a group's replica, and keeps the entries in memory within their bound: all groups
-    /// together within `recent_bytes`, where the group at hand gives of its own down to its share.
+    /// Modifies a group's replica and enforces the entry cache limit. While all groups together
+    /// exceed `recent_bytes`, this group evicts its own entries, down to its equal share.
     pub(crate) fn change<T>(&self, group: &Group, change: impl FnOnce(&mut Replica) -> T) -> T {
         let mut replica = group.replica();
         let before = replica.entries.recent_bytes();
@@ -331,8 +334,8 @@ impl Shared {
         result
     }
 
-    /// Notes in the sealed files how many of their events deletions take away: an estimate, so what
-    /// cannot be read does not count. On a thread that may wait.
+    /// Adds deletions to the deleted-event counts of the sealed files, on a blocking thread. The
+    /// counts are estimates, so read errors are ignored.
     pub(crate) fn count_dead(self: &Arc<Self>, deletions: Vec<Deletion>) {
         if deletions.is_empty() {
             return;

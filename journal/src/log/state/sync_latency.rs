@@ -1,21 +1,21 @@
-//! How long what is to be written waits until it is durable.
+//! Measurement of the time that writes take to become durable.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::{Duration, Instant};
 
-/// What was measured counts for so long: a log that nobody writes to is not slow.
+/// How long a measurement stays valid, so that an idle log is not reported as slow.
 const COUNTS: Duration = Duration::from_secs(10);
 
-/// How fast a log is.
+/// The sync latency of a log.
 #[derive(Debug, Default)]
 pub(crate) struct Pace(Mutex<Measured>);
 
 #[derive(Debug, Default)]
 struct Measured {
-    /// Something waits since then.
+    /// When the oldest pending write started waiting.
     since: Option<Instant>,
-    /// How long it took lately, smoothed over some group commits.
+    /// Recent latency, smoothed over several group commits.
     lately_ms: u64,
     ended: Option<Instant>,
 }
@@ -25,13 +25,13 @@ impl Pace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something is to be written.
+    /// Records that a write is pending.
     pub(crate) fn begins(&self) {
         self.lock().since.get_or_insert_with(Instant::now);
     }
 
-    /// A group commit is durable. `more` says whether something waits, and is asked in the lock: what begins
-    /// at the same time must not be missed.
+    /// Records that a group commit is durable. `more` returns whether writes are still pending. It
+    /// is called under the lock, so that a concurrent write is not missed.
     pub(crate) fn ends(&self, more: impl FnOnce() -> bool) {
         let now = Instant::now();
         let mut measured = self.lock();
@@ -42,7 +42,7 @@ impl Pace {
         measured.since = more().then_some(now);
     }
 
-    /// How long it takes, in milliseconds: what waits now, or what it took lately.
+    /// Returns the greater of the current wait and the recent latency, in milliseconds.
     pub(crate) fn delay_ms(&self) -> u64 {
         let measured = self.lock();
         let waits = measured.since.map_or(0, |since| since.elapsed().as_millis() as u64);
@@ -58,13 +58,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_and_what_took_long_counts() {
+    async fn delay_reflects_pending_and_recent_writes() {
         let pace = Pace::default();
         assert_eq!(pace.delay_ms(), 0);
         pace.begins();
         advance(Duration::from_millis(700)).await;
         pace.begins();
-        assert_eq!(pace.delay_ms(), 700, "the oldest counts");
+        assert_eq!(pace.delay_ms(), 700, "the oldest pending write counts");
         advance(Duration::from_millis(100)).await;
         pace.ends(|| false);
         assert_eq!(pace.delay_ms(), 200, "a quarter of 800 ms");
@@ -74,7 +74,7 @@ mod tests {
             pace.ends(|| false);
         }
         assert!(pace.delay_ms() < 4, "{}", pace.delay_ms());
-        // Slow again, and then nothing is written any more.
+        // Another slow write, and then the log goes idle.
         pace.begins();
         advance(Duration::from_millis(8_000)).await;
         pace.ends(|| false);

@@ -1,19 +1,19 @@
-//! How fast copies of whole shards are sent, so that they leave disk and network to live traffic.
+//! Rate limiting of checkpoint transfers, to leave disk and network bandwidth for live traffic.
 
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::{Duration, Instant};
 
-/// So much time that was not used is made up for: timers are late by a millisecond or two, and where much is
-/// allowed a piece takes less than that.
+/// Maximum unused time that is credited. Timers fire a millisecond or two late, which at high rates
+/// is longer than a chunk's time slot.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Bounds what a node sends of all copies together.
+/// Limits the combined rate of all checkpoints that a node sends.
 #[derive(Debug)]
 pub(crate) struct Throttle {
-    /// 0 for no bound.
+    /// 0 means unlimited.
     bytes_per_s: u64,
-    /// When everything is through that was let through.
+    /// End of the last reserved time slot.
     free: Mutex<Instant>,
 }
 
@@ -22,7 +22,7 @@ impl Throttle {
         Self { bytes_per_s, free: Mutex::new(Instant::now()) }
     }
 
-    /// Takes a piece's turn, after all that took theirs before. How long it has to wait for it.
+    /// Reserves the next time slot for a chunk and returns how long the chunk must wait.
     pub(crate) fn turn(&self, bytes: usize) -> Duration {
         if self.bytes_per_s == 0 {
             return Duration::ZERO;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_copies_together_stay_within_the_bound() {
+    async fn concurrent_transfers_share_the_rate_limit() {
         let throttle = Throttle::new(1_000_000);
         let began = Instant::now();
         let copy = async || {
@@ -52,13 +52,13 @@ mod tests {
             }
         };
         tokio::join!(copy(), copy());
-        // The last piece goes when the 39 before it are through.
+        // The last chunk is sent after the time slots of the 39 before it.
         let (took, least) = (began.elapsed(), Duration::from_millis(39 * 250));
         assert!(took >= least && took < least + SLACK, "{took:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_not_used_is_not_saved_up() {
+    async fn unused_bandwidth_does_not_accumulate() {
         let throttle = Throttle::new(1_000);
         advance(Duration::from_secs(60)).await;
         assert_eq!(throttle.turn(5_000), Duration::ZERO);

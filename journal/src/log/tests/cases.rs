@@ -1,4 +1,4 @@
-//! Cases with a name.
+//! Tests of specific cases.
 
 use std::{
     path::Path,
@@ -48,7 +48,7 @@ fn entry(term: u64, index: u64, ops: Vec<Op>) -> Entry {
     logged(0, term, index, ops).entry
 }
 
-/// Marks ride on commits that are made anyway.
+/// Applied markers piggyback on other group commits.
 #[tokio::test(start_paused = true)]
 async fn applying_costs_no_fsync() {
     let disk = CrashDisk::default();
@@ -65,15 +65,19 @@ async fn applying_costs_no_fsync() {
     assert_eq!(disk.syncs() - before, 19);
 }
 
-/// What was applied before a crash is known again as far as a later commit told.
+/// After a crash, the applied position is the one recorded by the last group commit.
 #[tokio::test(start_paused = true)]
-async fn what_is_applied_is_remembered_with_the_next_commit() {
+async fn applied_position_is_persisted_with_next_commit() {
     let disk = CrashDisk::default();
     let (log, _wishes) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     let entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 9)])];
     append(&group, entries.clone()).await.unwrap();
-    assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 0, "durable is not applied");
+    assert_eq!(
+        log.head(&entity(0, 0)).await.unwrap().last_seq.0,
+        0,
+        "a durable entry is not visible until it is applied"
+    );
     group.apply(&entries).await.unwrap();
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
     let lost = disk.after_crash(Keep::Nothing);
@@ -94,7 +98,7 @@ async fn what_is_applied_is_remembered_with_the_next_commit() {
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
 }
 
-/// Counts what may have to wait, and runs it in place.
+/// Counts blocking jobs and runs them inline.
 #[derive(Default)]
 struct Counted(AtomicUsize);
 
@@ -109,17 +113,17 @@ impl Offload for Counted {
     }
 }
 
-/// Cause: entries that the log has not in its own memory were read by another thread, also where the system
-/// has them. Consequence: the first that a new leader sends waited for one, while nobody served the shard.
-/// Fix: they are read where they are asked for.
+/// Cause: entries missing from the log's cache were read on another thread, even if they were in
+/// the page cache. Consequence: a new leader's first entries waited for a thread while the shard
+/// was unavailable. Fix: such entries are read inline.
 #[tokio::test(start_paused = true)]
-async fn entries_that_the_system_has_in_memory_need_no_thread() {
+async fn entries_in_page_cache_are_read_inline() {
     let (disk, jobs) = (CrashDisk::default(), Arc::<Counted>::default());
     let env = Env { offload: jobs.clone(), ..env(&disk, 1) };
     let (log, _wishes) = NodeLog::open(config(), env).await.unwrap();
     let group = log.group(ShardId(0));
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim])];
-    // More than the log keeps in memory.
+    // More than the log's entry cache holds.
     entries.extend((2..8).map(|index| entry(1, index, vec![batch(index - 2, 1000)])));
     append(&group, entries.clone()).await.unwrap();
     group.apply(&entries).await.unwrap();
@@ -129,24 +133,24 @@ async fn entries_that_the_system_has_in_memory_need_no_thread() {
     assert_eq!(jobs.0.load(Relaxed), before);
 }
 
-/// Cause: a new segment was synced every 4 MiB, a new sealed file every 8 MiB. Consequence: a group commit
-/// next door waited until the disk had written all of that, and a hand-over needs several of them, one
-/// after the other. Fix: less is written between two fsyncs.
+/// Cause: a new segment was synced every 4 MiB and a new sealed file every 8 MiB. Consequence: a
+/// concurrent group commit waited for the disk to write all of that, and a leadership transfer
+/// needs several group commits in sequence. Fix: less data is written between fsyncs.
 #[test]
-fn little_is_written_to_a_new_segment_between_two_fsyncs() {
+fn new_segment_is_synced_every_mebibyte() {
     let disk = CrashDisk::default();
     Live::create(&disk, Path::new("/log"), 1, (1, 1), 4 << 20).unwrap();
-    assert_eq!(disk.syncs(), 4, "one for each MiB");
+    assert_eq!(disk.syncs(), 4, "expected one fsync per MiB");
 }
 
-/// Cause: group commits waited for sealing as soon as more segments were full than may wait, and under load
-/// sealing begins with that. Consequence: each seal slowed all writes of its node, for as long as it took.
-/// Fix: they wait where yet another one is full.
+/// Cause: group commits waited for sealing as soon as the limit of unsealed segments was exceeded,
+/// but under load sealing only starts at that point. Consequence: each seal slowed all writes on
+/// the node for its whole duration. Fix: group commits wait only when one more segment is full.
 #[tokio::test(start_paused = true)]
-async fn commits_do_not_wait_for_the_first_segment_that_is_sealed() {
+async fn commits_tolerate_one_extra_unsealed_segment() {
     let disk = CrashDisk::default();
     let shared = Shared::new(config(), env(&disk, 1), 1, Arc::new(Files::new(2)), Vec::new());
-    // The last one is written to, and one may wait.
+    // The last segment is active, and one more may be unsealed.
     for (segments, waits) in [(1, false), (2, false), (3, false), (4, true)] {
         let live = Live::create(&disk, Path::new("/log"), segments, (1, 1), 4 << 10).unwrap();
         shared.files.change(|set| set.live.push(Arc::new(live)));
@@ -156,9 +160,10 @@ async fn commits_do_not_wait_for_the_first_segment_that_is_sealed() {
     }
 }
 
-/// A full disk refuses entries ahead; what was admitted waits; votes go on.
+/// On a full disk, new entries are rejected at admission, admitted entries wait, and votes are
+/// still written.
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_leaves_room_for_votes() {
+async fn full_disk_reserves_space_for_votes() {
     let disk = CrashDisk::default();
     let (log, _wishes) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
@@ -175,26 +180,33 @@ async fn a_full_disk_leaves_room_for_votes() {
         }
         sleep(Duration::from_millis(10)).await;
         index += 1;
-        assert!(index < 100, "nothing is refused");
+        assert!(index < 100, "no entry was rejected");
     };
     assert!(matches!(refused, JournalError::DiskFull { .. }), "{refused}");
-    assert!(index > 20, "the spare was used: {index}");
-    // Whoever asks before deciding has heard it earlier.
+    assert!(index > 20, "expected the preallocated segment to be used: {index}");
+    // Callers that check for backpressure before handling a command learn of it earlier.
     let short = log.shortage();
     assert!(matches!(short, Some((0, JournalError::DiskFull { .. }))), "{short:?}");
     for n in 0..10 {
         vote(&group, n).await.unwrap();
     }
-    // Entries that came all the same wait until there is room.
+    // Entries that are appended anyway wait for disk space.
     let more: Vec<_> = (index..index + 20).map(|i| entry(1, i, vec![batch(i - 1, 1000)])).collect();
     let waiting = append(&group, more);
     tokio::pin!(waiting);
     let patience = Duration::from_secs(3);
-    assert!(tokio::time::timeout(patience, &mut waiting).await.is_err(), "there is no room");
-    // A vote that is durable says to the engine that they are, so it waits as well; others' do not.
+    assert!(
+        tokio::time::timeout(patience, &mut waiting).await.is_err(),
+        "the append should wait for disk space"
+    );
+    // Raft infers from a durable vote that earlier entries are durable, so the vote waits too.
+    // Other groups' votes do not.
     let voted = vote(&group, 11);
     tokio::pin!(voted);
-    assert!(tokio::time::timeout(patience, &mut voted).await.is_err(), "it came after them");
+    assert!(
+        tokio::time::timeout(patience, &mut voted).await.is_err(),
+        "the vote should wait for the earlier entries"
+    );
     vote(&log.group(ShardId(1)), 11).await.unwrap();
     disk.set_room(None);
     waiting.await.unwrap();
@@ -203,10 +215,10 @@ async fn a_full_disk_leaves_room_for_votes() {
     assert!(log.shortage().is_none());
 }
 
-/// A segment stays while a group needs its entries, and goes when they are released; what was in it
-/// is known all the same.
+/// A segment is kept while any group needs its entries and is sealed once they are released. The
+/// group state that it held survives.
 #[tokio::test(start_paused = true)]
-async fn a_segment_is_sealed_when_all_groups_released_it() {
+async fn segment_is_sealed_once_all_groups_release_it() {
     let disk = CrashDisk::default();
     let (log, mut wishes) = open(&disk, 1).await.unwrap();
     let (group, other) = (log.group(ShardId(0)), log.group(ShardId(1)));
@@ -239,7 +251,7 @@ async fn a_segment_is_sealed_when_all_groups_released_it() {
     let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
     let state = log.group(ShardId(1)).state();
     assert_eq!(state.vote, Some(5u64.to_le_bytes().to_vec().into()));
-    let Body::Membership(bytes) = members.body else { panic!("a membership") };
+    let Body::Membership(bytes) = members.body else { panic!("expected a membership entry") };
     assert_eq!(state.membership, Some((members.id, bytes)));
     assert_eq!((state.purged, state.applied), (Some(members.id), Some(members.id)));
     let state = log.group(ShardId(0)).state();
@@ -247,12 +259,12 @@ async fn a_segment_is_sealed_when_all_groups_released_it() {
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 58);
 }
 
-/// Cause: a torn tail was overwritten with zeros, and the zeros were lost (a failed fsync, a killed
-/// process, a power failure). Consequence: a frame of the torn group commit stood behind a new frame
-/// and became part of the log, though it was never acknowledged. Fix: a frame must belong to the
-/// group commit of the frame before it, or begin one.
+/// Cause: a torn tail was zeroed, and the zeros were lost (failed fsync, killed process or power
+/// failure). Consequence: a frame of the torn group commit followed a new frame and became part of
+/// the log, although it was never acknowledged. Fix: a frame must belong to the preceding frame's
+/// group commit or start a new one.
 #[tokio::test(start_paused = true)]
-async fn a_leftover_of_a_torn_tail_does_not_chain() {
+async fn leftover_of_torn_tail_does_not_chain() {
     use crate::disk::Disk;
     let segment = std::path::Path::new("/log/0000000000000001.log");
     let read = |disk: &CrashDisk| {
@@ -276,7 +288,7 @@ async fn a_leftover_of_a_torn_tail_does_not_chain() {
     let (log, _wishes) = open(&disk, 2).await.unwrap();
     vote(&log.group(ShardId(0)), 1).await.unwrap();
     let before = disk.copy(Keep::Nothing);
-    // One group commit of two entries: a long one, and the one that will be left over.
+    // One group commit with two entries: a long one, and the one that will be left over.
     let two = vec![entry(1, 1, vec![batch(0, 1000)]), entry(1, 2, vec![batch(1, 50)])];
     append(&log.group(ShardId(0)), two).await.unwrap();
     let whole = read(&disk);
@@ -292,25 +304,34 @@ async fn a_leftover_of_a_torn_tail_does_not_chain() {
     };
     let gap = leftover - ends(&read(&written(500).await)).last().unwrap();
     let disk = written(500 + gap).await;
-    assert_eq!(ends(&read(&disk)).last(), Some(&leftover), "the test fits");
+    assert_eq!(
+        ends(&read(&disk)).last(),
+        Some(&leftover),
+        "the new entry should end where the leftover begins"
+    );
     let file = disk.open(segment).unwrap();
     file.write_at(leftover as u64, &whole[leftover..end]).unwrap();
     file.sync_data().unwrap();
-    assert_eq!(ends(&read(&disk)).last(), Some(&end), "the leftover is there");
+    assert_eq!(ends(&read(&disk)).last(), Some(&end), "the leftover frames should be in the file");
     let (log, _wishes) = open(&disk.after_crash(Keep::Everything), 4).await.unwrap();
     assert_eq!(log.group(ShardId(0)).state().last.map(|id| id.index), Some(1));
 }
 
-/// Cause: the fsync of a segment's end failed, and the segment after the next one had been made already. When
-/// the log was opened again it went on in the next one. Consequence: at the start after that, the segment
-/// without an end counted as damaged. Fix: the log goes on in the segment that has no end.
+/// Cause: the fsync of a segment's end frame failed when the next two segments already existed, and
+/// the reopened log continued in the next segment. Consequence: on the following start, the segment
+/// without an end frame was considered corrupted. Fix: the log continues in the segment that has no
+/// end frame.
 #[tokio::test(start_paused = true)]
-async fn a_segment_without_an_end_is_written_on() {
+async fn writing_resumes_in_segment_without_end_frame() {
     let mut disk = CrashDisk::default();
     let (log, _wishes) = open(&disk, 1).await.unwrap();
     append(&log.group(ShardId(0)), vec![entry(1, 0, Vec::new())]).await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    assert!(disk.names().contains(&segment_name(2)), "the next one: {:?}", disk.names());
+    assert!(
+        disk.names().contains(&segment_name(2)),
+        "expected the next segment to exist: {:?}",
+        disk.names()
+    );
     let first = Path::new("/log").join(segment_name(1));
     let header = FileHeader::read(&first, &*disk.open(&first).unwrap()).unwrap();
     Live::create(&disk, Path::new("/log"), 3, (9, header.log_id), 16 << 10).unwrap();
@@ -322,19 +343,19 @@ async fn a_segment_without_an_end_is_written_on() {
     }
 }
 
-/// Cause: an entry that is superseded does not keep its segment from being sealed, and it stays behind
-/// then; the entry that followed it was in the next segment. Consequence: the log was taken for
-/// damaged, with entries missing before that one, and did not open. Fix: entries that follow what was
-/// sealed with a gap were superseded, too, and are passed over.
+/// Cause: a superseded entry does not block sealing and is dropped when its segment is sealed,
+/// while the entry after it was in the next segment. Consequence: the log was considered corrupted
+/// because of the missing entries and failed to open. Fix: entries that follow the sealed data
+/// after a gap are also superseded, and are skipped.
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_superseded_stretch_may_outlive_its_beginning() {
+async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let disk = CrashDisk::default();
     let (log, _wishes) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 4500)])];
     entries.extend((2..5).map(|index| entry(1, index, vec![batch(index - 1, 4500)])));
     append(&group, entries.clone()).await.unwrap();
-    assert_eq!(log.usage().segments, 2, "the last one is in the second segment");
+    assert_eq!(log.usage().segments, 2, "the last entry should be in the second segment");
     group.truncate_after(Some(entries[2].id));
     entries.truncate(3);
     entries.push(entry(2, 3, vec![batch(2, 10)]));
@@ -353,7 +374,7 @@ async fn the_end_of_a_superseded_stretch_may_outlive_its_beginning() {
     assert_eq!(group.read(3, 4, usize::MAX).await.unwrap(), entries[3..]);
 }
 
-/// A checkpoint of what a group has applied, received by another log's.
+/// Transfers a checkpoint of the applied state of `from` to `to`, a group of another log.
 async fn checkpoint(from: &GroupLog, to: &GroupLog) -> Staged {
     let state = from.state();
     let (cut, epoch) = (state.applied.unwrap(), state.epoch);
@@ -365,7 +386,7 @@ async fn checkpoint(from: &GroupLog, to: &GroupLog) -> Staged {
     intake.finish(None).unwrap()
 }
 
-/// A checkpoint that is cut at a shard's first entry.
+/// Stages a checkpoint taken at a shard's first entry.
 async fn first_entry(to: &GroupLog) -> Staged {
     let (log, _wishes) = open(&CrashDisk::default(), 9).await.unwrap();
     let (from, first) = (log.group(ShardId(0)), vec![entry(1, 0, Vec::new())]);
@@ -374,7 +395,7 @@ async fn first_entry(to: &GroupLog) -> Staged {
     checkpoint(&from, to).await
 }
 
-/// Runs everything but the maintenance, which is kept until later.
+/// Runs all work except the maintenance worker, which the test starts later.
 #[derive(Default)]
 struct Later(Mutex<Option<BoxFuture<'static, ()>>>);
 
@@ -392,11 +413,11 @@ impl Offload for Later {
     }
 }
 
-/// Cause: where a checkpoint came before the next segment was there, the writer made it. Consequence: while
-/// several shards came to a node, its commits waited time and again until a segment was filled with zeros.
-/// Fix: the checkpoint waits.
+/// Cause: if a checkpoint arrived before the next segment existed, the writer created the segment.
+/// Consequence: while several shards moved to a node, its commits repeatedly waited for a segment
+/// to be zero-filled. Fix: the checkpoint waits instead.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_waits_for_the_next_segment_and_commits_do_not() {
+async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
     let (disk, later) = (CrashDisk::default(), Arc::<Later>::default());
     let env = Env { offload: later.clone(), ..env(&disk, 1) };
     let (log, _wishes) = NodeLog::open(config(), env).await.unwrap();
@@ -405,34 +426,39 @@ async fn a_checkpoint_waits_for_the_next_segment_and_commits_do_not() {
     let mut installed = pin!(group.install(staged));
     assert!(installed.as_mut().now_or_never().is_none());
     vote(&group, 1).await.unwrap();
-    assert!(installed.as_mut().now_or_never().is_none(), "the writer made a segment");
+    assert!(installed.as_mut().now_or_never().is_none(), "the writer created a segment");
     let maintenance = later.0.lock().unwrap().take().unwrap();
     tokio::spawn(maintenance);
     installed.await.unwrap();
 }
 
-/// Cause: each checkpoint ends a segment that is hardly begun, and a whole one was made for the next.
-/// Consequence: a node to which shards came wrote more zeros than events. Fix: the next one is short.
+/// Cause: each checkpoint ends a nearly empty segment, and the next one was created at full size.
+/// Consequence: a node that received shards wrote more zeros than events. Fix: the next segment is
+/// short.
 #[tokio::test(start_paused = true)]
-async fn after_a_checkpoint_a_short_segment_is_made() {
+async fn segment_after_checkpoint_is_short() {
     let disk = CrashDisk::default();
     let (log, _wishes) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     group.install(first_entry(&group).await).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let bytes = |id| disk.open(&Path::new("/log").join(segment_name(id))).unwrap().len().unwrap();
-    // The checkpoint has the number 2, and the log goes on in segment 3.
+    // The checkpoint takes id 2, and the log continues in segment 3.
     assert_eq!(bytes(4), 4 << 10);
     let entries = (1..5).map(|index| entry(1, index, vec![batch(0, 4500)])).collect();
     append(&group, entries).await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(bytes(5), 16 << 10, "no other one has come");
+    assert_eq!(
+        bytes(5),
+        16 << 10,
+        "expected a full-size segment, as no further checkpoint arrived"
+    );
 }
 
-/// A checkpoint takes away what is another history, also where the power fails right after, and leaves
-/// what is its own.
+/// A checkpoint discards conflicting entries and keeps those that continue it, even if the power
+/// fails immediately afterwards.
 #[tokio::test(start_paused = true)]
-async fn only_entries_that_continue_a_checkpoint_stay() {
+async fn checkpoint_keeps_only_entries_that_continue_it() {
     for (term, kept) in [(1, true), (2, false)] {
         let source = CrashDisk::default();
         let (log, _wishes) = open(&source, 1).await.unwrap();
@@ -449,7 +475,7 @@ async fn only_entries_that_continue_a_checkpoint_stay() {
         let old: Vec<_> = (0..6).map(|index| entry(1, index, Vec::new())).collect();
         append(&group, old.clone()).await.unwrap();
         if !kept {
-            // As the engine does when it hears of the checkpoint.
+            // Raft does this when it learns of the checkpoint.
             group.truncate_after(None);
         }
         group.install(checkpoint(&from, &group).await).await.unwrap();
@@ -461,12 +487,12 @@ async fn only_entries_that_continue_a_checkpoint_stay() {
     }
 }
 
-/// Cause: an entry was applied in part, until a write of it needed a damaged file. Consequence: its
-/// segment said that the shard had come to this entry. When the files had been replaced and the segment
-/// was sealed, the entry counted as gone, whose writes now were in a segment after it. Fix: segments
-/// say nothing of what comes after the files that took their place.
+/// Cause: an entry was partially applied because one of its writes needed a corrupted file.
+/// Consequence: its segment recorded that the shard had reached this entry. After the files were
+/// replaced and the segment was sealed, the entry was considered purged, although its writes were
+/// in a later segment. Fix: a segment records nothing beyond the files that replaced it.
 #[tokio::test(start_paused = true)]
-async fn an_entry_that_was_applied_in_part_is_not_lost_with_the_damaged_files() {
+async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
     let of = |entity, expected| Op::Batch {
         entity,
         epoch: 1,
@@ -507,7 +533,10 @@ async fn an_entry_that_was_applied_in_part_is_not_lost_with_the_damaged_files() 
     group.apply(std::slice::from_ref(&both)).await.unwrap();
     vote(&group, 7).await.unwrap();
     let waits = log.maintain().await;
-    assert!(matches!(waits, Err(JournalError::Unavailable { .. })), "for the entry: {waits:?}");
+    assert!(
+        matches!(waits, Err(JournalError::Unavailable { .. })),
+        "maintenance should wait for the entry: {waits:?}"
+    );
     assert!(!disk.names().contains(&current), "{current} was not sealed: {:?}", disk.names());
 
     let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 4).await.unwrap();

@@ -1,4 +1,4 @@
-//! A disk in memory that loses power in the middle of any operation.
+//! An in-memory disk that can lose power during any operation.
 
 use std::{
     collections::BTreeMap,
@@ -9,12 +9,12 @@ use std::{
 
 use crate::disk::{Disk, DiskFile, DiskLock};
 
-/// What is left of what was not synced.
+/// Which unsynced data survives a crash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Keep {
     Nothing,
     Everything,
-    /// Every other sector that was written, and all names.
+    /// Every other written sector, and all directory entries.
     Sectors,
 }
 
@@ -34,20 +34,20 @@ struct State {
     ops: u64,
     crash_at: Option<u64>,
     down: bool,
-    /// Bytes that all files may have together.
+    /// Maximum total size of all files.
     capacity: Option<usize>,
     syncs: u64,
     reads: u64,
-    /// Whether all that is read is in memory.
+    /// Whether all reads hit the page cache.
     cached: bool,
 }
 
-/// The disk; clones are the same one.
+/// A handle to the disk. Clones share the same disk.
 #[derive(Clone, Default)]
 pub(crate) struct CrashDisk(Arc<Mutex<State>>);
 
 impl State {
-    /// Bytes that all files have together.
+    /// Returns the total size of all files.
     fn used(&self) -> usize {
         self.current.values().map(|file| file.lock().unwrap().current.len()).sum()
     }
@@ -74,7 +74,7 @@ impl CrashDisk {
         if crash { Err(off()) } else { done }
     }
 
-    /// The power fails in the operation number `n` from here.
+    /// Schedules a power failure during the `n`th operation from now.
     pub(super) fn crash_at(&self, n: u64) {
         let mut state = self.0.lock().unwrap();
         state.crash_at = Some(state.ops + n);
@@ -92,37 +92,37 @@ impl CrashDisk {
         self.0.lock().unwrap().reads
     }
 
-    /// From now on files can grow by so many bytes.
+    /// Sets the free space in bytes. `None` means unlimited.
     pub(crate) fn set_room(&self, room: Option<usize>) {
         let mut state = self.0.lock().unwrap();
         let used = state.used();
         state.capacity = room.map(|room| used + room);
     }
 
-    /// From now on the files that there are with this ending cannot be read.
+    /// Makes the existing files with this suffix unreadable.
     pub(crate) fn wear_out(&self, ending: &str) {
         for (path, file) in &self.0.lock().unwrap().current {
             file.lock().unwrap().unreadable |= path.to_string_lossy().ends_with(ending);
         }
     }
 
-    /// From now on no read has to wait.
+    /// Makes all further reads hit the page cache.
     pub(super) fn cache_all(&self) {
         self.0.lock().unwrap().cached = true;
     }
 
-    /// The names of the files.
+    /// Returns the file names.
     pub(super) fn names(&self) -> Vec<String> {
         self.list(Path::new("/log")).unwrap()
     }
 
-    /// The disk as the next process finds it.
+    /// Cuts the power and returns the disk as the next process sees it.
     pub(super) fn after_crash(&self, keep: Keep) -> CrashDisk {
         self.0.lock().unwrap().down = true;
         self.copy(keep)
     }
 
-    /// What would be found if the power failed now.
+    /// Returns a copy of the disk as it would be after a power failure now.
     pub(crate) fn copy(&self, keep: Keep) -> CrashDisk {
         let state = self.0.lock().unwrap();
         let names = if matches!(keep, Keep::Nothing) { &state.durable } else { &state.current };
@@ -218,7 +218,7 @@ impl DiskFile for Handle {
         self.0.0.lock().unwrap().reads += 1;
         let file = self.1.lock().unwrap();
         if file.unreadable {
-            return Err(io::Error::other("a bad sector"));
+            return Err(io::Error::other("bad sector"));
         }
         let rest = file.current.get(offset as usize..).unwrap_or(&[]);
         let n = rest.len().min(buf.len());
@@ -227,7 +227,7 @@ impl DiskFile for Handle {
     }
 
     fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
-        // Now and then it would have to wait.
+        // Simulate occasional page cache misses.
         let waits = (offset / 64).is_multiple_of(3) && !self.0.0.lock().unwrap().cached;
         Ok(!waits && self.read_at(offset, buf)? == buf.len())
     }

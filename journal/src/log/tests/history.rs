@@ -1,5 +1,5 @@
-//! Random histories of two groups' logs, each life ended by a power failure at some operation of
-//! the disk, checked against the model after each start.
+//! Random histories of a log with two groups. Each process lifetime ends in a power failure at some
+//! disk operation, and the log is checked against the model after each start.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 const ENTITIES: usize = 3;
-/// Whoever waits longer waits for ever.
+/// An operation that takes longer than this is considered hung.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Rng(u64);
@@ -36,16 +36,16 @@ impl Rng {
     }
 }
 
-/// What is known of a group.
+/// The model of a group.
 struct Group {
     shard: u16,
     term: u64,
-    /// The log as it was when an append was last told to be durable, and as each entry made it that
-    /// was written since: what the disk may have, for it has a stretch of what was written.
+    /// The logs that the disk may hold, given that it holds a prefix of the writes: the log at the
+    /// last acknowledged append, and the log after each entry written since.
     possible: Vec<Vec<Logged>>,
-    /// The log as it was last wanted.
+    /// The log including all submitted writes.
     wanted: Vec<Logged>,
-    /// How many entries are committed: they stay.
+    /// Number of committed entries, which are never truncated.
     committed: usize,
     votes: (u64, u64),
     payloads: u64,
@@ -103,7 +103,8 @@ impl Group {
         ops
     }
 
-    /// Batches of some of the entities that go together; now and then one of them does not fit.
+    /// Generates an atomic write of batches for several entities. Occasionally one batch has the
+    /// wrong expected sequence number.
     fn together(&mut self, rng: &mut Rng, state: &Applied, epoch: u64) -> Op {
         let first = rng.below(ENTITIES as u64) as usize;
         let batches = (first..ENTITIES).map(|entity| {
@@ -118,7 +119,7 @@ impl Group {
         Op::Together(batches.collect())
     }
 
-    /// Adds entries to the log as it is wanted.
+    /// Adds random entries to the expected log.
     fn write(&mut self, rng: &mut Rng) -> Vec<Logged> {
         let mut state = self.state_at(self.wanted.len());
         let mut new = Vec::new();
@@ -135,13 +136,13 @@ impl Group {
         new
     }
 
-    /// What is wanted is durable.
+    /// Records that all submitted writes are durable.
     fn durable(&mut self) {
         self.possible = vec![self.wanted.clone()];
     }
 
-    /// What must be there after a crash: the log as it was when it was last told to be durable, or as
-    /// one of the entries made it that were written since.
+    /// Checks that the recovered log equals the log at the last acknowledged append, or after one
+    /// of the entries written since.
     async fn check_log(&mut self, group: &GroupLog, what: &str) {
         let state = group.state();
         let first = state.purged.map_or(0, |id| id.index as usize + 1);
@@ -151,7 +152,7 @@ impl Group {
         while first + found.len() < len {
             let from = (first + found.len()) as u64;
             let read = group.read(from, len as u64, 3000).await.expect("readable");
-            assert!(!read.is_empty(), "{what}: nothing at {from} of {len}");
+            assert!(!read.is_empty(), "{what}: no entry at {from} of {len}");
             found.extend(read);
         }
         let same = |log: &&Vec<Logged>| {
@@ -161,7 +162,7 @@ impl Group {
             let ids = |log: &Vec<Logged>| log.iter().map(|l| l.entry.id).collect::<Vec<_>>();
             let possible: Vec<_> = self.possible.iter().map(ids).collect();
             let found: Vec<_> = found.iter().map(|entry| entry.id).collect();
-            panic!("{what}: from {first} there is {found:?}, possible is {possible:?}");
+            panic!("{what}: found {found:?} from index {first}, expected one of {possible:?}");
         };
         self.wanted = log.clone();
         self.durable();
@@ -172,7 +173,7 @@ impl Group {
         let mut all = Vec::new();
         for (n, stream) in state.streams.iter().enumerate() {
             let id = entity(self.shard, n);
-            let head = log.head(&id).await.expect("a head");
+            let head = log.head(&id).await.expect("the head is readable");
             let expected = (stream.events.len() as u64, stream.deleted_to);
             assert_eq!((head.last_seq.0, head.deleted_to.0), expected, "{what}: {id}");
             let mut records = Vec::new();
@@ -195,11 +196,12 @@ impl Group {
         let mut found = 0;
         while found < count {
             let next = timeout(PATIENCE, tail.next()).await;
-            let next = next.unwrap_or_else(|_| panic!("{what}: the tail has {found} of {count}"));
+            let next = next
+                .unwrap_or_else(|_| panic!("{what}: the tail returned {found} of {count} records"));
             for record in next.expect("more").expect("readable") {
                 assert!(
                     record.position > last || last == Position::ZERO,
-                    "{what}: the tail's order"
+                    "{what}: the tail is out of order"
                 );
                 last = record.position;
                 found += usize::from(all.contains(&record));
@@ -207,7 +209,7 @@ impl Group {
         }
     }
 
-    /// Applies committed entries up to `len`, and compares what they come to.
+    /// Applies committed entries up to `len` and compares the outcomes with the model.
     async fn apply(&mut self, group: &GroupLog, len: usize) -> Result<(), JournalError> {
         let from = group.state().applied.map_or(0, |id| id.index as usize + 1);
         if from >= len {
@@ -232,7 +234,7 @@ impl Group {
     }
 }
 
-/// One life: from a start to the crash, or to its end.
+/// Runs one process lifetime, from startup until it crashes or completes its steps.
 async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64, what: &str) {
     let (log, wishes) = match open(disk, rng.0).await {
         Ok(opened) => opened,
@@ -253,7 +255,10 @@ async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64,
         assert!(applied <= group.committed, "{what}");
         let (kept, sent) = group.votes;
         let found = state.vote.map_or(0, |v| u64::from_le_bytes(v.as_ref().try_into().unwrap()));
-        assert!(found == kept || found == sent, "{what}: vote {found} of {kept}, {sent}");
+        assert!(
+            found == kept || found == sent,
+            "{what}: found vote {found}, expected {kept} or {sent}"
+        );
         group.votes = (found, found);
         let model = group.state_at(applied);
         assert_eq!(state.epoch.0, model.epoch, "{what}");
@@ -268,7 +273,7 @@ async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64,
         let at = rng.below(groups.len() as u64) as usize;
         let kind = rng.below(15);
         let done = timeout(PATIENCE, step(&log, &mut groups[at], rng, kind)).await;
-        let done = done.unwrap_or_else(|_| panic!("{what}: step {kind} never ended"));
+        let done = done.unwrap_or_else(|_| panic!("{what}: step {kind} timed out"));
         match done {
             Err(JournalError::Unavailable { .. }) | Ok(()) if !disk.is_down() => {}
             _ if disk.is_down() => break,
@@ -294,7 +299,7 @@ async fn step(
             group.durable();
         }
         5 => {
-            // Nobody waits for this one.
+            // Do not wait for this append.
             let new = group.write(rng);
             handle.append(new.into_iter().map(|l| l.entry).collect(), Box::new(|_| {}));
         }
@@ -307,7 +312,8 @@ async fn step(
             let gone = group.wanted.len() - group.committed;
             let keep = group.committed + rng.below(gone as u64) as usize;
             group.wanted.truncate(keep);
-            // Until more is durable, what is forgotten may come back, unless its segment was sealed.
+            // Until the next durable write, truncated entries may reappear, unless their segment
+            // was sealed.
             group.possible.push(group.wanted.clone());
             handle.truncate_after(group.wanted.last().map(|l| l.entry.id));
             group.term += 1;
@@ -343,7 +349,7 @@ async fn step(
             }
         }
         13 => log.maintain().await?,
-        // What stands in the way of sealing and does not get on is written again.
+        // Wait long enough for stalled entries that block sealing to be rewritten.
         _ => tokio::time::sleep(Duration::from_secs(12)).await,
     }
     Ok(())
@@ -365,7 +371,7 @@ async fn history(seed: u64) {
         })
         .collect();
     for life in 0..2 + rng.below(5) {
-        let what = format!("seed {seed}, life {life}");
+        let what = format!("seed {seed}, lifetime {life}");
         let early = 1 + rng.below(12);
         let n = [early, rng.below(60), rng.below(400), u64::MAX / 2][rng.below(4) as usize];
         disk.crash_at(n.max(1));
@@ -377,7 +383,7 @@ async fn history(seed: u64) {
     live(&disk, &mut rng, &mut groups, 8, &format!("seed {seed}, last")).await;
 }
 
-/// Runs the history of a seed, the same each time.
+/// Runs the history for a seed deterministically.
 pub(super) fn run(seed: u64) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
@@ -385,7 +391,7 @@ pub(super) fn run(seed: u64) {
 }
 
 #[test]
-fn random_histories_come_to_what_the_model_says() {
+fn random_histories_match_the_model() {
     let seeds = std::env::var("LOG_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(300);
     let first = std::env::var("LOG_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
     (first..first + seeds).for_each(run);

@@ -1,5 +1,5 @@
-//! Sealing, merging and compacting: what they give back, what must not hold them up, and which of the files
-//! are read.
+//! Tests of sealing, merging and compaction: the space they reclaim, what must not block them, and
+//! which files are read.
 
 use std::{
     io,
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// A log of which shard 0 applies and releases at once what is written.
+/// A log whose shard 0 applies and releases every entry immediately.
 struct Kept {
     disk: CrashDisk,
     log: Arc<NodeLog>,
@@ -44,7 +44,7 @@ struct Kept {
 }
 
 impl Kept {
-    /// Opens a log that merges files up to so many bytes, and has a first entry.
+    /// Opens a log that merges files up to `merged_bytes`, and writes its first entry and a claim.
     async fn new(merged_bytes: u64) -> Self {
         let mut kept = Self::open(CrashDisk::default(), merged_bytes).await;
         kept.write(Vec::new()).await;
@@ -72,7 +72,7 @@ impl Kept {
         self.group.purge(entry.id);
     }
 
-    /// Writes so many events of 100 bytes, each by itself.
+    /// Writes `count` events of 100 bytes, one per entry.
     async fn events(&mut self, of: usize, count: u64) {
         let first = self.log.head(&entity(0, of)).await.unwrap().last_seq.0;
         for expected in first..first + count {
@@ -87,7 +87,7 @@ impl Kept {
         assert_eq!(self.log.head(&entity(0, of)).await.unwrap().deleted_to, Seq(to));
     }
 
-    /// The sealed files, the oldest first.
+    /// Returns the sealed files, oldest first.
     fn files(&self) -> Vec<Arc<dyn DiskFile>> {
         let mut names = self.disk.names();
         names.retain(|name| name.ends_with(".sealed"));
@@ -95,17 +95,17 @@ impl Kept {
         names.iter().map(|name| self.disk.open(&Path::new("/log").join(name)).unwrap()).collect()
     }
 
-    /// Their sizes.
+    /// Returns the sizes of the sealed files.
     fn sealed(&self) -> Vec<u64> {
         self.files().iter().map(|file| file.len().unwrap()).collect()
     }
 }
 
-/// Cause: events that a deletion took away were counted in the newest file that had one of them.
-/// Consequence: older files held nothing but deleted events, and were never rewritten. Fix: they are
-/// counted in all files, back to what was deleted before.
+/// Cause: deleted events were counted only in the newest file that contained one of them.
+/// Consequence: older files with nothing but deleted events were never compacted. Fix: they are
+/// counted in every file, back to the previous deletion.
 #[tokio::test(start_paused = true)]
-async fn deleted_events_give_their_space_back_in_all_files() {
+async fn deletion_reclaims_space_in_all_files() {
     let mut kept = Kept::new(0).await;
     for _ in 0..3 {
         kept.events(0, 50).await;
@@ -120,11 +120,11 @@ async fn deleted_events_give_their_space_back_in_all_files() {
     assert!(before.iter().zip(&after).all(|(before, after)| after * 2 < *before), "{after:?}");
 }
 
-/// Cause: how many events of a file are deleted was known only of deletions since the log was opened.
-/// Consequence: a file that is too large to be merged was never rewritten where the node restarted now and
-/// then, however much of it was deleted. Fix: what was deleted before is counted after opening.
+/// Cause: a file's deleted-event count covered only deletions since the log was opened.
+/// Consequence: on a node that restarted occasionally, a file too large to merge was never
+/// compacted, however much of it was deleted. Fix: earlier deletions are counted after opening.
 #[tokio::test(start_paused = true)]
-async fn what_was_deleted_before_a_restart_gives_its_space_back() {
+async fn deletion_before_restart_reclaims_space() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 30).await;
     kept.events(1, 30).await;
@@ -138,11 +138,11 @@ async fn what_was_deleted_before_a_restart_gives_its_space_back() {
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: after a start, the entities of each file were looked for in all newer ones. Consequence: with
-/// thousands of files, nothing was merged for a quarter of an hour. Fix: each file is read once, from the
-/// newest back.
+/// Cause: after startup, the entities of each file were looked up in all newer files. Consequence:
+/// with thousands of files, nothing was merged for 15 minutes. Fix: each file is read once, newest
+/// first.
 #[tokio::test(start_paused = true)]
-async fn each_file_is_read_once_to_count_what_is_deleted() {
+async fn counting_deleted_events_reads_each_file_once() {
     let mut kept = Kept::new(0).await;
     for file in 0..12 {
         for n in 1..=20 {
@@ -161,11 +161,11 @@ async fn each_file_is_read_once_to_count_what_is_deleted() {
     assert!(reads < 1000, "{reads} reads for 12 files with 21 entities");
 }
 
-/// Cause: who asked how far an entity is deleted looked into all newer files that have any deletion.
-/// Consequence: with many files and entities it took hours to rewrite one. Fix: the newest deletion that is
-/// found says it. Here a file between cannot be read.
+/// Cause: finding an entity's deletion point read every newer file with any deletion. Consequence:
+/// with many files and entities, rewriting one file took hours. Fix: the search stops at the newest
+/// deletion. This test makes an intermediate file unreadable.
 #[tokio::test(start_paused = true)]
-async fn the_newest_deletion_is_enough() {
+async fn deletion_lookup_stops_at_newest_deletion() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 30).await;
     kept.log.maintain().await.unwrap();
@@ -178,7 +178,7 @@ async fn the_newest_deletion_is_enough() {
     let between = kept.files().remove(1);
     let mut bytes = vec![0; between.len().unwrap() as usize];
     between.read_exact_at(0, &mut bytes).unwrap();
-    // The last time that the entity is named is where the file's index has it.
+    // The last occurrence of the entity's name is in the file's index.
     let name = bytes.windows(5).rposition(|name| name == b"order").unwrap();
     between.write_at(name as u64, b"ORDER").unwrap();
     let kept = Kept::open(kept.disk, 0).await;
@@ -187,9 +187,10 @@ async fn the_newest_deletion_is_enough() {
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: who asked for an entity's newest event, or for those after a snapshot, went back through all files
-/// to its first one. Consequence: with many files, the first command after a while took long. Fix: it stops
-/// where older files have nothing more to say. Here the oldest cannot be read.
+/// Cause: reading an entity's newest event, or the events after a snapshot, searched all files back
+/// to its first event. Consequence: with many files, the first command after an idle period was
+/// slow. Fix: the search stops once older files cannot contribute. This test makes the oldest file
+/// unreadable.
 #[tokio::test(start_paused = true)]
 async fn old_files_are_not_read_for_new_events() {
     let mut kept = Kept::new(0).await;
@@ -197,7 +198,7 @@ async fn old_files_are_not_read_for_new_events() {
         kept.events(0, 20).await;
         kept.log.maintain().await.unwrap();
     }
-    // So many others that its head is forgotten.
+    // Write enough other entities to evict this one's cached head.
     for other in 1..50 {
         kept.events(other, 1).await;
     }
@@ -208,14 +209,17 @@ async fn old_files_are_not_read_for_new_events() {
     let replay = |from| kept.log.replay(&entity(0, 0), ReplayRange::from(Seq(from))).try_concat();
     let seqs: Vec<_> = replay(21).await.unwrap().iter().map(|record| record.seq.0).collect();
     assert_eq!(seqs, (21..=41).collect::<Vec<_>>());
-    assert!(matches!(replay(20).await, Err(JournalError::Corrupt(_))), "the oldest is damaged");
+    assert!(
+        matches!(replay(20).await, Err(JournalError::Corrupt(_))),
+        "the oldest file should be corrupted"
+    );
 }
 
-/// Cause: who asked for the deletions of a shard went through all its entities, also where none has any.
-/// Consequence: each replica that was to vote read the indexes of all files first. Fix: the log knows of each
-/// file whether it has deletions. Here none can be read.
+/// Cause: listing a shard's deletions scanned all its entities, even if none had any. Consequence:
+/// every new voter first read the indexes of all files. Fix: the log tracks which files contain
+/// deletions. This test makes all sealed files unreadable.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_read_where_nothing_is_deleted() {
+async fn listing_deletions_skips_files_without_any() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 50).await;
     kept.log.maintain().await.unwrap();
@@ -223,11 +227,11 @@ async fn nothing_is_read_where_nothing_is_deleted() {
     assert!(kept.group.deletions().await.next().await.is_none());
 }
 
-/// Cause: whoever asked for an entity that is new looked for it in the directories of all files. Consequence:
-/// with many files, the first event of each entity held up its shard on every replica. Fix: a file's filter
-/// says that it is not there. Here the directory cannot be read.
+/// Cause: looking up a new entity searched the directories of all files. Consequence: with many
+/// files, each entity's first event stalled its shard on every replica. Fix: each file's Bloom
+/// filter rules the entity out. This test makes the directory unreadable.
 #[tokio::test(start_paused = true)]
-async fn new_entities_are_not_looked_for_in_old_files() {
+async fn bloom_filter_skips_directory_for_new_entities() {
     let mut kept = Kept::new(1 << 20).await;
     for other in 1..=300 {
         kept.events(other, 1).await;
@@ -235,20 +239,20 @@ async fn new_entities_are_not_looked_for_in_old_files() {
     kept.log.maintain().await.unwrap();
     kept.log.verify().await.unwrap();
     let mut files = kept.files();
-    assert_eq!(files.len(), 1, "all are merged");
+    assert_eq!(files.len(), 1, "all files should be merged into one");
     let old = Sealed::open("/log/old".into(), files.remove(0)).unwrap();
     let Trailer { directory, pages, .. } = old.trailer;
     old.file.write_at(directory, &vec![0xff; pages as usize * PAGE_BYTES]).unwrap();
-    assert!(kept.log.head(&entity(0, 1)).await.is_err(), "it cannot be read");
+    assert!(kept.log.head(&entity(0, 1)).await.is_err(), "the directory should be unreadable");
     kept.events(0, 1).await;
     assert_eq!(kept.log.head(&entity(0, 0)).await.unwrap().last_seq, Seq(1));
 }
 
-/// Cause: a merge that met damage was tried again each second, and nothing else was done. Consequence:
-/// all the files of the node stayed as they were, and no other replica was asked for the damaged ones.
-/// Fix: a damaged file is left alone and reported, and the others are merged.
+/// Cause: a merge that hit corruption was retried every second, and no other work ran. Consequence:
+/// none of the node's files were rewritten, and the corrupted ones were not fetched from another
+/// replica. Fix: a corrupted file is reported and skipped, and the others are merged.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_file_holds_up_no_other() {
+async fn corrupted_file_does_not_block_other_merges() {
     let mut kept = Kept::new(64 << 10).await;
     kept.events(0, 50).await;
     kept.log.maintain().await.unwrap();
@@ -256,7 +260,7 @@ async fn a_damaged_file_holds_up_no_other() {
     kept.events(0, 400).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let sizes = kept.sealed();
-    assert!(sizes[1] > 3 * sizes[0], "four are merged: {sizes:?}");
+    assert!(sizes[1] > 3 * sizes[0], "four files should be merged: {sizes:?}");
     let reported = |wish: &Wish| matches!(wish, Wish::Mend(ShardId(0), JournalError::Corrupt(_)));
     let wishes: Vec<_> = std::iter::from_fn(|| kept.wishes.try_recv().ok()).collect();
     assert_eq!(wishes.iter().filter(|wish| reported(wish)).count(), 1, "{wishes:?}");
@@ -264,52 +268,53 @@ async fn a_damaged_file_holds_up_no_other() {
     assert!(matches!(told, Err(JournalError::Corrupt(_))), "{told:?}");
 }
 
-/// Cause: where there was no room to seal a segment or to merge files, nothing else was tried.
-/// Consequence: a full disk stayed full, however much was deleted. Fix: what gives room back is done all
-/// the same.
+/// Cause: if there was no disk space to seal a segment or merge files, no other work was tried.
+/// Consequence: a full disk stayed full, however much was deleted. Fix: compaction still runs,
+/// because it frees space.
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_gets_the_room_of_deleted_events() {
+async fn full_disk_reclaims_deleted_events() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 60).await;
     kept.log.maintain().await.unwrap();
     kept.disk.set_room(Some(8 << 10));
     let before = kept.sealed()[0];
-    assert!(before > 9 << 10, "a file like this has no room: {before}");
+    assert!(before > 9 << 10, "a file of this size should not fit: {before}");
     kept.events(1, 90).await;
-    assert_eq!(kept.log.usage().segments, 2, "one is full");
+    assert_eq!(kept.log.usage().segments, 2, "one segment should be full");
     kept.delete(0, 54).await;
-    // With it goes the mark that tells of the deletion, and lets the full segment be sealed.
+    // The vote's group commit carries the marker that covers the deletion and allows the full
+    // segment to be sealed.
     vote(&kept.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     let after = kept.sealed();
-    assert!(after[0] * 2 < before, "{before} bytes before, now {after:?}");
+    assert!(after[0] * 2 < before, "{before} bytes before, {after:?} after");
 }
 
-/// Cause: a file was rewritten only where 30 % of it was deleted or replaced, whatever room there was.
-/// Consequence: copies of shards got no room, though others were installed and had replaced much. Fix: while
-/// room is short, less is enough.
+/// Cause: a file was compacted only once 30% of it was deleted or replaced, regardless of free disk
+/// space. Consequence: incoming checkpoints did not fit, although installed ones had made much data
+/// obsolete. Fix: the threshold is lower while disk space is low.
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_has_no_room_gets_that_of_few_deleted_events() {
+async fn rejected_checkpoint_lowers_compaction_threshold() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 50).await;
     kept.log.maintain().await.unwrap();
     let before = kept.sealed()[0];
     kept.delete(0, 12).await;
-    // With it goes the mark that tells of the deletion.
+    // The vote's group commit carries the marker that covers the deletion.
     vote(&kept.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(kept.sealed(), [before], "it is not worth it");
-    let full = JournalError::DiskFull { message: "no room".into() };
+    assert_eq!(kept.sealed(), [before], "too little is deleted to compact the file");
+    let full = JournalError::DiskFull { message: "no space left".into() };
     kept.group.not_taken(&full, Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(3)).await;
     let after = kept.sealed()[0];
     assert!(after + 1000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: files were merged whatever room there was. Consequence: on a disk that is nearly full, each try took
-/// the last byte from others, and failed all the same. Fix: the system is asked first.
+/// Cause: files were merged regardless of free disk space. Consequence: on a nearly full disk, each
+/// attempt used up the remaining space and still failed. Fix: free space is checked first.
 #[tokio::test(start_paused = true)]
-async fn files_are_merged_only_where_there_is_room() {
+async fn merge_requires_free_disk_space() {
     let mut kept = Kept::new(0).await;
     for _ in 0..2 {
         kept.events(0, 50).await;
@@ -319,26 +324,27 @@ async fn files_are_merged_only_where_there_is_room() {
     let disk = kept.disk;
     let (env, mut begins, hold, _names) = held(&disk, env(&disk, 1));
     drop(hold);
-    // Enough for the next segment, and not for what is in both files.
+    // Enough for the next segment, but not for the contents of both files.
     disk.set_room(Some(20 << 10));
     let kept = Kept::open_with(disk, env, 64 << 10).await;
     let told = kept.log.maintain().await;
     assert!(matches!(told, Err(JournalError::DiskFull { .. })), "{told:?}");
     let begun: Vec<_> = std::iter::from_fn(|| begins.try_recv().ok()).collect();
-    assert!(begun.iter().all(|name| name.contains(".g1.")), "a merge was begun: {begun:?}");
+    assert!(begun.iter().all(|name| name.contains(".g1.")), "a merge was started: {begun:?}");
 }
 
-/// Cause: what had no room was tried again each second. Consequence: the disk was written to in vain, and
-/// others had not a byte for a moment each time. Fix: it is tried less and less often, until room comes.
+/// Cause: work that failed for lack of disk space was retried every second. Consequence: each
+/// attempt wasted writes and briefly left no space for other writers. Fix: retries back off until
+/// space is available.
 #[tokio::test(start_paused = true)]
-async fn what_has_no_room_is_not_tried_each_second() {
+async fn sealing_backs_off_on_full_disk() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = held(&disk, env(&disk, 1));
     drop(hold);
     let mut kept = Kept::open_with(disk, env, 0).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
-    // The next segment is made, and then there is no room for a sealed file.
+    // Let the next segment be created, then leave no space for a sealed file.
     tokio::time::sleep(Duration::from_secs(1)).await;
     kept.disk.set_room(Some(8 << 10));
     while kept.log.usage().segments == 1 {
@@ -347,18 +353,18 @@ async fn what_has_no_room_is_not_tried_each_second() {
     vote(&kept.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(100)).await;
     let tries = std::iter::from_fn(|| begins.try_recv().ok()).count();
-    assert!((2..10).contains(&tries), "{tries} times in 100 s");
+    assert!((2..10).contains(&tries), "{tries} attempts in 100 s");
     kept.disk.set_room(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(kept.sealed().len(), 1, "there is room");
+    assert_eq!(kept.sealed().len(), 1, "the segment should be sealed once there is disk space");
 }
 
-/// Cause: a segment was kept for as long as it had an entry that was not applied. When a shard had moved to
-/// other nodes, nobody told whether its last entries here were committed. Consequence: no segment of the
-/// node was sealed any more, of whatever shard, also after restarts; memory and disk filled up. Fix: such
-/// entries are written again in the newest segment.
+/// Cause: a segment was kept as long as it held an unapplied entry, and once a shard had moved to
+/// other nodes, this node never learned whether its last entries were committed. Consequence: the
+/// node sealed no more segments of any shard, even after restarts, and memory and disk filled up.
+/// Fix: such entries are rewritten to the newest segment.
 #[tokio::test(start_paused = true)]
-async fn entries_that_are_never_applied_keep_no_segments() {
+async fn unapplied_entries_do_not_pin_segments() {
     let mut kept = Kept::new(64 << 10).await;
     let other = kept.log.group(ShardId(1));
     vote(&other, 5).await.unwrap();
@@ -382,19 +388,20 @@ async fn entries_that_are_never_applied_keep_no_segments() {
     other.apply(&left).await.unwrap();
 }
 
-/// A disk on which a sealed file is begun only when it may be, and a merged one gets its name.
+/// A disk that waits for permission before creating a sealed file and before renaming a merged one.
 struct Held {
     disk: CrashDisk,
-    /// Hears which.
+    /// Reports each sealed file that is about to be created.
     begun: mpsc::UnboundedSender<String>,
     may_go_on: Mutex<threads::Receiver<()>>,
-    /// Hears the names that files get.
+    /// Reports the target of each rename.
     named: mpsc::UnboundedSender<String>,
 }
 
 type Heard = mpsc::UnboundedReceiver<String>;
 
-/// An environment with such a disk; what hears of files that are begun, what lets one go on, and what hears of names.
+/// Returns an environment with such a disk, a receiver of created files, a sender that lets one
+/// operation proceed, and a receiver of rename targets.
 fn held(disk: &CrashDisk, env: Env) -> (Env, Heard, threads::Sender<()>, Heard) {
     let (begun, begins) = mpsc::unbounded_channel();
     let (hold, may_go_on) = threads::channel();
@@ -415,7 +422,7 @@ impl Disk for Held {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         if path.to_string_lossy().ends_with(".sealed.tmp") {
             let _ = self.begun.send(path.display().to_string());
-            // An error means that nobody holds it any more.
+            // An error means that the test dropped the sender and no longer blocks the disk.
             let _ = self.may_go_on.lock().unwrap().recv();
         }
         self.disk.create(path)
@@ -452,11 +459,11 @@ impl Disk for Held {
     }
 }
 
-/// Cause: segments were made ahead of need only between two files that were rewritten. Consequence:
-/// during a long merge the writer had to fill the next one with zeros by itself, and all commits of the
-/// node waited for that. Fix: segments are made during a merge as well.
+/// Cause: segments were preallocated only between file rewrites. Consequence: during a long merge,
+/// the writer had to zero-fill the next segment itself, delaying all commits on the node. Fix:
+/// segments are also preallocated during a merge.
 #[tokio::test]
-async fn segments_are_made_while_files_are_rewritten() {
+async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = held(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 0).await;
@@ -465,7 +472,7 @@ async fn segments_are_made_while_files_are_rewritten() {
     while begins.try_recv().is_err() {
         kept.events(0, 1).await;
     }
-    // From here on the maintenance is held up. The writer takes the segment that was made before.
+    // Maintenance is blocked from here on. The writer takes the preallocated segment.
     let segments = kept.log.usage().segments;
     while kept.log.usage().segments == segments {
         kept.events(0, 1).await;
@@ -473,27 +480,27 @@ async fn segments_are_made_while_files_are_rewritten() {
     while names.try_recv().is_ok() {}
     drop(hold);
     let first = names.recv().await.unwrap();
-    assert!(first.ends_with(".log"), "{first} was made before the next segment");
+    assert!(first.ends_with(".log"), "{first} was created before the next segment");
 }
 
-/// Cause: no segment was sealed while files were rewritten. Consequence: during a long merge full segments
-/// piled up in memory, and each commit waited for them in vain. Fix: those that are due are sealed in
-/// between.
+/// Cause: no segment was sealed while files were being rewritten. Consequence: during a long merge,
+/// full segments piled up in memory and each commit waited for them in vain. Fix: due segments are
+/// sealed during the merge.
 #[tokio::test]
-async fn segments_are_sealed_while_files_are_rewritten() {
+async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = held(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
     kept.events(0, 100).await;
-    assert!(kept.log.usage().segments > 1, "there will be something to merge");
+    assert!(kept.log.usage().segments > 1, "the test needs something to merge");
     let log = kept.log.clone();
     let maintained = tokio::spawn(async move { log.maintain().await });
     while !begins.recv().await.unwrap().contains(".g2.") {
         hold.send(()).unwrap();
     }
-    // From here on the merge is held up. More segments fill up than may wait.
+    // The merge is blocked from here on. Fill more segments than may stay unsealed.
     while kept.log.usage().segments < 4 {
         kept.events(0, 1).await;
     }
@@ -506,14 +513,15 @@ async fn segments_are_sealed_while_files_are_rewritten() {
             break name;
         }
     };
-    assert!(first.contains(".g1."), "{first} was complete before a segment was sealed");
+    assert!(first.contains(".g1."), "{first} was completed before a segment was sealed");
     maintained.await.unwrap().unwrap();
 }
 
-/// Cause: groups were asked to let go of entries between two rewrites alone, and no segment is sealed before. Consequence:
-/// while files were rewritten for hours, segments piled up in memory. Fix: groups are asked meanwhile.
+/// Cause: groups were asked to release entries only between rewrites, and a segment cannot be
+/// sealed until they do. Consequence: segments piled up in memory during rewrites that took hours.
+/// Fix: groups are also asked during a rewrite.
 #[tokio::test]
-async fn groups_let_go_of_entries_while_files_are_rewritten() {
+async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = held(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
@@ -525,7 +533,7 @@ async fn groups_let_go_of_entries_while_files_are_rewritten() {
     while !begins.recv().await.unwrap().contains(".g2.") {
         hold.send(()).unwrap();
     }
-    // From here on nothing is released unasked.
+    // From here on, entries are released only on request.
     while kept.log.usage().segments < 4 {
         let expected = kept.log.head(&entity(0, 0)).await.unwrap().last_seq.0;
         let events = vec![vec![5; 100]];
@@ -536,9 +544,9 @@ async fn groups_let_go_of_entries_while_files_are_rewritten() {
         kept.group.apply(std::slice::from_ref(&entry)).await.unwrap();
     }
     while kept.wishes.try_recv().is_ok() {}
-    // They are asked once a second.
+    // Release requests are sent once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // The files are merged now, and what comes of that gets no name yet.
+    // Let the merge run, but keep the rename of its output blocked.
     hold.send(()).unwrap();
     let asked = tokio::time::timeout(Duration::from_secs(10), kept.wishes.recv()).await;
     assert!(matches!(asked, Ok(Some(Wish::Release { .. }))), "{asked:?}");
@@ -547,7 +555,7 @@ async fn groups_let_go_of_entries_while_files_are_rewritten() {
     maintained.await.unwrap().unwrap();
 }
 
-/// Runs everything at once but one worker, which panics.
+/// Runs jobs inline and makes the named worker panic.
 struct Panics(&'static str);
 
 impl Offload for Panics {
@@ -564,10 +572,11 @@ impl Offload for Panics {
     }
 }
 
-/// Cause: a worker that panicked told nobody, as one does whose logger cannot write to a full disk. Consequence: writes
-/// waited for ever, and the node seemed to be well. Fix: the log has failed then.
+/// Cause: a worker's panic went unreported, for example if its logger could not write to a full
+/// disk. Consequence: writes waited forever while the node appeared healthy. Fix: the panic fails
+/// the log.
 #[tokio::test]
-async fn a_log_whose_worker_panicked_has_failed() {
+async fn worker_panic_fails_the_log() {
     for worker in ["duractor-log", "duractor-log-maintenance"] {
         let disk = CrashDisk::default();
         let env = Env { offload: Arc::new(Panics(worker)), ..env(&disk, 1) };

@@ -1,5 +1,5 @@
-//! The log under groups: random histories that end by a power failure, and the cases that such
-//! histories meet too seldom.
+//! Tests of the log without Raft: random histories that end in a power failure, and specific cases
+//! that those histories rarely reach.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -28,7 +28,7 @@ use crate::{
     error::JournalError,
 };
 
-/// Everything on one thread.
+/// Runs all jobs on the calling thread.
 struct Inline;
 
 impl Offload for Inline {
@@ -75,7 +75,7 @@ async fn open(disk: &CrashDisk, seed: u64) -> Result<Opened, JournalError> {
     NodeLog::open(config(), env(disk, seed)).await
 }
 
-/// Releases what the log asks for, as far as it is applied.
+/// Purges applied entries whenever the log requests a release.
 fn release(log: &Arc<NodeLog>, mut wishes: mpsc::UnboundedReceiver<Wish>) {
     let log = Arc::downgrade(log);
     tokio::spawn(async move {

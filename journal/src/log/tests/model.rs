@@ -1,4 +1,4 @@
-//! What a group must come to: its log, and a state machine that is as simple as can be.
+//! The reference model of a group: its log and a minimal state machine.
 
 use bytes::Bytes;
 
@@ -30,11 +30,11 @@ pub(super) enum Op {
         epoch: u64,
         to: u64,
     },
-    /// Batches that go together.
+    /// Batches that are written atomically.
     Together(Vec<Op>),
 }
 
-/// What a write came to, without what is not decided by the state machine.
+/// The outcome of a write, reduced to what the state machine decides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     Claimed(u64),
@@ -67,7 +67,7 @@ pub(super) struct Stream {
     pub deleted_to: u64,
 }
 
-/// What is applied.
+/// The applied state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Applied {
     pub epoch: u64,
@@ -79,7 +79,7 @@ impl Applied {
         Self { epoch: 0, streams: vec![Stream::default(); entities] }
     }
 
-    /// What a write comes to; for batches that go together, also what each of them does.
+    /// Applies a write and returns its outcome. An atomic write also returns one outcome per batch.
     pub(super) fn apply(&mut self, term: u64, op: &Op) -> Vec<Verdict> {
         let Op::Together(batches) = op else { return vec![self.one(term, op)] };
         if let Some(refused) = batches.iter().find_map(|batch| self.misfit(batch)) {
@@ -90,9 +90,9 @@ impl Applied {
         std::iter::once(Verdict::Together(batches.len())).chain(each).collect()
     }
 
-    /// Why a batch does not fit.
+    /// Returns the reason to reject a batch, if any.
     fn misfit(&self, op: &Op) -> Option<Verdict> {
-        let Op::Batch { entity, epoch, expected, .. } = op else { panic!("no batch: {op:?}") };
+        let Op::Batch { entity, epoch, expected, .. } = op else { panic!("not a batch: {op:?}") };
         let actual = self.streams[*entity].events.len() as u64;
         match *epoch == self.epoch {
             false => Some(Verdict::Stale),
@@ -102,7 +102,7 @@ impl Applied {
 
     fn one(&mut self, term: u64, op: &Op) -> Verdict {
         match op {
-            Op::Together(_) => panic!("one write in another"),
+            Op::Together(_) => panic!("atomic writes cannot be nested"),
             Op::Claim => {
                 self.epoch = term.max(self.epoch + 1);
                 Verdict::Claimed(self.epoch)
@@ -137,7 +137,7 @@ impl Applied {
     }
 }
 
-/// A logged entry.
+/// A log entry and the writes that it encodes.
 #[derive(Debug, Clone)]
 pub(super) struct Logged {
     pub ops: Vec<Op>,
@@ -150,7 +150,8 @@ pub(super) fn entity(shard: u16, n: usize) -> EntityId {
     ids.next().unwrap()
 }
 
-/// An entry of these writes; a membership where there are none.
+/// Builds an entry from `ops`. Without any, builds a membership entry at even indexes and a blank
+/// entry at odd ones.
 pub(super) fn logged(shard: u16, term: u64, index: u64, ops: Vec<Op>) -> Logged {
     let id = LogId { term, index };
     let mut builder = OpsBuilder::new(ShardId(shard));

@@ -1,4 +1,4 @@
-//! The histories find the bugs that are planted in the log.
+//! Checks that the random histories detect the bugs planted in the log.
 
 use std::panic::catch_unwind;
 
@@ -9,8 +9,8 @@ fn finds(bug: Planted) {
     plant(Some(bug));
     let found = (0..60).find(|seed| catch_unwind(|| run(*seed)).is_err());
     plant(None);
-    println!("{bug:?} is found by seed {found:?}");
-    assert!(found.is_some(), "{bug:?} is not found");
+    println!("{bug:?} was detected by seed {found:?}");
+    assert!(found.is_some(), "{bug:?} was not detected");
 }
 
 macro_rules! finds {

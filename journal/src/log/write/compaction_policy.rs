@@ -1,18 +1,19 @@
-//! Which sealed files to merge next: a pure decision over their sizes.
+//! The compaction policy: a pure function of file sizes that selects the sealed files to merge
+//! next.
 
-/// What the decision is made from.
+/// The parameters of the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Policy {
-    /// Bytes of a segment: files up to this size are on the lowest level.
+    /// The size of a segment. Files up to this size are on the lowest level.
     pub segment_bytes: u64,
-    /// Merged files are not to be larger.
+    /// The maximum size of a merged file.
     pub merged_bytes: u64,
-    /// How many neighbours of one level are merged.
+    /// The number of adjacent files of one level that are merged.
     pub fan_in: usize,
 }
 
 impl Policy {
-    /// A file's level: each is `fan_in` times the size of the one below.
+    /// Returns a file's level. Each level is `fan_in` times the size of the one below.
     fn level(&self, bytes: u64) -> u32 {
         let step = (self.fan_in.max(2)) as u64;
         let mut level = 0;
@@ -24,15 +25,16 @@ impl Policy {
         level
     }
 
-    /// The files to merge, as a range of `sizes` (oldest first), or `None` where nothing is due.
-    /// The lowest level goes first, and in it the oldest.
+    /// Returns the files to merge as a range of `sizes` (oldest first), or `None` if no merge is
+    /// due. It prefers the lowest level, and within that the oldest files.
     pub(crate) fn due(&self, sizes: &[u64]) -> Option<std::ops::Range<usize>> {
         let fan_in = self.fan_in.max(2);
         let mut found: Option<(u32, usize)> = None;
         for start in 0..(sizes.len() + 1).saturating_sub(fan_in) {
             let window = &sizes[start..start + fan_in];
             let level = window.iter().map(|bytes| self.level(*bytes)).max().unwrap_or(0);
-            // Small files come at the end: where the last one is small, its like will follow.
+            // New files are small and come last. If the last one is below the level, wait for more
+            // of its size.
             let complete = window.last().is_some_and(|bytes| self.level(*bytes) == level);
             let fits = window.iter().sum::<u64>() <= self.merged_bytes;
             if complete && fits && found.is_none_or(|(best, _)| level < best) {
@@ -42,8 +44,7 @@ impl Policy {
         found.map(|(_, start)| start..start + fan_in)
     }
 
-    /// The files to merge so that as few as possible remain: the first neighbours that fit
-    /// together.
+    /// Returns the first adjacent files that fit together, to minimize the number of files.
     pub(crate) fn tightest(&self, sizes: &[u64]) -> Option<std::ops::Range<usize>> {
         for start in 0..sizes.len() {
             let mut sum = sizes[start];
@@ -67,18 +68,18 @@ mod tests {
     const POLICY: Policy = Policy { segment_bytes: 64, merged_bytes: 1024, fan_in: 4 };
 
     #[test]
-    fn neighbours_of_one_level_are_merged_when_there_are_enough() {
+    fn adjacent_files_of_one_level_are_merged() {
         assert_eq!(POLICY.due(&[64, 64, 64]), None);
         assert_eq!(POLICY.due(&[64, 64, 64, 64]), Some(0..4));
         assert_eq!(POLICY.due(&[256, 64, 64, 64]), None);
-        assert_eq!(POLICY.due(&[64, 256, 256, 256]), Some(0..4), "a small one left behind");
-        assert_eq!(POLICY.due(&[256, 64, 64, 64, 64]), Some(1..5), "the low level first");
+        assert_eq!(POLICY.due(&[64, 256, 256, 256]), Some(0..4), "a small file left behind");
+        assert_eq!(POLICY.due(&[256, 64, 64, 64, 64]), Some(1..5), "the lowest level first");
         assert_eq!(POLICY.due(&[256, 256, 256, 256]), Some(0..4));
         assert_eq!(POLICY.due(&[512, 512, 512, 512]), None, "too large together");
     }
 
     #[test]
-    fn merging_comes_to_an_end() {
+    fn merging_terminates() {
         let mut sizes: Vec<u64> = Vec::new();
         for _ in 0..500 {
             sizes.push(64);

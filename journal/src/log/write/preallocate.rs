@@ -1,4 +1,4 @@
-//! Segments that are made ahead of need.
+//! Segment preallocation.
 
 use std::{
     io,
@@ -17,18 +17,18 @@ use crate::{
     },
 };
 
-/// Makes segments ahead of need.
+/// Creates segments before they are needed.
 pub(crate) struct Spares {
     next_id: u64,
     spare: Option<Live>,
-    /// Whether the next one to be made is a short one.
+    /// Whether the next segment to create is a short one.
     short: bool,
-    /// When none could be made, and why.
+    /// Time and error of the last failed attempt.
     failed: Option<(Instant, JournalError)>,
 }
 
-/// On a full disk, making a segment means to write until there is no room: not for every append
-/// that comes meanwhile.
+/// Delay between attempts to create a segment. On a full disk, each attempt writes until space runs
+/// out, which is too expensive to repeat for every append.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
 
 impl Spares {
@@ -36,12 +36,12 @@ impl Spares {
         Arc::new(Mutex::new(Self { next_id, spare, short: false, failed: None }))
     }
 
-    /// The number of the next segment.
+    /// Returns the id of the next segment.
     pub(crate) fn next_id(&self) -> u64 {
         self.spare.as_ref().map_or(self.next_id, |spare| spare.id)
     }
 
-    /// Makes the next segment, unless it is there.
+    /// Creates the next segment if it does not exist yet.
     pub(crate) fn prepare(&mut self, shared: &Shared) -> Result<(), JournalError> {
         if self.spare.is_none() {
             let key = (shared.env.entropy.next_u64(), shared.log_id);
@@ -49,10 +49,11 @@ impl Spares {
             let made = Live::create(&*shared.env.disk, shared.dir(), self.next_id, key, bytes);
             self.spare = Some(made.map_err(|error| self.failed(shared, &error))?);
             self.next_id += 1;
-            // There was room for a segment, so there may be for sealing one.
+            // There was disk space for a segment, so there may be enough to seal one.
             shared.full.sealing.ends();
             if self.failed.is_some() {
-                // And before there was none: room came, perhaps more than that.
+                // The previous attempt failed, so space was freed, possibly enough for a rewrite
+                // too.
                 shared.full.rewriting.ends();
                 shared.work.notify_one();
             }
@@ -62,8 +63,8 @@ impl Spares {
         Ok(())
     }
 
-    /// As [`prepare`](Self::prepare), with room for frames of `bytes`. Where it failed a moment ago,
-    /// it is not tried again.
+    /// Like [`prepare`](Self::prepare), but ensures capacity for `bytes` of frames. After a recent
+    /// failure, returns that error without retrying.
     pub(crate) fn prepare_for(&mut self, shared: &Shared, bytes: u64) -> Result<(), JournalError> {
         match &self.failed {
             Some((at, error)) if at.elapsed() < RETRY => return Err(error.clone()),
@@ -77,7 +78,7 @@ impl Spares {
         extended.map_err(|error| self.failed(shared, &error))
     }
 
-    /// The next segment, with room for frames of `bytes`.
+    /// Takes the next segment, with capacity for `bytes` of frames.
     pub(crate) fn take(&mut self, shared: &Shared, bytes: u64) -> Result<Live, JournalError> {
         self.prepare_for(shared, bytes)?;
         let taken = self.spare.take().ok_or(JournalError::Closed);
@@ -86,14 +87,15 @@ impl Spares {
         taken
     }
 
-    /// A checkpoint was installed, and segments below this number are in use. As a rule others follow, and
-    /// each ends a segment that is hardly begun: not much is filled with zeros for the next one.
+    /// Records that a checkpoint was installed and that segment ids below `next_id` are in use.
+    /// More checkpoints usually follow, and each ends a nearly empty segment, so the next segment
+    /// is short to avoid zero-filling unused space.
     pub(crate) fn installed(&mut self, next_id: u64) {
         self.next_id = self.next_id.max(next_id);
         self.short = true;
     }
 
-    /// Lets everybody know what room there is.
+    /// Publishes the available space.
     fn note(&self, shared: &Shared) {
         let spare = self.spare.as_ref().map_or(0, |spare| spare.capacity - FILE_HEADER_BYTES);
         shared.room.spare.store(spare, Ordering::Release);
@@ -101,7 +103,7 @@ impl Spares {
     }
 
     fn failed(&mut self, shared: &Shared, error: &io::Error) -> JournalError {
-        let error = JournalError::write("making a segment in", shared.dir(), error);
+        let error = JournalError::write("creating a segment in", shared.dir(), error);
         self.failed = Some((Instant::now(), error.clone()));
         self.note(shared);
         error

@@ -1,8 +1,9 @@
-//! Groups that stand in the way of sealing with entries that are not applied, and do not get on.
+//! Detection of stalled groups whose unapplied entries block sealing.
 //!
-//! It may be that such entries never are: where a shard has moved to other nodes, none of them says any
-//! more whether the last entries here are committed. They stay, for it may also be that nobody could be
-//! elected for long. But they are written again, so that the segments where they were can be sealed.
+//! Such entries may never be applied: once a shard has moved to other nodes, none of them reports
+//! whether the last entries on this node are committed. The entries must be kept, because the group
+//! may just have been unable to elect a leader for a long time. They are rewritten so that their
+//! old segments can be sealed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,20 +23,22 @@ use crate::{
     },
 };
 
-/// How long a group may take to apply something: one that hears of its leader takes a moment.
+/// Time without progress after which a group counts as stalled. A group in contact with its leader
+/// applies entries much sooner.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Up to where a group is applied, since when, and how long it may stay there: longer each time, as entries that do not fit
-/// into the segments that may wait are in the way wherever they are.
+/// A group's applied position, the time since which it has not changed, and the stall timeout. The
+/// timeout grows each time, because entries that exceed the allowed unsealed segments block sealing
+/// wherever they are written.
 type Stand = (Option<LogId>, Instant, Duration);
 
-/// These groups.
+/// The groups whose unapplied entries block sealing.
 #[derive(Default)]
 pub(crate) struct Stuck(BTreeMap<ShardId, Stand>);
 
 impl Stuck {
-    /// Is told what stands in the way now. Says which groups have not got on for long, and says it again
-    /// after twice as long.
+    /// Updates the set from the current obstacles and returns the groups that have stalled. A group
+    /// is reported again after twice its previous timeout.
     pub(crate) fn look(
         &mut self,
         shared: &Shared,
@@ -61,30 +64,32 @@ impl Stuck {
     }
 }
 
-/// Has the entries of a shard written again that are not applied. False where they stay where they are.
+/// Asks the writer to rewrite a shard's unapplied entries. Returns `false` if they were not moved.
 pub(crate) async fn renew(
     shared: &Shared,
     shard: ShardId,
     queue: mpsc::UnboundedSender<Task>,
 ) -> bool {
-    // Nothing may be applied meanwhile: it would be noted in the segment that is to go. Who does it right
-    // now is not stuck.
+    // Block applying, which would be indexed in the segment being vacated. A group that is applying
+    // right now is not stalled.
     let Ok(_turn) = shared.group(shard).applier.try_lock() else { return false };
-    // What is noted of an entry is noted where it lies: it stays there until it is applied as a whole.
+    // An entry is indexed in the segment that holds it, so a partially applied entry cannot move.
     if shared.group(shard).machine().is_midway() {
         return false;
     }
     let (done, written) = oneshot::channel();
-    // Where it cannot be sent, `written` says so.
+    // A failed send is reported through `written`.
     let _ = queue.send(Task::Renew(shard, done));
     drop(queue);
     match written.await {
         Ok(Ok(())) => {
-            tracing::info!(%shard, "entries that are not applied were written again");
+            tracing::info!(%shard, "rewrote unapplied entries so that their segments can be \
+                                    sealed");
             true
         }
         Ok(Err(error)) => {
-            tracing::debug!(%shard, %error, "entries that are not applied stay where they are");
+            tracing::debug!(%shard, %error, "failed to rewrite unapplied entries; they stay in \
+                                             their segments");
             false
         }
         Err(_) => false,

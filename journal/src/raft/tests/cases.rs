@@ -1,4 +1,4 @@
-//! Cases that simulations met.
+//! Regression tests for cases found by simulation.
 
 use futures_util::FutureExt;
 use openraft::{
@@ -45,7 +45,8 @@ fn membership(configs: &[&[u32]], others: &[u32]) -> RaftMembership {
     Membership::new(configs, nodes).expect("members")
 }
 
-/// Three nodes, of which the first led its group half-way from itself to all of them; and that one.
+/// Starts three nodes in joint consensus between the first node alone and all three. Returns the
+/// cluster and the leader.
 async fn half_way() -> (Cluster, Arc<LogJournal>) {
     let cluster = Cluster::new(3).await;
     cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
@@ -59,7 +60,7 @@ async fn half_way() -> (Cluster, Arc<LogJournal>) {
     (cluster, owner)
 }
 
-/// Waits until all of a leader's log is applied there, and on the disks of the others.
+/// Waits until the leader has applied its whole log and all other replicas have it on disk.
 async fn all_have_all(leader: &LogJournal) {
     until(leader, |group| {
         let last = group.last_index;
@@ -68,7 +69,8 @@ async fn all_have_all(leader: &LogJournal) {
     .await;
 }
 
-/// A cluster whose owner could hand the shard over at once, and to whom.
+/// Returns a cluster, its owner, and a member to which the owner can transfer leadership
+/// immediately.
 async fn about_to_hand_over() -> (Cluster, Arc<LogJournal>, Member) {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
@@ -79,7 +81,7 @@ async fn about_to_hand_over() -> (Cluster, Arc<LogJournal>, Member) {
     (cluster, owner, next)
 }
 
-/// What a quorum agreed to.
+/// Returns the committed membership.
 async fn agreed(node: &LogJournal) -> RaftMembership {
     let look = |state: &openraft::RaftState<Group>| {
         state.membership_state.committed().membership().clone()
@@ -87,13 +89,13 @@ async fn agreed(node: &LogJournal) -> RaftMembership {
     node.replica(SHARD).expect("runs").raft.with_raft_state(look).await.expect("runs")
 }
 
-/// Cause: whether a change was done was told by all who vote. While voters join, that is the wanted
-/// set already, of which a quorum of the old voters must agree to everything still. Consequence: a
-/// change that was tried again after a leader stopped half-way was reported as complete; who then lost
-/// one of the old voters had no quorum any more, for good. Fix: it is complete when a quorum agreed to
-/// the wanted set alone.
+/// Cause: a change was considered complete based on the union of all voters. While voters are being
+/// added, that already equals the desired set, although every decision still needs a quorum of the
+/// old voters. Consequence: a change that was retried after a leader stopped in joint consensus was
+/// reported as complete, and losing one old voter then lost the quorum permanently. Fix: a change
+/// is complete only once the desired set alone is committed.
 #[tokio::test]
-async fn a_change_that_stopped_half_way_is_finished() {
+async fn retried_change_leaves_joint_consensus() {
     let (cluster, owner) = half_way().await;
 
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
@@ -102,14 +104,15 @@ async fn a_change_that_stopped_half_way_is_finished() {
     cluster.end().await;
 }
 
-/// Has room for one frame at a time, and answers each as a follower that has all entries of it.
+/// A transport that buffers one frame at a time, and responds to each as a follower that has all of
+/// its entries.
 #[derive(Default)]
 struct Narrow {
     full: Arc<Mutex<bool>>,
     ear: Mutex<Option<Arc<dyn Receiver>>>,
-    /// For so long the process stands still when it has sent a frame.
+    /// How long the process stalls after sending a frame.
     stops: Duration,
-    /// So much later than usual comes an answer.
+    /// Additional delay before each response.
     takes: Duration,
 }
 
@@ -139,7 +142,7 @@ impl Transport for Narrow {
             ear.expect("listens").event(Event::Frame { from: to, session: 1, frame });
         });
         if !self.stops.is_zero() {
-            // The clock is set in its first turn.
+            // The clock advances on the first poll.
             let _ = tokio::time::advance(self.stops).now_or_never();
         }
         Ok(())
@@ -158,7 +161,7 @@ impl Transport for Narrow {
     }
 }
 
-/// A node's log without anything in it, which is closed when it is dropped; and its group's.
+/// Opens an empty node log, which closes when dropped, and returns it with its group's log.
 async fn a_log() -> (Arc<NodeLog>, GroupLog) {
     let opened = NodeLog::open(config(Path::new("/log")), env(&CrashDisk::default(), 1)).await;
     let (node, _) = opened.expect("opens");
@@ -166,33 +169,37 @@ async fn a_log() -> (Arc<NodeLog>, GroupLog) {
     (node, group)
 }
 
-/// Cause: a vote was waited for twice: when it was given, and when who got it had won. Consequence: a hand-over
-/// took two fsyncs more, while nobody served the shard. Fix: the second is not waited for where the first is
-/// on disk, with all entries.
+/// Cause: the store waited for a vote twice, when it was granted and when its candidate had won.
+/// Consequence: a leadership transfer took two extra fsyncs while the shard was unavailable. Fix:
+/// the second wait is skipped if the first vote and all entries are on disk.
 #[tokio::test]
-async fn a_vote_that_was_given_is_not_waited_for_when_it_wins() {
+async fn committing_a_durable_vote_does_not_wait() {
     let (_node, group) = a_log().await;
     let (alarm, _reports) = mpsc::unbounded_channel();
     let lease = Arc::new(Lease::new(7, Timing::default()));
     let mut store =
         Store::new(group.clone(), Proposals::new(SHARD, Arc::default()), Alarm(alarm), lease);
     let won = RaftVote::new_committed;
-    // The log has its turn only where something is waited for.
-    assert!(store.save_vote(&won(1, 7)).now_or_never().is_none(), "it was given to nobody");
+    // The log writer runs only while this test awaits something.
+    assert!(store.save_vote(&won(1, 7)).now_or_never().is_none(), "no vote was granted yet");
     store.save_vote(&RaftVote::new(2, 7)).await.expect("saved");
-    assert!(store.save_vote(&won(2, 8)).now_or_never().is_none(), "it was given to another");
+    assert!(
+        store.save_vote(&won(2, 8)).now_or_never().is_none(),
+        "the vote was granted to another node"
+    );
     assert!(matches!(store.save_vote(&won(2, 7)).now_or_never(), Some(Ok(()))));
     let entry = Entry { id: LogId { term: 2, index: 0 }, body: Body::Blank };
     group.append(vec![entry], Box::new(|_| {}));
-    assert!(store.save_vote(&won(2, 7)).now_or_never().is_none(), "the entry is on its way");
+    assert!(store.save_vote(&won(2, 7)).now_or_never().is_none(), "the entry is not yet durable");
 }
 
-/// Cause: the engine finds out by halves, eight entries and a round trip each, how much of a new leader's log a
-/// follower has. Consequence: of a group with some thousand entries, the first of a leadership was committed ten and more
-/// round trips after the election: under load that was half of the time in which nobody served the shard. Fix: the
-/// follower is asked for several entries at once, the last one first.
+/// Cause: the engine uses a binary search, with eight entries and one round trip per step, to find
+/// how much of a new leader's log a follower has. Consequence: with a few thousand entries, the
+/// first entry of a term committed ten or more round trips after the election, which under load was
+/// half of the shard's downtime. Fix: the follower is probed for several entries at once, newest
+/// first.
 #[tokio::test]
-async fn a_new_leader_sends_nothing_that_a_follower_has() {
+async fn new_leader_does_not_resend_entries() {
     let cluster = Cluster::of_three().await;
     let first = cluster.owner().await;
     let epoch = first.claim(SHARD).await.expect("claims");
@@ -207,7 +214,10 @@ async fn a_new_leader_sends_nothing_that_a_follower_has() {
     }
     cluster.net.sent.lock().expect("lock").clear();
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
-    first.transfer_leadership(SHARD, next.expect("another")).await.expect("handed over");
+    first
+        .transfer_leadership(SHARD, next.expect("another"))
+        .await
+        .expect("leadership is transferred");
     while !cluster.nodes.iter().all(|node| node.group(SHARD).applied_index > Some(last)) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -219,21 +229,24 @@ async fn a_new_leader_sends_nothing_that_a_follower_has() {
     };
     let indexes: Vec<_> = sent.into_iter().flat_map(entries).map(|e| e.log_id.index).collect();
     assert!(!indexes.is_empty());
-    assert!(indexes.iter().all(|index| *index > last), "sent again: {indexes:?}");
+    assert!(indexes.iter().all(|index| *index > last), "resent: {indexes:?}");
     cluster.end().await;
 }
 
-/// Cause: the messages of a hand-over took the way of heartbeats, through the actors of the link's session.
-/// Consequence: while nobody served the shard, each of them took three times as long. Fix: they take the way of
-/// the entries, and the other one where that is full.
+/// Cause: leadership transfer messages used the heartbeat lane, which goes through the actors of
+/// the link's session. Consequence: each took three times as long while the shard was unavailable.
+/// Fix: they use the data lane, and the control lane only if that is full.
 #[tokio::test]
-async fn a_hand_over_takes_the_way_of_the_entries() {
+async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
     let first = cluster.owner().await;
     first.claim(SHARD).await.expect("claims");
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
     cluster.net.sent.lock().expect("lock").clear();
-    first.transfer_leadership(SHARD, next.expect("another")).await.expect("handed over");
+    first
+        .transfer_leadership(SHARD, next.expect("another"))
+        .await
+        .expect("leadership is transferred");
     let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
     let class_of_it = |(class, frame): (Class, Bytes)| {
         let (header, body) = wire::parse(frame).expect("well-formed");
@@ -251,7 +264,7 @@ async fn a_hand_over_takes_the_way_of_the_entries() {
     *cluster.net.full.lock().expect("lock") = true;
     let port = Port { me: member(9), net: cluster.net.clone() };
     let (asker, _wanted) = Peers::new(Arc::new(port), 1);
-    // To nobody, from nobody: it changes nothing.
+    // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let answer = asker.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
     assert!(matches!(answer, Ok(Answer::Done)), "{answer:?}");
@@ -259,14 +272,14 @@ async fn a_hand_over_takes_the_way_of_the_entries() {
     cluster.end().await;
 }
 
-/// Cause: the next leader saved its own vote, and then asked the old one for another. Consequence: with
-/// nobody leading, a hand-over took a way there and back and an fsync more than it needs. Fix: the old leader
-/// votes with the order to stand.
+/// Cause: the next leader saved its own vote and then requested the old leader's. Consequence: a
+/// leadership transfer was leaderless for an extra round trip and fsync. Fix: the old leader sends
+/// its vote along with the transfer request.
 #[tokio::test(start_paused = true)]
-async fn who_hands_over_votes_unasked() {
+async fn transferring_leader_sends_unsolicited_vote() {
     let (cluster, owner, next) = about_to_hand_over().await;
     cluster.net.sent.lock().expect("lock").clear();
-    owner.transfer_leadership(SHARD, next).await.expect("handed over");
+    owner.transfer_leadership(SHARD, next).await.expect("leadership is transferred");
     let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
     let unasked = |(_, frame): (Class, Bytes)| {
         let (header, body) = wire::parse(frame).expect("well-formed");
@@ -279,11 +292,11 @@ async fn who_hands_over_votes_unasked() {
     cluster.end().await;
 }
 
-/// Cause: a hand-over waited for the next leader alone, for 2 s. Consequence: where that one died just then,
-/// the old leader led again after some 300 ms, and its node served nothing until the 2 s were over. Fix: a
-/// hand-over has failed as soon as anybody else leads.
+/// Cause: a leadership transfer waited 2 seconds for its target only. Consequence: if the target
+/// died just then, the old leader led again after about 300 ms but served nothing until the 2
+/// seconds had passed. Fix: a transfer fails as soon as any other member leads.
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_fails_when_another_leads() {
+async fn transfer_fails_once_another_member_leads() {
     let (cluster, owner, next) = about_to_hand_over().await;
     cluster.net.cut.lock().expect("lock").insert(next);
     let began = tokio::time::Instant::now();
@@ -295,7 +308,7 @@ async fn a_hand_over_fails_when_another_leads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_vote_that_was_given_is_not_asked_for() {
+async fn unsolicited_vote_needs_no_request() {
     let port = Arc::new(Port { me: member(1), net: Arc::default() });
     let (peers, _wanted) = Peers::new(port, 1);
     let (_node, log) = a_log().await;
@@ -307,55 +320,73 @@ async fn a_vote_that_was_given_is_not_asked_for() {
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = VoteRequest::<Group>::new(RaftVote::new(2, me), None);
     let asked = link.vote(request.clone(), RPCOption::new(patience)).await;
-    assert!(asked.is_err(), "nobody is there");
+    assert!(asked.is_err(), "the peer is unreachable");
     given.note(member(2), &VoteResponse::new(request.vote, None, true));
     assert!(link.vote(request, RPCOption::new(patience)).await.is_ok());
 }
 
-/// Cause: a new leader asked its followers how much of the log they have, and owned the shard when a quorum
-/// had answered. Consequence: the claim waited for a way there and back while nobody served the shard. Fix:
-/// they have said it with their votes, and a claim, which a quorum must take anyway, waits for no lease.
+/// Cause: a new leader probed its followers' logs and owned the shard only once a quorum had
+/// responded. Consequence: the claim waited for a round trip while the shard was unavailable. Fix:
+/// followers report their logs with their votes, and a claim, which a quorum must accept anyway,
+/// does not wait for a lease.
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_claims_its_shard_before_anybody_answers() {
+async fn new_leader_owns_shard_before_any_append_response() {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let first = cluster.owner().await;
     let epoch = first.claim(SHARD).await.expect("claims");
-    // So many that the engine begins with some from the middle.
+    // Write enough entries that the engine starts its search in the middle.
     for expected in 0..40 {
         first.append(batch(epoch, expected, "x")).await.expect("appended");
     }
     all_have_all(&first).await;
-    let at = cluster.nodes.iter().position(|node| Arc::ptr_eq(node, &first)).expect("one of them");
+    let at = cluster
+        .nodes
+        .iter()
+        .position(|node| Arc::ptr_eq(node, &first))
+        .expect("the owner is one of the nodes");
     let next = (at + 1) % 3;
     let mut owners = cluster.nodes[next].ownerships();
     *cluster.net.deaf.lock().expect("lock") = true;
-    first.transfer_leadership(SHARD, member(next as u32 + 1)).await.expect("handed over");
+    first
+        .transfer_leadership(SHARD, member(next as u32 + 1))
+        .await
+        .expect("leadership is transferred");
     let owned =
         async { while !matches!(owners.next().await, Some((_, Ownership::Mine { .. }))) {} };
-    tokio::time::timeout(Duration::from_secs(2), owned).await.expect("it owns the shard");
+    tokio::time::timeout(Duration::from_secs(2), owned)
+        .await
+        .expect("the new leader owns the shard");
     *cluster.net.deaf.lock().expect("lock") = false;
     cluster.end().await;
 }
 
-/// Cause: the engine did not expect a follower to lack what it has acknowledged. Consequence: one whose disk
-/// had been put back to an earlier state was sent what comes after that, again and again without a pause, and
-/// never what it lacked; and nobody was told. Fix: it is caught up from where it is, and named.
+/// Cause: the engine did not expect a follower to lack acknowledged entries. Consequence: a
+/// follower whose disk had been restored to an earlier state was sent the later entries in a tight
+/// loop, but never the missing ones, and this was not reported. Fix: it is caught up from its
+/// current position and reported in the status.
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_disk_forgets_is_caught_up_and_named() {
+async fn follower_that_lost_writes_is_caught_up_and_reported() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let mut cluster = Cluster::on(&disks).await;
     let first = cluster.owner().await;
     let epoch = first.claim(SHARD).await.expect("claims");
     all_have_all(&first).await;
-    let at = cluster.nodes.iter().position(|node| Arc::ptr_eq(node, &first)).expect("one of them");
+    let at = cluster
+        .nodes
+        .iter()
+        .position(|node| Arc::ptr_eq(node, &first))
+        .expect("the owner is one of the nodes");
     let (next, forgets) = ((at + 1) % 3, (at + 2) % 3);
     let before = disks[forgets].copy(Keep::Everything);
     for expected in 0..40 {
         first.append(batch(epoch, expected, "x")).await.expect("appended");
     }
     all_have_all(&first).await;
-    // Its next leader knows from its vote how much it had.
-    first.transfer_leadership(SHARD, member(next as u32 + 1)).await.expect("handed over");
+    // The next leader learns from the follower's vote how much of the log it had.
+    first
+        .transfer_leadership(SHARD, member(next as u32 + 1))
+        .await
+        .expect("leadership is transferred");
     let leader = cluster.nodes[next].clone();
     until(&leader, |group| group.role == Role::Leader).await;
     all_have_all(&leader).await;
@@ -370,14 +401,15 @@ async fn a_follower_whose_disk_forgets_is_caught_up_and_named() {
     cluster.end().await;
 }
 
-/// Cause: each read at a shard's owner had the engine asked twice. Consequence: in a cluster most of a read's
-/// time was spent on that. Fix: a read notes how long the lease runs, and what ends that sooner makes it void.
+/// Cause: each read on a shard's owner queried the engine twice. Consequence: in a cluster, this
+/// dominated read latency. Fix: a read caches the lease, and anything that ends the lease early
+/// invalidates the cache.
 #[tokio::test(start_paused = true)]
-async fn what_a_read_found_counts_until_another_leader_may_come() {
+async fn cached_lease_is_invalidated_when_leadership_may_change() {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
-    assert!(!owner.is_confirmed(SHARD, epoch), "nobody has read");
+    assert!(!owner.is_confirmed(SHARD, epoch), "no read has cached the lease");
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
     assert!(!owner.is_confirmed(SHARD, Term(epoch.0 + 1)));
@@ -386,26 +418,26 @@ async fn what_a_read_found_counts_until_another_leader_may_come() {
     let next = (1..=3).map(member).find(|one| *one != leader).expect("another");
     let learners = (1..=3).map(member).filter(|one| ![leader, next].contains(one)).collect();
     owner.change_members(SHARD, [leader, next].into(), learners).await.expect("changed");
-    assert!(!owner.is_confirmed(SHARD, epoch), "another quorum decides");
+    assert!(!owner.is_confirmed(SHARD, epoch), "the quorum has changed");
 
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
-    // Nobody hears of it, and no time passes.
+    // No other node receives the transfer, and no time passes.
     cluster.net.cut.lock().expect("lock").insert(leader);
     let replica = owner.replica(SHARD).expect("runs");
     replica.raft.trigger().transfer_leader(next.to_u64()).await.expect("runs");
     settle().await;
-    assert!(!owner.is_confirmed(SHARD, epoch), "it hands over");
+    assert!(!owner.is_confirmed(SHARD, epoch), "a leadership transfer has started");
     cluster.net.cut.lock().expect("lock").clear();
     cluster.end().await;
 }
 
-/// Cause: a request that found the link full ended the stream, and the answers to the requests before
-/// it were dropped. Consequence: the leader began anew with what the follower had long since, and again
-/// with more than the link takes: a follower that lagged behind by more than that never caught up. Fix:
-/// the request waits for room.
+/// Cause: a request that found the link full ended the stream, and the responses to earlier
+/// requests were dropped. Consequence: the leader restarted with entries that the follower already
+/// had and overloaded the link again, so a follower that lagged by more than the link's buffer
+/// never caught up. Fix: the request waits for buffer space.
 #[tokio::test(start_paused = true)]
-async fn entries_wait_for_room_on_the_link() {
+async fn entries_wait_for_link_capacity() {
     let narrow = Arc::new(Narrow::default());
     let (peers, _wanted) = Peers::new(narrow.clone(), 1);
     let patience = Duration::from_millis(600);
@@ -429,7 +461,7 @@ async fn entries_wait_for_room_on_the_link() {
         entries: vec![RaftEntry { log_id: id(index), payload: EntryPayload::Blank }],
         leader_commit: None,
     };
-    // Something else is under way at first.
+    // At first, other traffic fills the link.
     *narrow.full.lock().expect("lock") = true;
     let full = narrow.full.clone();
     tokio::spawn(async move {
@@ -442,14 +474,14 @@ async fn entries_wait_for_room_on_the_link() {
     assert_eq!(answers, (0..5).map(|index| Ok(Some(id(index)))).collect::<Vec<_>>());
     assert_eq!(behind.reached(|_| true), Some(4));
 
-    // What the log has no room for is not waited for.
+    // A follower that needs entries that the log has released is not waited for.
     behind.release(3);
     let requests = futures_util::stream::iter((2..5).map(request));
     let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
     let answers: Vec<_> = answers.collect().await;
     assert!(matches!(answers.as_slice(), [Err(_)]), "{answers:?}");
 
-    // A link that stays full is as good as none.
+    // A link that stays full counts as unreachable.
     *narrow.full.lock().expect("lock") = true;
     let requests = futures_util::stream::iter([request(0)]);
     let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
@@ -457,11 +489,11 @@ async fn entries_wait_for_room_on_the_link() {
     assert!(matches!(answers.as_slice(), [Err(_)]), "{answers:?}");
 }
 
-/// Cause: whatever was sent had to be answered within twice the time of an election. Consequence: where entries of some
-/// megabytes take longer to arrive, they were sent again and again, and the shard took nothing more. Fix: they have the
-/// time that a slow line needs for them.
+/// Cause: every request timed out after two election timeouts. Consequence: if multi-megabyte
+/// entries took longer to arrive, they were resent indefinitely and the shard accepted no more
+/// writes. Fix: the timeout includes their transfer time on a slow link.
 #[tokio::test(start_paused = true)]
-async fn long_entries_have_the_time_that_they_need() {
+async fn timeout_scales_with_entry_size() {
     let narrow = Arc::new(Narrow { takes: Duration::from_secs(1), ..Narrow::default() });
     let (peers, _wanted) = Peers::new(narrow, 1);
     let (_node, log) = a_log().await;
@@ -491,10 +523,11 @@ async fn long_entries_have_the_time_that_they_need() {
     }
 }
 
-/// Cause: a leader's heartbeats had no place where the lane of the entries was full. Consequence: one batch of 16 MB took
-/// all shards of its node away from it. Fix: they take the lane of control then.
+/// Cause: a leader could not send heartbeats while the data lane was full. Consequence: one 16 MB
+/// batch cost a node the leadership of all its shards. Fix: heartbeats fall back to the control
+/// lane.
 #[tokio::test(start_paused = true)]
-async fn a_leader_is_heard_of_where_there_is_no_room_for_entries() {
+async fn heartbeats_get_through_when_data_lane_is_full() {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
@@ -509,11 +542,11 @@ async fn a_leader_is_heard_of_where_there_is_no_room_for_entries() {
     cluster.end().await;
 }
 
-/// Cause: when a new leader asked a follower how much of the log it has, the time was taken after the question
-/// was sent. Consequence: where the process stood still in between, an answer from before that gave the leader a
-/// lease after it, when others may have elected another. Fix: the time is taken before.
+/// Cause: when a new leader probed a follower's log, it took the time after sending the probe.
+/// Consequence: if the process stalled in between, a response from before the stall granted a lease
+/// after it, when another leader might have been elected. Fix: the time is taken before sending.
 #[tokio::test(start_paused = true)]
-async fn an_answer_counts_from_before_its_question_was_sent() {
+async fn lease_is_measured_from_before_probe_is_sent() {
     let narrow = Arc::new(Narrow { stops: Duration::from_secs(1), ..Narrow::default() });
     let (peers, _wanted) = Peers::new(narrow, 1);
     let (_node, log) = a_log().await;
@@ -538,14 +571,14 @@ async fn an_answer_counts_from_before_its_question_was_sent() {
     assert_eq!(heard.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
 }
 
-/// Cause: a checkpoint from the leader took the place of the whole log, also of the entries after it,
-/// which the replica had written and acknowledged before (the answer was lost, so the leader knew less
-/// of it). The engine keeps those and counts on them. Consequence: entries that a quorum had agreed to
-/// were on fewer disks than that, and the replica, of which the leader believed that it had them,
-/// followed no more. Fix: who has the entry at which a checkpoint is cut needs none, and entries that
-/// continue one stay.
+/// Cause: a checkpoint replaced the whole log, including later entries that the replica had already
+/// written and acknowledged (the response was lost, so the leader did not know). The engine keeps
+/// those entries and relies on them. Consequence: committed entries were on fewer disks than a
+/// quorum, and the replica, which the leader believed to have them, stopped following. Fix: a
+/// replica that has the checkpoint's cut entry needs no checkpoint, and entries that continue a
+/// checkpoint are kept.
 #[tokio::test]
-async fn a_checkpoint_leaves_the_entries_after_it() {
+async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
     let leader = member(9);
     let (peers, _wanted) = Peers::new(Arc::new(Port { me: leader, net: cluster.net.clone() }), 1);
@@ -572,7 +605,7 @@ async fn a_checkpoint_leaves_the_entries_after_it() {
         let entry = |index| RaftEntry { log_id: to_log_id(id(index)), payload: payload(index) };
         (from..6).map(entry).collect()
     };
-    // One applies what the other only has.
+    // One replica applies the entries, and the other only stores them.
     for (to, applied) in [(1, None), (2, Some(3))] {
         let mut link = network.new_client(member(to).to_u64(), &EmptyNode {}).await;
         loop {
@@ -582,10 +615,10 @@ async fn a_checkpoint_leaves_the_entries_after_it() {
                 entries: entries(0),
                 leader_commit: applied.map(|index| to_log_id(id(index))),
             };
-            // The first one only starts the replica.
+            // The first request only starts the replica.
             match link.append_entries(request, RPCOption::new(patience)).await {
                 Ok(AppendEntriesResponse::Success) => break,
-                other => tracing::debug!(?other, "it is not up yet"),
+                other => tracing::debug!(?other, "the replica is not up yet"),
             }
         }
     }
@@ -607,8 +640,8 @@ async fn a_checkpoint_leaves_the_entries_after_it() {
     cluster.end().await;
 }
 
-/// A leader whose copies have a bound, with large events that its log has released, and its last entry. A
-/// second node is there for a copy.
+/// Starts a leader with a checkpoint rate limit and large events that its log has released, and a
+/// second node to receive a checkpoint. Also returns the leader's last index.
 async fn with_a_bound(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJournal>, u64) {
     let mut cluster = Cluster { net: Arc::default(), nodes: Vec::new(), _dirs: Vec::new() };
     for n in [1, 2] {
@@ -637,43 +670,51 @@ async fn with_a_bound(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJo
     (cluster, owner, last)
 }
 
-/// Cause: copies of whole shards were sent as fast as they were taken. Consequence: they took disk and network
-/// from live traffic. Fix: a bound for all that a node sends of them.
+/// Cause: checkpoints were sent as fast as the receiver accepted them. Consequence: they took disk
+/// and network bandwidth from live traffic. Fix: a rate limit across all checkpoints that a node
+/// sends.
 #[tokio::test(start_paused = true)]
-async fn a_copy_is_no_faster_than_it_may_be() {
+async fn checkpoint_transfer_is_rate_limited() {
     let (cluster, owner, last) = with_a_bound(1_000_000, 8).await;
     let began = tokio::time::Instant::now();
-    owner.change_members(SHARD, [member(1)].into(), [member(2)].into()).await.expect("taken in");
+    owner
+        .change_members(SHARD, [member(1)].into(), [member(2)].into())
+        .await
+        .expect("the learner is added");
     let copied = |group: &GroupStatus| group.copied.get(&member(2)).copied();
     until(&owner, |group| copied(group) > Some(1_000_000)).await;
     until(&cluster.nodes[1], |group| group.applied_index >= Some(last)).await;
-    // Each event is a piece, and the first one waits for nobody.
+    // Each event is one chunk, and the first chunk is not delayed.
     let took = began.elapsed();
     assert!(took >= Duration::from_secs(3), "{took:?}");
     until(&owner, |group| group.copied.is_empty()).await;
     cluster.end().await;
 }
 
-/// Cause: a checkpoint is given up of which nothing came for a minute, and its sender said nothing while it
-/// waited until it might send. Consequence: where many or large pieces waited, no copy ever arrived. Fix: the
-/// sender asks meanwhile.
+/// Cause: a checkpoint is abandoned after a minute of inactivity, and the sender was silent while
+/// it waited for the rate limit. Consequence: with many or large chunks waiting, no checkpoint ever
+/// completed. Fix: the sender polls the receiver while it waits.
 #[tokio::test(start_paused = true)]
-async fn a_copy_may_wait_for_long_between_two_pieces() {
-    // Each takes 71 s.
+async fn checkpoint_survives_long_delay_between_chunks() {
+    // Each chunk takes 71 seconds.
     let (cluster, owner, last) = with_a_bound(7_000, 2).await;
-    owner.change_members(SHARD, [member(1)].into(), [member(2)].into()).await.expect("taken in");
+    owner
+        .change_members(SHARD, [member(1)].into(), [member(2)].into())
+        .await
+        .expect("the learner is added");
     let arrives = until(&cluster.nodes[1], |group| group.applied_index >= Some(last));
-    tokio::time::timeout(Duration::from_secs(300), arrives).await.expect("it arrives");
+    tokio::time::timeout(Duration::from_secs(300), arrives).await.expect("the checkpoint arrives");
     until(&owner, |group| group.copied.is_empty()).await;
     cluster.end().await;
 }
 
-/// Cause: a leader released its log up to the newest segments, whoever was sent a checkpoint meanwhile or was
-/// catching up. Consequence: a new replica lacked more than was left when its checkpoint had arrived, and got the
-/// next one; and a slow follower kept its leader from releasing anything. Fix: the log stays as far as
-/// members need it that are up, until too much waits; then they are sent no more of it.
+/// Cause: a leader released its log up to the newest segments, even while members were receiving a
+/// checkpoint or catching up. Consequence: by the time its checkpoint arrived, a new replica needed
+/// released entries and got another checkpoint; and a slow follower kept its leader from releasing
+/// anything. Fix: the log is retained for live members until too many segments are waiting, after
+/// which they are sent no more of it.
 #[tokio::test]
-async fn the_log_stays_for_members_that_are_behind_until_too_much_waits() {
+async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
@@ -688,7 +729,7 @@ async fn the_log_stays_for_members_that_are_behind_until_too_much_waits() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    // As one of the others that takes entries more slowly.
+    // Simulate a slow follower.
     let slow = |node: &&Arc<LogJournal>| !Arc::ptr_eq(node, &owner);
     let slow = cluster.nodes.iter().find(slow).expect("one").replica(SHARD).expect("runs").me();
     replica.behind.has(slow.to_u64(), last - 9);
@@ -701,11 +742,11 @@ async fn the_log_stays_for_members_that_are_behind_until_too_much_waits() {
     cluster.end().await;
 }
 
-/// Cause: a leader stopped between the two halves of a change of voters, and the next one left it there.
-/// Consequence: the group went on needing a quorum of voters who were to go, and was lost with them.
-/// Fix: whoever leads finishes it.
+/// Cause: a leader stopped in joint consensus, and its successor left the group in that state.
+/// Consequence: the group still needed a quorum of the outgoing voters, and was lost with them.
+/// Fix: the current leader completes the change.
 #[tokio::test]
-async fn a_change_that_nobody_is_at_is_finished_by_the_leader() {
+async fn leader_completes_abandoned_voter_change() {
     let (cluster, owner) = half_way().await;
     assert!(owner.group(SHARD).changing);
     while owner.group(SHARD).changing {
@@ -715,11 +756,11 @@ async fn a_change_that_nobody_is_at_is_finished_by_the_leader() {
     cluster.end().await;
 }
 
-/// Cause: a checkpoint whose sender had died stayed open, also where the replica had caught up by entries
-/// since. Consequence: its file, as large as the shard, stayed on the disk until the node was restarted.
-/// Fix: it goes when the replica needs no checkpoint any more, and when nothing came for long.
+/// Cause: a checkpoint whose sender had died stayed open, even if the replica had since caught up
+/// from entries. Consequence: its file, as large as the shard, stayed on disk until the node
+/// restarted. Fix: it is removed once the replica no longer needs it, or after a long idle period.
 #[tokio::test(start_paused = true)]
-async fn half_a_checkpoint_does_not_stay() {
+async fn partial_checkpoint_is_removed() {
     let disk = CrashDisk::default();
     let node = LogJournal::open(config(Path::new("/log")), env(&disk, 1)).await.expect("opens");
     let replica = node.replica(SHARD).expect("runs");
@@ -731,40 +772,40 @@ async fn half_a_checkpoint_does_not_stay() {
         checkpoint::begin(&replica, member(9), vote, cut).await
     };
     let received = || {
-        let names = disk.list(Path::new("/log")).expect("a folder");
+        let names = disk.list(Path::new("/log")).expect("a readable directory");
         names.iter().filter(|name| name.starts_with("checkpoint-")).count()
     };
     assert!(matches!(begin(1).await, Answer::Cursor(_)));
     assert_eq!(received(), 1);
     node.claim(SHARD).await.expect("an entry");
     assert!(matches!(begin(0).await, Answer::Installed(_)));
-    assert_eq!(received(), 0, "the entries have come");
+    assert_eq!(received(), 0, "the entries have arrived");
 
     assert!(matches!(begin(1000).await, Answer::Cursor(_)));
     assert_eq!(received(), 1);
-    // A piece that was long on its way comes twice.
+    // A delayed chunk arrives as a duplicate.
     let LogId { term, index } = replica.log.state().last.expect("entries");
     let image = replica.log.image(LogId { term, index }, Term(1)).await.expect("an image");
     let at = LogId { term, index: index + 1000 };
-    let (_, piece) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a piece");
-    let piece = piece.expect("the first");
+    let (_, piece) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a chunk");
+    let piece = piece.expect("the first chunk");
     let taken = checkpoint::chunk(&replica, member(9), at, piece).await;
-    assert!(matches!(taken, Answer::Cursor(_)), "nothing of it counts");
-    assert_eq!(received(), 1, "and what was received stays");
+    assert!(matches!(taken, Answer::Cursor(_)), "the chunk is ignored");
+    assert_eq!(received(), 1, "the received data is kept");
     tokio::time::sleep(Duration::from_secs(61)).await;
-    assert_eq!(received(), 0, "nothing came for long");
+    assert_eq!(received(), 0, "the idle checkpoint is removed");
     node.shutdown().await;
 }
 
-/// Where room is short a checkpoint waits until the one before it is there; but not for long where that one's
+/// If disk space is low, a checkpoint waits for the previous one, but not for long if that one's
 /// sender has died.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_whose_sender_has_died_does_not_hold_up_others() {
+async fn abandoned_checkpoint_does_not_block_others() {
     let disk = CrashDisk::default();
     let mut config = config(Path::new("/log"));
     config.shards = 2;
     let node = LogJournal::open(config, env(&disk, 1)).await.expect("opens");
-    // Less than a segment for each shard.
+    // Less than one segment per shard.
     disk.set_room(Some(3 << 19));
     let begin = async |shard: u16| {
         let replica = node.replica(ShardId(shard)).expect("runs");
@@ -776,16 +817,17 @@ async fn a_checkpoint_whose_sender_has_died_does_not_hold_up_others() {
     };
     assert!(matches!(begin(0).await, Answer::Cursor(_)));
     assert!(matches!(begin(1).await, Answer::Refused(_)));
-    assert!(matches!(begin(0).await, Answer::Cursor(_)), "it goes on");
+    assert!(matches!(begin(0).await, Answer::Cursor(_)), "the first checkpoint continues");
     tokio::time::sleep(Duration::from_secs(61)).await;
     assert!(matches!(begin(1).await, Answer::Cursor(_)));
     node.shutdown().await;
 }
 
-/// Cause: only what the log had been given counted as waiting, which is at most eight entries of a shard.
-/// Consequence: while the disk was slow the rest grew without a bound. Fix: it counts as well.
+/// Cause: only entries that had reached the log counted as queued, which is at most eight per
+/// shard. Consequence: on a slow disk, the unproposed writes grew without bound. Fix: they count as
+/// well.
 #[tokio::test(start_paused = true)]
-async fn what_is_not_proposed_yet_makes_the_journal_busy() {
+async fn unproposed_writes_cause_backpressure() {
     let mut config = config(Path::new("/log"));
     config.segment_bytes = 4 << 20;
     config.queue_bytes = 1 << 20;
@@ -797,7 +839,7 @@ async fn what_is_not_proposed_yet_makes_the_journal_busy() {
         let events = vec![NewEvent::new("placed", 1, vec![7_u8; 64 << 10])];
         under_way.push(node.append(AppendBatch { events, ..batch(epoch, expected, "") }));
     }
-    let short = node.shortage(SHARD).expect("much waits");
+    let short = node.shortage(SHARD).expect("the queue is full");
     assert!(matches!(short.error, JournalError::Busy { .. }), "{short:?}");
     for append in under_way {
         append.await.expect("appended");
@@ -806,19 +848,24 @@ async fn what_is_not_proposed_yet_makes_the_journal_busy() {
     node.shutdown().await;
 }
 
-/// Cause: a replica to which a copy had only begun has a promise to its leader, and nothing else. Consequence: when the
-/// others were lost and this node was made a new cluster, nobody ever led the shard. Fix: the promise goes.
+/// Cause: a replica whose checkpoint had only just begun has a vote for its leader and nothing
+/// else. Consequence: if the other nodes were lost and this one was forced into a new cluster, the
+/// shard never got a leader. Fix: the vote is reset.
 #[tokio::test]
-async fn a_shard_with_nothing_but_a_promise_begins_anew_when_the_others_are_lost() {
+async fn forced_recovery_resets_shard_with_only_a_vote() {
     let disk = CrashDisk::default();
     let config = || config(Path::new("/log"));
     let (log, _wishes) = NodeLog::open(config(), env(&disk, 1)).await.expect("opens");
     let (done, saved) = tokio::sync::oneshot::channel();
     let promise = encode_vote(&RaftVote::new_committed(3, member(2).to_u64()));
     log.group(SHARD).save_vote(promise, Box::new(move |result| drop(done.send(result))));
-    saved.await.expect("an answer").expect("durable");
+    saved.await.expect("the callback is called").expect("durable");
     log.shutdown().await;
     let kept = LogJournal::force_single_voter(config(), env(&disk, 2), member(1)).await;
     assert_eq!(kept.expect("forced"), []);
-    LogJournal::open(config(), env(&disk, 3)).await.expect("it leads").shutdown().await;
+    LogJournal::open(config(), env(&disk, 3))
+        .await
+        .expect("the node becomes leader")
+        .shutdown()
+        .await;
 }

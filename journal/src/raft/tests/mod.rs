@@ -1,4 +1,5 @@
-//! Groups over an ideal network: elections, replication, hand-over, members.
+//! Tests of groups over an ideal network: elections, replication, leadership transfer and
+//! membership.
 
 mod cases;
 
@@ -27,16 +28,16 @@ use crate::{
     transport::{Channel, Class, Event, Member, Receiver, SendError, Transport},
 };
 
-/// Delivers everything at once, unless the link is cut.
+/// A network that delivers everything immediately, unless the link is cut.
 #[derive(Default)]
 struct Net {
     ears: Mutex<BTreeMap<(Member, u8), Arc<dyn Receiver>>>,
     cut: Mutex<BTreeSet<Member>>,
-    /// Everything, in the order in which it was sent.
+    /// All frames in the order in which they were sent.
     sent: Mutex<Vec<(Class, Bytes)>>,
-    /// Whether there is no room for entries.
+    /// Whether the data lane is full.
     full: Mutex<bool>,
-    /// Whether no leader hears what became of its entries.
+    /// Whether append responses are dropped.
     deaf: Mutex<bool>,
 }
 
@@ -122,7 +123,7 @@ impl Cluster {
         let net = Arc::new(Net::default());
         let mut cluster = Self { net: net.clone(), nodes: Vec::new(), _dirs: Vec::new() };
         for n in 1..=nodes {
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("a temporary directory");
             let port = Arc::new(Port { me: member(n), net: net.clone() });
             let (config, replication) = (config(dir.path()), Replication::new(port));
             let journal = LogJournal::open_replicated(config, Env::production(), replication).await;
@@ -139,7 +140,7 @@ impl Cluster {
         cluster
     }
 
-    /// Three nodes on simulated disks.
+    /// Starts three nodes on simulated disks.
     async fn on(disks: &[CrashDisk; 3]) -> Self {
         let mut cluster = Self { net: Arc::default(), nodes: Vec::new(), _dirs: Vec::new() };
         for (n, disk) in (1..).zip(disks) {
@@ -155,7 +156,7 @@ impl Cluster {
         open(&self.net, n, config(Path::new("/log")), env(disk, seed)).await
     }
 
-    /// Who owns the shard, as soon as somebody does.
+    /// Waits until the shard has an owner and returns it.
     async fn owner(&self) -> Arc<LogJournal> {
         let waits = self.nodes.iter().map(|node| {
             let node = node.clone();
@@ -179,7 +180,7 @@ impl Cluster {
     }
 }
 
-/// Opens a node with a log of its own.
+/// Opens a node with its own log.
 async fn open(net: &Arc<Net>, n: u32, config: LogConfig, env: Env) -> Arc<LogJournal> {
     let port = Port { me: member(n), net: net.clone() };
     let opened = LogJournal::open_replicated(config, env, Replication::new(Arc::new(port)));
@@ -213,7 +214,7 @@ async fn until(node: &LogJournal, look: impl Fn(&GroupStatus) -> bool) {
     }
 }
 
-/// Lets everything run that can run without time passing.
+/// Runs all tasks that can make progress without time advancing.
 async fn settle() {
     for _ in 0..200 {
         tokio::task::yield_now().await;
@@ -228,11 +229,11 @@ async fn payloads(node: &LogJournal) -> Vec<Bytes> {
 }
 
 #[tokio::test]
-async fn what_is_appended_at_the_leader_is_read_at_all_after_a_barrier() {
+async fn appends_are_readable_on_all_replicas_after_barrier() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
-    // What the leader alone has acknowledged is not committed yet: the ones after it see to that.
+    // A leader-only acknowledgement does not imply a commit, but the later appends commit it.
     for (expected, ack) in (0..).zip([Ack::Leader, Ack::Quorum, Ack::All]) {
         let (tx, rx) = tokio::sync::oneshot::channel();
         owner.submit_with(batch(epoch, expected, "x"), ack, Box::new(|r| drop(tx.send(r))));
@@ -250,7 +251,7 @@ async fn what_is_appended_at_the_leader_is_read_at_all_after_a_barrier() {
 }
 
 #[tokio::test]
-async fn another_takes_over_when_the_leader_is_cut_off_and_the_old_one_is_fenced() {
+async fn partitioned_leader_is_replaced_and_fenced() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
@@ -274,7 +275,7 @@ async fn another_takes_over_when_the_leader_is_cut_off_and_the_old_one_is_fenced
     let newer = next.claim(SHARD).await.expect("claims");
     assert!(newer > epoch);
     next.append(batch(newer, 1, "b")).await.expect("appended");
-    assert!(owner.barrier(SHARD).await.is_err(), "a leader without a quorum reads nothing");
+    assert!(owner.barrier(SHARD).await.is_err(), "a leader without a quorum must not serve reads");
     cluster.net.cut.lock().expect("lock").clear();
     for node in &cluster.nodes {
         while node.barrier(SHARD).await.is_err() {
@@ -288,7 +289,7 @@ async fn another_takes_over_when_the_leader_is_cut_off_and_the_old_one_is_fenced
 }
 
 #[tokio::test]
-async fn leadership_is_handed_over_and_members_change() {
+async fn leadership_transfer_and_membership_change() {
     let cluster = Cluster::new(4).await;
     cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
     let twice = cluster.nodes[0].initialize(SHARD, [member(1)].into()).await;
@@ -300,7 +301,7 @@ async fn leadership_is_handed_over_and_members_change() {
     first.change_members(SHARD, voters.clone(), [member(4)].into()).await.expect("changed");
     assert_eq!(first.group(SHARD).voters, voters);
     assert_eq!(first.group(SHARD).learners, [member(4)].into());
-    first.transfer_leadership(SHARD, member(2)).await.expect("handed over");
+    first.transfer_leadership(SHARD, member(2)).await.expect("leadership is transferred");
     let second = cluster.nodes[1].clone();
     let mut owners = second.ownerships();
     while !matches!(owners.next().await, Some((_, Ownership::Mine { .. }))) {}
@@ -314,12 +315,13 @@ async fn leadership_is_handed_over_and_members_change() {
     cluster.end().await;
 }
 
-/// Cause: a follower that was restarted within a leader's lease voted at once, having forgotten that it
-/// had answered that leader. Consequence: the leader, cut off from the others, went on answering reads
-/// under its lease while the next one was writing: stale reads, in 12 of 50 000 simulated runs. Fix:
-/// whoever may have promised anything gives no vote, and asks for none, for one lease after its start.
+/// Cause: a follower that restarted within a leader's lease voted immediately, because it had
+/// forgotten that it had acknowledged that leader. Consequence: the partitioned leader kept serving
+/// reads under its lease while its successor was writing, which caused stale reads in 12 of 50,000
+/// simulated runs. Fix: a replica that may have made a promise neither grants nor requests votes
+/// for one lease period after it starts.
 #[tokio::test]
-async fn a_replica_keeps_its_word_over_a_restart() {
+async fn restarted_replica_honors_leader_lease() {
     let mut cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
@@ -343,20 +345,20 @@ async fn a_replica_keeps_its_word_over_a_restart() {
         match asker.call(me, SHARD, &ask, patience).await {
             Ok(Answer::Refused(_)) => refused += 1,
             Ok(Answer::Vote(_)) => break,
-            other => tracing::debug!(?other, "it is not up yet"),
+            other => tracing::debug!(?other, "the replica is not up yet"),
         }
         tokio::task::yield_now().await;
     }
-    assert!(refused > 0, "it voted at once");
+    assert!(refused > 0, "the replica voted immediately");
     cluster.end().await;
 }
 
-/// Cause: whoever applies an entry needs to know the entity's last event, and may have to read it. Only
-/// damage that readers found was mended. Consequence: a follower whose files were damaged there failed,
-/// was started anew, and failed at the same entry, without end. Fix: it gets the files from another
-/// replica and goes on.
+/// Cause: applying an entry may require reading the entity's last event, but only damage found by
+/// readers was repaired. Consequence: a follower with damage at that location failed, restarted and
+/// failed at the same entry indefinitely. Fix: it fetches the files from another replica and
+/// continues.
 #[tokio::test]
-async fn a_follower_that_cannot_apply_an_entry_has_its_files_replaced() {
+async fn follower_that_cannot_apply_entry_is_repaired() {
     let mut cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
@@ -368,12 +370,17 @@ async fn a_follower_that_cannot_apply_an_entry_has_its_files_replaced() {
     follower.shutdown().await;
 
     let dir = cluster._dirs[place].path();
-    let files = std::fs::read_dir(dir).expect("a folder").map(|file| file.expect("a file").path());
+    let files = std::fs::read_dir(dir)
+        .expect("a readable directory")
+        .map(|file| file.expect("a file").path());
     let mut sealed = files.filter(|path| path.extension().is_some_and(|of| of == "sealed"));
     let sealed = sealed.next().expect("a sealed file");
     let mut bytes = std::fs::read(&sealed).expect("readable");
-    // The last time that the entity is named is where the file says which events it has.
-    let named = bytes.windows(5).rposition(|word| word == b"order").expect("it is named");
+    // The last occurrence of the entity's name is in the file's index of its events.
+    let named = bytes
+        .windows(5)
+        .rposition(|word| word == b"order")
+        .expect("the file contains the entity's name");
     bytes[named] ^= 1;
     std::fs::write(&sealed, bytes).expect("written");
 
@@ -386,15 +393,15 @@ async fn a_follower_that_cannot_apply_an_entry_has_its_files_replaced() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(payloads(&cluster.nodes[place]).await, ["a", "b"]);
-    cluster.nodes[place].verify().await.expect("nothing is damaged any more");
+    cluster.nodes[place].verify().await.expect("no damage remains");
     cluster.end().await;
 }
 
-/// Cause: only what was read and did not verify was mended, not what the disk does not read. Consequence: a
-/// follower with a bad sector failed at the same entry again and again, without end. Fix: it gets new files
-/// where that comes again.
+/// Cause: only data that failed verification was repaired, not data that the disk could not read.
+/// Consequence: a follower with a bad sector failed at the same entry indefinitely. Fix: its files
+/// are replaced if the read error recurs.
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_disk_does_not_read_has_its_files_replaced() {
+async fn follower_with_read_errors_is_repaired() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let mut cluster = Cluster::on(&disks).await;
     let owner = cluster.owner().await;
@@ -404,7 +411,7 @@ async fn a_follower_whose_disk_does_not_read_has_its_files_replaced() {
     let follower = cluster.nodes[place].clone();
     follower.barrier(SHARD).await.expect("reaches the leader");
     follower.maintain().await.expect("sealed");
-    // Started anew it has to read what the entity's last event is.
+    // After a restart, the follower must read the entity's last event from disk.
     follower.shutdown().await;
     cluster.nodes[place] = cluster.open(place as u32 + 1, &disks[place], 9).await;
     disks[place].wear_out(".sealed");
@@ -416,40 +423,45 @@ async fn a_follower_whose_disk_does_not_read_has_its_files_replaced() {
     }
     assert_eq!(cluster.nodes[place].group(SHARD).problem, None);
     assert_eq!(payloads(&cluster.nodes[place]).await, ["a", "b"]);
-    cluster.nodes[place].verify().await.expect("nothing is damaged any more");
+    cluster.nodes[place].verify().await.expect("no damage remains");
     cluster.end().await;
 }
 
-/// Cause: entries that have no room on a full disk wait, and so does a vote behind them, for which the
-/// engine waits. Consequence: the engine could not be stopped, and a node's shutdown went on for ever. Fix:
-/// the log ends before those engines that do not stop in time.
+/// Cause: on a full disk, entries wait for space, a vote waits behind them, and the engine waits
+/// for the vote. Consequence: the engine could not be stopped, and the node's shutdown hung. Fix:
+/// the log is stopped first if an engine does not stop in time.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_disk_is_full_shuts_down() {
+async fn node_with_full_disk_shuts_down() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let cluster = Cluster::on(&disks).await;
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
-    let at = cluster.nodes.iter().position(|node| Arc::ptr_eq(node, &owner)).expect("one of them");
+    let at = cluster
+        .nodes
+        .iter()
+        .position(|node| Arc::ptr_eq(node, &owner))
+        .expect("the owner is one of the nodes");
     let (full, other) = ((at + 1) % 3, (at + 2) % 3);
     disks[full].set_room(Some(0));
     for n in 0..8 {
         let mut batch = batch(epoch, n, "");
         batch.events = vec![NewEvent::new("placed", 1, vec![7; 500_000])];
-        owner.append(batch).await.expect("the others are a quorum");
+        owner.append(batch).await.expect("the other nodes form a quorum");
     }
     let to = member(other as u32 + 1);
-    owner.transfer_leadership(SHARD, to).await.expect("handed over");
+    owner.transfer_leadership(SHARD, to).await.expect("leadership is transferred");
     until(&cluster.nodes[other], |group| group.role == Role::Leader).await;
     let down = cluster.nodes[full].shutdown();
-    tokio::time::timeout(Duration::from_secs(60), down).await.expect("it ends");
+    tokio::time::timeout(Duration::from_secs(60), down).await.expect("shutdown completes");
     cluster.end().await;
 }
 
-/// Cause: a node that was away for long got copies of all its shards at once, and what they replace stayed
-/// until it was 30 % of a file. Consequence: it needed up to twice its disk, and with less room it never had
-/// all its shards again. Fix: where room is short one copy comes at a time, and what it replaces goes.
+/// Cause: a node that had been down for a long time received checkpoints of all its shards at once,
+/// and the replaced data stayed until it made up 30% of a file. Consequence: it needed up to twice
+/// its usual disk space, and with less it never caught up on all shards. Fix: if space is low,
+/// checkpoints arrive one at a time and the replaced data is removed.
 #[tokio::test(start_paused = true)]
-async fn a_node_with_room_for_one_more_shard_catches_up() {
+async fn node_with_space_for_one_extra_shard_catches_up() {
     const SHARDS: u16 = 8;
     let (net, disks) = (Arc::<Net>::default(), [(); 2].map(|()| CrashDisk::default()));
     let start = async |n: u32, seed: u64| {
@@ -464,7 +476,7 @@ async fn a_node_with_room_for_one_more_shard_catches_up() {
         leader.initialize(shard, alone.clone()).await.expect("a new group");
         let epoch = claimed(&leader, shard).await;
         let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("taken in");
+        joined.await.expect("the learner is added");
         let mut ids = (0..1000).map(|n| EntityId::new("order", &n.to_string()).expect("valid"));
         entities.push((ids.find(|id| id.shard(SHARDS) == shard).expect("one"), epoch));
     }
@@ -492,7 +504,7 @@ async fn a_node_with_room_for_one_more_shard_catches_up() {
 
     for shard in (0..SHARDS).map(ShardId) {
         let left = leader.change_members(shard, alone.clone(), BTreeSet::new());
-        left.await.expect("taken out");
+        left.await.expect("the learner is removed");
     }
     write(100).await;
     for shard in (0..SHARDS).map(ShardId) {
@@ -503,28 +515,29 @@ async fn a_node_with_room_for_one_more_shard_catches_up() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    // A shard takes half of that.
+    // One shard takes half of this space.
     disks[1].set_room(Some(1_000_000));
     let back = start(2, 9).await;
     for shard in (0..SHARDS).map(ShardId) {
         let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("taken in again");
+        joined.await.expect("the learner is added again");
     }
     let caught_up = tokio::time::timeout(Duration::from_secs(300), has_all(&back));
-    caught_up.await.expect("it has all its shards");
+    caught_up.await.expect("all shards catch up");
     back.shutdown().await;
     leader.shutdown().await;
 }
 
-/// Cause: nobody let go of the entries of a replica that was down, as while its files are repaired. Consequence: for
-/// hours no segment of its node was sealed, of whatever shard, and memory filled up. Fix: those that are applied go.
+/// Cause: nothing released the entries of a stopped replica, for example during a repair.
+/// Consequence: no segment on its node was sealed for hours, for any shard, and memory filled up.
+/// Fix: applied entries are released.
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_is_down_keeps_no_segments() {
+async fn stopped_replica_does_not_pin_segments() {
     let (net, disks) = (Arc::<Net>::default(), [(); 2].map(|()| CrashDisk::default()));
     let start = async |n: u32| {
         let mut config = config(Path::new("/log"));
         (config.shards, config.segment_bytes, config.unsealed_segments) = (2, 64 << 10, 1);
-        // A piece takes a second.
+        // Each chunk takes a second.
         config.copy_bytes_per_s = 1;
         open(&net, n, config, env(&disks[n as usize - 1], u64::from(n))).await
     };
@@ -534,7 +547,7 @@ async fn a_replica_that_is_down_keeps_no_segments() {
         leader.initialize(shard, alone.clone()).await.expect("a new group");
         let epoch = claimed(&leader, shard).await;
         let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("taken in");
+        joined.await.expect("the learner is added");
         let mut ids = (0..).map(|n: u32| EntityId::new("order", &n.to_string()).expect("valid"));
         let entity = ids.find(|id| id.shard(2) == shard).expect("one");
         for expected in 0..count {
@@ -551,7 +564,7 @@ async fn a_replica_that_is_down_keeps_no_segments() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     write(ShardId(1), 40).await;
-    // What is not applied is written again after 10 s.
+    // Unapplied entries are rewritten after 10 seconds.
     tokio::time::sleep(Duration::from_secs(15)).await;
     assert!(!repair.is_finished());
     assert!(other.usage().segments <= 6, "{:?}", other.usage());
@@ -559,7 +572,7 @@ async fn a_replica_that_is_down_keeps_no_segments() {
     for node in [other, leader] {
         node.shutdown().await;
     }
-    // It follows, and never had a vote.
+    // Node 2 is a learner and was never a voter.
     for (n, left) in [(1, vec![]), (2, vec![ShardId(1)])] {
         let mut config = config(Path::new("/log"));
         config.shards = 2;
@@ -568,11 +581,11 @@ async fn a_replica_that_is_down_keeps_no_segments() {
     }
 }
 
-/// Cause: a follower's engine was woken a hundred times a second to see whether it should stand for
-/// election, also while it heard of its leader. Consequence: a node with many groups was busy while nothing
-/// was asked of it. Fix: there are no ticks as long as a leader is followed.
+/// Cause: a follower's engine woke 100 times per second to check its election timeout, even while
+/// it was in contact with its leader. Consequence: an idle node with many groups was busy. Fix:
+/// ticks are disabled while a replica follows a leader.
 #[tokio::test(start_paused = true)]
-async fn a_follower_is_woken_by_its_leader_alone() {
+async fn follower_is_woken_only_by_its_leader() {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
@@ -580,22 +593,22 @@ async fn a_follower_is_woken_by_its_leader_alone() {
     follower.barrier(SHARD).await.expect("reaches the leader");
     tokio::time::sleep(Duration::from_millis(500)).await;
 
-    // The engine tells its metrics whenever it was woken.
+    // The engine publishes its metrics every time it wakes.
     let mut metrics = follower.replica(SHARD).expect("runs").raft.metrics();
     let second = tokio::time::Instant::now() + Duration::from_secs(1);
     let mut woken = 0;
     while let Ok(Ok(())) = tokio::time::timeout_at(second, metrics.changed()).await {
         woken += 1;
     }
-    assert!((10..60).contains(&woken), "{woken} times, and there are 20 heartbeats a second");
+    assert!((10..60).contains(&woken), "woken {woken} times, with 20 heartbeats per second");
     cluster.end().await;
 }
 
-/// Cause: a leader does not step down when the others are gone, and named itself for ever. Consequence: the
-/// last node of a cluster said that it was ready, and served nothing. Fix: it names itself as long as a
-/// quorum hears it.
+/// Cause: a leader does not step down when the others are unreachable, so it reported itself as
+/// leader forever. Consequence: the last node of a cluster reported that it was ready but served
+/// nothing. Fix: it reports itself only while a quorum acknowledges it.
 #[tokio::test]
-async fn a_leader_without_a_quorum_does_not_name_itself() {
+async fn leader_without_quorum_reports_no_leader() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     let leader = owner.group(SHARD).leader.expect("known");
@@ -607,37 +620,47 @@ async fn a_leader_without_a_quorum_does_not_name_itself() {
     cluster.end().await;
 }
 
-/// Cause: nobody tells a replica that it was taken out of its group while it was cut off: the leader
-/// sends it nothing any more. Consequence: it named the last leader that it had heard of for ever, or
-/// none after a restart, and its node was never ready again. Fix: who hears of no leader asks the others
-/// who belongs to the group. Whoever is taken in again is told by the leader, and belongs to it at once.
+/// Cause: a replica that is removed while it is partitioned is never notified, because the leader
+/// stops sending to it. Consequence: it reported its last known leader forever, or none after a
+/// restart, and its node never became ready again. Fix: a replica without leader contact asks its
+/// peers for the membership. If it is added again, the leader contacts it and it rejoins
+/// immediately.
 #[tokio::test]
-async fn a_replica_finds_out_that_the_group_went_on_without_it() {
+async fn partitioned_replica_detects_its_removal() {
     let cluster = Cluster::new(4).await;
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
     cluster.nodes[0].initialize(SHARD, voters.clone()).await.expect("a new group");
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
-    owner.change_members(SHARD, voters.clone(), [member(4)].into()).await.expect("taken in");
+    owner
+        .change_members(SHARD, voters.clone(), [member(4)].into())
+        .await
+        .expect("the learner is added");
     let other = &cluster.nodes[3];
     until(other, |status| status.role == Role::Learner).await;
     cluster.net.cut.lock().expect("lock").insert(member(4));
-    owner.change_members(SHARD, voters.clone(), BTreeSet::new()).await.expect("taken out");
+    owner
+        .change_members(SHARD, voters.clone(), BTreeSet::new())
+        .await
+        .expect("the learner is removed");
     cluster.net.cut.lock().expect("lock").clear();
     until(other, |status| (status.role, status.leader) == (Role::Outside, None)).await;
-    // It is told up to a heartbeat after the status says so.
+    // The ownership update follows the status by up to one heartbeat.
     let mut owners = other.ownerships();
     while !matches!(owners.next().await, Some((_, Ownership::Other { leader: None }))) {}
 
-    owner.change_members(SHARD, voters, [member(4)].into()).await.expect("taken in again");
+    owner
+        .change_members(SHARD, voters, [member(4)].into())
+        .await
+        .expect("the learner is added again");
     until(other, |status| status.role == Role::Learner && status.leader.is_some()).await;
     cluster.end().await;
 }
 
-/// The word of a replica that lags behind, and so does not know that another was taken in, does not put
-/// that one out.
+/// A lagging replica that does not know about a new member must not convince that member that it
+/// was removed.
 #[tokio::test]
-async fn a_replica_does_not_go_by_the_word_of_one_that_knows_less() {
+async fn stale_membership_response_is_ignored() {
     let cluster = Cluster::new(4).await;
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
     cluster.nodes[0].initialize(SHARD, voters.clone()).await.expect("a new group");
@@ -647,7 +670,10 @@ async fn a_replica_does_not_go_by_the_word_of_one_that_knows_less() {
     let stale = (1..=3).map(member).find(|other| *other != leader).expect("one");
     let cut = |members: BTreeSet<Member>| *cluster.net.cut.lock().expect("lock") = members;
     cut([stale].into());
-    owner.change_members(SHARD, voters.clone(), [member(4)].into()).await.expect("taken in");
+    owner
+        .change_members(SHARD, voters.clone(), [member(4)].into())
+        .await
+        .expect("the learner is added");
     until(newcomer, |status| status.role == Role::Learner).await;
     cut(voters.into_iter().filter(|voter| *voter != stale).collect());
     until(newcomer, |status| status.leader.is_none()).await;

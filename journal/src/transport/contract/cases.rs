@@ -1,4 +1,4 @@
-//! The cases.
+//! The contract test cases.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::{
 
 const CLASSES: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
 
-/// Frames of one class come in the order in which they were sent, each once, unchanged; however the
-/// classes are mixed, and in both directions at once.
+/// Frames of one class arrive in order, exactly once and unchanged, even when classes are
+/// interleaved and both nodes send at the same time.
 pub async fn frames_come_once_each_in_order(provider: &impl Provider) {
     const EACH: u64 = 1000;
     let (one, two) = pair(provider).await;
@@ -32,13 +32,13 @@ pub async fn frames_come_once_each_in_order(provider: &impl Provider) {
         for class in 0..3 {
             let of_class: Vec<_> = numbers.iter().copied().filter(|n| n / EACH == class).collect();
             let expected: Vec<_> = (class * EACH..(class + 1) * EACH).collect();
-            assert!(of_class == expected, "class {class} came as {of_class:?}");
+            assert!(of_class == expected, "class {class} arrived as {of_class:?}");
         }
     }
 }
 
-/// A frame is heard on its own channel alone. One that nobody listens for is lost, and those after it
-/// come.
+/// A frame is delivered only on its own channel. A frame on a channel without a receiver is
+/// dropped, and later frames still arrive.
 pub async fn channels_are_apart(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let cluster = Arc::new(Recorder::default());
@@ -46,7 +46,7 @@ pub async fn channels_are_apart(provider: &impl Provider) {
     for class in CLASSES {
         for channel in [Channel::Entities, Channel::Cluster, Channel::Journal] {
             let frame = Bytes::from(vec![channel as u8; 5]);
-            one.transport.send(two.me(), channel, class, frame).expect("it was sent");
+            one.transport.send(two.me(), channel, class, frame).expect("the frame is accepted");
         }
     }
     for (heard, channel) in [(&two.heard, Channel::Journal), (&cluster, Channel::Cluster)] {
@@ -55,7 +55,7 @@ pub async fn channels_are_apart(provider: &impl Provider) {
     }
 }
 
-/// No frame of a session comes before its beginning or after its end, and all carry its number.
+/// All frames of a session arrive between its `Up` and `Down` events and carry its number.
 pub async fn up_comes_before_frames_and_down_after(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let third = Node::start(provider, 3).await;
@@ -76,7 +76,7 @@ pub async fn up_comes_before_frames_and_down_after(provider: &impl Provider) {
         .await;
     provider.stop(1).await;
     two.heard.down(one.me(), session).await;
-    // What comes from another peer now comes after anything late from the first.
+    // A frame sent by another peer now arrives after any late frame from the first.
     third.send(&two, Class::Data, numbered(7_000_000, 0)).await;
     two.heard
         .until(|events| frames_of(events).any(|f| number_of(f) == 7_000_000).then_some(()))
@@ -99,7 +99,7 @@ pub async fn up_comes_before_frames_and_down_after(provider: &impl Provider) {
     }
 }
 
-/// A peer that ended and was started again has another session; the first one's end came before.
+/// A restarted peer gets a new session, after the old session has ended.
 pub async fn a_restarted_peer_gets_a_new_session(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let first = one.heard.up(two.me(), 1).await;
@@ -119,12 +119,12 @@ pub async fn a_restarted_peer_gets_a_new_session(provider: &impl Provider) {
     assert_eq!(number_of(&again.heard.frames(1).await[0]), 1);
     one.heard.frames(1).await;
     let late = Event::Frame { from: two.me(), session: second, frame: numbered(2, 10) };
-    assert!(one.heard.lock().contains(&late), "the frame is of the second session");
+    assert!(one.heard.lock().contains(&late), "the frame should belong to the second session");
     assert_eq!(one.transport.peers(), [two.me()]);
 }
 
-/// A peer that reads nothing makes the link full after a bounded number of bytes, class by class.
-/// What was taken comes when it reads again.
+/// A peer that does not read causes backpressure after a bounded number of bytes per class. All
+/// accepted frames arrive once it resumes reading.
 pub async fn a_peer_that_does_not_read_fills_the_link(provider: &impl Provider) {
     const MOST: usize = 256 << 20;
     let (one, two) = pair(provider).await;
@@ -139,7 +139,10 @@ pub async fn a_peer_that_does_not_read_fills_the_link(provider: &impl Provider) 
                 Err(SendError::Full) => break,
                 Err(error) => panic!("{class:?} after {total} bytes: {error}"),
             }
-            assert!(total <= MOST, "{class:?} took {total} bytes for a peer that reads nothing");
+            assert!(
+                total <= MOST,
+                "{class:?} accepted {total} bytes for a peer that is not reading"
+            );
             tokio::task::yield_now().await;
         }
         let least = if class == Class::Control { 60 << 10 } else { 1 << 20 };
@@ -149,14 +152,15 @@ pub async fn a_peer_that_does_not_read_fills_the_link(provider: &impl Provider) 
     let frames = two.heard.frames(sent as usize).await;
     let mut numbers: Vec<_> = frames.iter().map(number_of).collect();
     numbers.sort_unstable();
-    assert!(numbers == (0..sent).collect::<Vec<_>>(), "something of what was taken is missing");
+    assert!(numbers == (0..sent).collect::<Vec<_>>(), "some accepted frames are missing");
     for class in CLASSES {
         one.send(&two, class, numbered(sent, 10)).await;
     }
     two.heard.frames(sent as usize + 3).await;
 }
 
-/// Nothing is sent to whom there is no link, nor to another incarnation of a peer.
+/// Sending fails if there is no link to the peer, or if it names a different incarnation of the
+/// peer.
 pub async fn an_unknown_peer_is_not_connected(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     for stranger in [Member::new(9, 1), Member::new(two.me().node.0, 2), one.me()] {
@@ -168,7 +172,8 @@ pub async fn an_unknown_peer_is_not_connected(provider: &impl Provider) {
     assert_eq!(one.transport.peers(), [two.me()]);
 }
 
-/// Frames of Data and Bulk may have up to the limit, at least 64 MiB, and no byte more; or none.
+/// Data and Bulk frames can have any size from zero up to the limit, which is at least 64 MiB.
+/// Larger frames are rejected.
 pub async fn the_longest_frames_fit_and_no_longer(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let limit = one.transport.max_frame_bytes();
@@ -185,20 +190,20 @@ pub async fn the_longest_frames_fit_and_no_longer(provider: &impl Provider) {
         let lengths: Vec<_> = frames_of(&heard).map(Bytes::len).collect();
         assert_eq!(lengths, [0, 1, limit, 0]);
         let intact = frames_of(&heard).all(|frame| frame.iter().all(|b| *b == class as u8));
-        assert!(intact, "{class:?} came changed");
+        assert!(intact, "a {class:?} frame was changed in transit");
     }
 }
 
-/// A Control frame overtakes Bulk frames that were sent before it. Not every time, for they may be
-/// through before anybody can overtake them: on a busy machine, often.
+/// A Control frame overtakes Bulk frames that were sent before it. This is not required in every
+/// round, because the Bulk frames may already have arrived, as is common on a busy machine.
 pub async fn bulk_does_not_hold_up_control(provider: &impl Provider) {
     const ROUNDS: u64 = 50;
     let (one, two) = pair(provider).await;
     let (mut overtaken, mut count) = (0, 0);
-    // Made once: the other end may take frames as fast as they can be made.
+    // Build the frame once, because the peer may consume frames as fast as they can be built.
     let long = numbered(1000, 60_000);
     for round in 0..ROUNDS {
-        // What the last round took may not have been paid back yet.
+        // The flow-control credit used by the previous round may not have been returned yet.
         one.send(&two, Class::Bulk, long.clone()).await;
         let mut bulk = 1;
         let send = || one.transport.send(two.me(), Channel::Journal, Class::Bulk, long.clone());
@@ -211,10 +216,15 @@ pub async fn bulk_does_not_hold_up_control(provider: &impl Provider) {
         let last = number_of(&frames[count - 1]);
         overtaken += u64::from(last >= 1000);
     }
-    assert!(overtaken >= ROUNDS / 10, "Control came last in {} rounds", ROUNDS - overtaken);
+    assert!(
+        overtaken >= ROUNDS / 10,
+        "the Control frame arrived last in {} rounds",
+        ROUNDS - overtaken
+    );
 }
 
-/// A new receiver of a channel hears at once who is up, and the old one hears nothing any more.
+/// A channel's new receiver is immediately notified of the connected peers, and the old receiver
+/// gets no further events.
 pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let session = two.heard.up(one.me(), 1).await;
@@ -228,13 +238,17 @@ pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
     }
     newer.frames(3).await;
     assert_eq!(newer.lock()[0], Event::Up { peer: one.me(), session });
-    assert_eq!(frames_of(&two.heard.lock()).count(), 1, "the old receiver hears no more");
+    assert_eq!(
+        frames_of(&two.heard.lock()).count(),
+        1,
+        "the old receiver should get no more frames"
+    );
     provider.stop(1).await;
     newer.down(one.me(), session).await;
 }
 
-/// Who forgets an address gives up the link that it asked for; both sides hear the end. It can be
-/// asked for again.
+/// Forgetting an address closes the link that was requested for it, and both sides see the session
+/// end. The link can be requested again.
 pub async fn forgetting_gives_up_the_link(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let (at_one, at_two) = (one.heard.up(two.me(), 1).await, two.heard.up(one.me(), 1).await);
@@ -251,7 +265,7 @@ pub async fn forgetting_gives_up_the_link(provider: &impl Provider) {
     two.heard.frames(1).await;
 }
 
-/// Two nodes that reach each other at the same time end with one session.
+/// Two nodes that connect to each other simultaneously end up with one session.
 pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
     let (one, two) = (Node::start(provider, 1).await, Node::start(provider, 2).await);
     one.transport.reach(&provider.address(2));
@@ -259,7 +273,7 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
     for (node, peer) in [(&one, &two), (&two, &one)] {
         node.heard.up(peer.me(), 1).await;
     }
-    // Until a frame has come through in both directions, again and again while sessions change.
+    // Retry while sessions change, until a frame arrives in both directions.
     for number in 0.. {
         let mut through = true;
         for (node, peer) in [(&one, &two), (&two, &one)] {
@@ -283,7 +297,10 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
         for event in node.heard.lock().iter() {
             match event {
                 Event::Up { session, .. } => {
-                    assert!(open.is_empty(), "{session} begins while {open:?} lasts");
+                    assert!(
+                        open.is_empty(),
+                        "session {session} started while {open:?} was still open"
+                    );
                     open.push(*session);
                 }
                 Event::Down { session, .. } => assert_eq!(open.pop(), Some(*session)),
@@ -294,7 +311,7 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
     }
 }
 
-/// An address where nobody is yet is reached when somebody comes.
+/// A link requested to a vacant address is established once a node starts there.
 pub async fn a_peer_is_reached_when_it_comes(provider: &impl Provider) {
     let two = Node::start(provider, 2).await;
     provider.stop(2).await;

@@ -1,4 +1,4 @@
-//! What the cases are written with.
+//! Helpers for the contract test cases.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::wait::until;
 
-/// Keeps all that it hears.
+/// A receiver that records every event.
 #[derive(Default)]
 pub(super) struct Recorder {
     events: Mutex<Vec<Event>>,
@@ -33,12 +33,12 @@ impl Recorder {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until what was heard satisfies `found`.
+    /// Waits until `found` returns a value for the recorded events.
     pub(super) async fn until<T>(&self, found: impl Fn(&[Event]) -> Option<T>) -> T {
         until(&self.more, || found(&self.lock())).await
     }
 
-    /// Waits for the beginning of the `count`th session with a peer: its number.
+    /// Waits for the `count`th session with a peer to start and returns its number.
     pub(super) async fn up(&self, of: Member, count: usize) -> u64 {
         self.until(|events| {
             let ups = events.iter().filter_map(|event| match event {
@@ -50,13 +50,13 @@ impl Recorder {
         .await
     }
 
-    /// Waits for the end of a session.
+    /// Waits for a session to end.
     pub(super) async fn down(&self, of: Member, number: u64) {
         let down = Event::Down { peer: of, session: number };
         self.until(|events| events.contains(&down).then_some(())).await;
     }
 
-    /// Waits until `count` frames have come: all frames that have.
+    /// Waits for at least `count` frames and returns all frames received so far.
     pub(super) async fn frames(&self, count: usize) -> Vec<Bytes> {
         self.until(|events| {
             let frames: Vec<_> = frames_of(events).cloned().collect();
@@ -66,7 +66,7 @@ impl Recorder {
     }
 }
 
-/// The frames among events.
+/// Returns the frames among `events`.
 pub(super) fn frames_of(events: &[Event]) -> impl Iterator<Item = &Bytes> {
     events.iter().filter_map(|event| match event {
         Event::Frame { frame, .. } => Some(frame),
@@ -74,7 +74,7 @@ pub(super) fn frames_of(events: &[Event]) -> impl Iterator<Item = &Bytes> {
     })
 }
 
-/// A node, and what it hears on [`Channel::Journal`].
+/// A node and the events that it received on [`Channel::Journal`].
 pub(super) struct Node {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) heard: Arc<Recorder>,
@@ -92,19 +92,19 @@ impl Node {
         self.transport.me()
     }
 
-    /// Sends a frame, again and again while the link is full.
+    /// Sends a frame, retrying while the link is full.
     pub(super) async fn send(&self, to: &Node, class: Class, frame: Bytes) {
         loop {
             match self.transport.send(to.me(), Channel::Journal, class, frame.clone()) {
                 Ok(()) => return,
                 Err(SendError::Full) => tokio::time::sleep(Duration::from_millis(1)).await,
-                Err(error) => panic!("a frame of {class:?} was not sent: {error}"),
+                Err(error) => panic!("failed to send a {class:?} frame: {error}"),
             }
         }
     }
 }
 
-/// Two nodes with a link that the first one asked for.
+/// Starts two nodes and connects the first to the second.
 pub(super) async fn pair(provider: &impl Provider) -> (Node, Node) {
     let (one, two) = (Node::start(provider, 1).await, Node::start(provider, 2).await);
     one.transport.reach(&provider.address(2));
@@ -113,14 +113,14 @@ pub(super) async fn pair(provider: &impl Provider) -> (Node, Node) {
     (one, two)
 }
 
-/// A frame with a number and so many bytes, which follow from the number.
+/// Builds a frame from `number` followed by `bytes` bytes derived from it.
 pub(super) fn numbered(number: u64, bytes: usize) -> Bytes {
     let mut frame = number.to_le_bytes().to_vec();
     frame.extend((0..bytes).map(|at| (number as usize + at) as u8));
     frame.into()
 }
 
-/// The number of such a frame, which must be as it was made.
+/// Verifies a frame built by `numbered` and returns its number.
 pub(super) fn number_of(frame: &Bytes) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&frame[..8]);

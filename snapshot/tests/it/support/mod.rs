@@ -1,5 +1,5 @@
-//! A disk in memory that keeps what is durable apart from what is not, fails on demand and
-//! crashes; and an environment around it in which everything runs on the test's own thread.
+//! An in-memory disk with fault injection that tracks durable and unsynced data separately and can
+//! simulate crashes, and an environment that runs everything on the test's thread.
 use std::{
     collections::BTreeMap,
     io,
@@ -16,7 +16,7 @@ use duractor_journal::{
 use duractor_snapshot::{RedbSnapshots, Snapshot, SnapshotError, SnapshotOptions};
 use futures_util::future::BoxFuture;
 
-/// Repeatable randomness (splitmix64).
+/// A deterministic random number generator (splitmix64).
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -37,7 +37,7 @@ impl Random {
 struct Inode {
     now: Vec<u8>,
     durable: Vec<u8>,
-    /// Unsynced changes in order; `None` data is a change of length.
+    /// Unsynced changes in order. `None` as the data means a length change.
     log: Vec<(u64, Option<Vec<u8>>)>,
 }
 
@@ -54,16 +54,16 @@ impl Inode {
     }
 }
 
-/// What happens to the operations that change something.
+/// The fault to inject. Operation counts include only mutating operations.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Fault {
     #[default]
     None,
-    /// From the n-th on, all fail: the machine is gone.
+    /// The n-th operation and all later ones fail, as if the machine had crashed.
     CrashAt(u64),
-    /// The n-th fails.
+    /// Only the n-th operation fails.
     FailAt(u64),
-    /// No file may grow past this many bytes in all.
+    /// All files together may use at most this many bytes.
     Capacity(usize),
     /// Reads fail.
     FailReads,
@@ -100,7 +100,7 @@ impl MemDisk {
         self.state().operations
     }
 
-    /// How many bytes are in use: those of every page that was ever written.
+    /// Returns the number of bytes in use, counting every page that was ever written.
     pub(crate) fn used(&self) -> usize {
         self.state().used
     }
@@ -115,7 +115,7 @@ impl MemDisk {
         state.inodes[state.names[path]].now.clone()
     }
 
-    /// Puts a file there, durably.
+    /// Durably creates a file with the given contents.
     pub(crate) fn put(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.state();
         state.inodes.push(Inode { durable: bytes.clone(), now: bytes, log: Vec::new() });
@@ -124,14 +124,14 @@ impl MemDisk {
         state.durable_names.insert(path.into(), inode);
     }
 
-    /// Changes a file under whoever has it open.
+    /// Modifies a file in place, even while it is open.
     pub(crate) fn change(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let inode = state.names[path];
         change(&mut state.inodes[inode].now);
     }
 
-    /// The disk after the machine crashed: of the unsynced changes, each kept or not by chance.
+    /// Returns the disk as it is after a crash, with each unsynced change randomly kept or lost.
     pub(crate) fn crashed(&self, random: &mut Random) -> MemDisk {
         let state = self.state();
         let mut after = State { inodes: state.inodes.clone(), ..State::default() };
@@ -157,12 +157,12 @@ impl MemDisk {
 }
 
 impl State {
-    /// Counts an operation that changes something, and fails it if it is its turn.
+    /// Counts a mutating operation and fails it if the injected fault applies.
     fn step(&mut self) -> io::Result<()> {
         self.operations += 1;
         match self.fault {
             Fault::CrashAt(n) if self.operations >= n => Err(io::Error::other("crashed")),
-            Fault::FailAt(n) if self.operations == n => Err(io::Error::other("a planned failure")),
+            Fault::FailAt(n) if self.operations == n => Err(io::Error::other("injected failure")),
             _ => Ok(()),
         }
     }
@@ -258,7 +258,7 @@ impl MemFile {
         state.step()?;
         let inode = &state.inodes[self.inode];
         let end = at as usize + data.map_or(0, <[u8]>::len);
-        // A change of length alone takes no room, as in a sparse file.
+        // A length change alone uses no disk space, as in a sparse file.
         let grown = if data.is_some() { end.saturating_sub(inode.now.len().min(end)) } else { 0 };
         let fresh = match data {
             Some(data)
@@ -286,7 +286,7 @@ impl DiskFile for MemFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let state = self.disk.state();
         if state.fault == Fault::FailReads {
-            return Err(io::Error::other("a planned failure"));
+            return Err(io::Error::other("injected failure"));
         }
         let bytes = state.inodes[self.inode].now.get(offset as usize..).unwrap_or_default();
         let n = bytes.len().min(buf.len());
@@ -302,7 +302,7 @@ impl DiskFile for MemFile {
         let mut state = self.disk.state();
         state.step()?;
         if state.fault == Fault::FailSyncs {
-            return Err(io::Error::other("a planned failure"));
+            return Err(io::Error::other("injected failure"));
         }
         let inode = &mut state.inodes[self.inode];
         inode.durable = inode.now.clone();
@@ -319,7 +319,7 @@ impl DiskFile for MemFile {
     }
 }
 
-/// Runs jobs at once, and workers as tasks.
+/// Runs jobs inline and workers as tasks.
 struct Inline;
 
 impl Offload for Inline {
@@ -352,7 +352,7 @@ pub(crate) fn id(key: &str) -> EntityId {
     EntityId::new("order", key).expect("a valid id")
 }
 
-/// The one snapshot that there can be of an entity at a sequence number.
+/// Returns the deterministic test snapshot for an entity and sequence number.
 pub(crate) fn snap(key: &str, seq: u64) -> Snapshot {
     let state = format!("{key} at {seq}, ").repeat((seq % 7 * 40) as usize);
     Snapshot {

@@ -1,4 +1,4 @@
-//! `all`: every benchmark, one after the other.
+//! `all`: runs every benchmark in sequence.
 
 use clap::Parser;
 
@@ -8,7 +8,7 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// As they would be given on the command line.
+/// The command line of each benchmark.
 const FULL: &[&str] = &[
     "append",
     "append --target entity",
@@ -50,7 +50,7 @@ const QUICK: &[&str] = &[
 pub(crate) async fn run(run: &Run, args: &All) -> Result<(), Failure> {
     for line in if args.quick { QUICK } else { FULL } {
         let words = std::iter::once("bench").chain(line.split(' '));
-        // All benchmarks but this one: it is not in the lists.
+        // The lists do not include `all`, so this recursion ends.
         Box::pin(perform(run, &Cli::try_parse_from(words)?.benchmark)).await?;
     }
     Ok(())

@@ -55,7 +55,7 @@ pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
     Ok(())
 }
 
-/// When calls count: those that end within it.
+/// The measurement window. Only calls that end within it are counted.
 #[derive(Clone, Copy)]
 pub(crate) struct Window {
     start: Instant,
@@ -63,13 +63,14 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Starts after a tenth of the time, at most a second, and is as long as asked for.
+    /// Creates a window of `seconds` that starts after a warm-up of a tenth of that time, at most
+    /// one second.
     pub(crate) fn new(seconds: f64) -> Self {
         let start = Instant::now() + Duration::from_secs_f64((seconds / 10.0).min(1.0));
         Self { start, end: start + Duration::from_secs_f64(seconds) }
     }
 
-    /// Notes a call that just ended. False where the time is over.
+    /// Records a call that just ended. Returns `false` if the window has closed.
     pub(crate) fn note(&self, latency: &Latency, task: usize, began: Instant) -> bool {
         let now = Instant::now();
         if now >= self.end {
@@ -82,21 +83,21 @@ impl Window {
     }
 }
 
-/// What calls did within their window.
+/// Measurements taken within a window.
 pub(crate) struct Measured {
     pub calls: Summary,
-    /// Processor time of this process, in seconds.
+    /// CPU time of this process, in seconds.
     pub cpu: f64,
 }
 
 impl Measured {
-    /// Processor time of one of `n` things for each call, in microseconds.
+    /// Returns the CPU time per item in microseconds, given `n` items per call.
     pub(crate) fn cpu_us(&self, n: usize) -> f64 {
         self.cpu * 1e6 / (self.calls.count.max(1) * n as u64) as f64
     }
 }
 
-/// Waits for all tasks.
+/// Waits for all tasks and returns the measurements.
 pub(crate) async fn join(
     mut tasks: JoinSet<Result<(), Failure>>,
     window: Window,
@@ -126,7 +127,7 @@ async fn journal(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Me
     Ok((load.entities, measured))
 }
 
-/// Writers that append to a journal, each to entities of its own.
+/// Writers that append to a journal, each to its own entities.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub writers: usize,
@@ -140,15 +141,13 @@ impl Load {
     pub(crate) fn new(args: &Append, writers: usize) -> Result<Self, Failure> {
         let entities = args.entities.unwrap_or(writers);
         if entities < writers {
-            return Err(
-                "each writer of the journal needs an entity of its own: raise --entities".into()
-            );
+            return Err("each journal writer needs its own entity; increase --entities".into());
         }
         let Append { event_bytes, batch, seconds, .. } = *args;
         Ok(Self { writers, entities, event_bytes, batch, seconds })
     }
 
-    /// Appends for its time, to a log that has nothing of these entities yet.
+    /// Appends for the configured time. The log must have no events of these entities yet.
     pub(crate) async fn run(&self, log: &Log) -> Result<Measured, Failure> {
         let mut owned = vec![Vec::new(); self.writers];
         for (i, entity) in load::entities("bench", self.entities)?.into_iter().enumerate() {
@@ -168,7 +167,7 @@ impl Load {
     }
 }
 
-/// Appends to these entities in turns, until `went_on` says that it is enough.
+/// Appends to the entities round-robin until `went_on` returns `false`.
 pub(crate) async fn write(
     log: Log,
     mut entities: Vec<(EntityId, Seq)>,
@@ -180,7 +179,7 @@ pub(crate) async fn write(
             let began = Instant::now();
             let appended = loop {
                 match log.journal.append(log.batch(entity, *seq, events)).await {
-                    // Nothing was written; its time goes into the latency.
+                    // Nothing was written, so retry. The wait counts toward the latency.
                     Err(JournalError::Busy { .. }) => {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }

@@ -17,18 +17,18 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// Callers that ask, each one thing after the other.
+/// Callers that each send one command at a time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub callers: usize,
     pub entities: usize,
     pub seconds: f64,
-    /// Bytes of the event that a command persists; none for reads.
+    /// Size of the event that each command persists, or `None` for reads.
     pub bytes: Option<usize>,
 }
 
 impl Load {
-    /// Asks for its time; all entities are in memory before.
+    /// Activates all entities, then sends commands for the configured time.
     pub(crate) async fn run(&self, node: &Node) -> Result<Measured, Failure> {
         let entities = entity::references(node, self.entities)?;
         entity::touch(entities.iter().cloned(), 256).await?;

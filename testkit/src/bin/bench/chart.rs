@@ -1,4 +1,4 @@
-//! `chart`: results as pictures.
+//! `chart`: renders results as SVG charts.
 
 use std::fs;
 
@@ -10,21 +10,21 @@ use crate::{
     run::Failure,
 };
 
-/// What is drawn of which benchmark.
+/// The definition of one chart.
 struct Picture {
-    /// Of the file, without its ending.
+    /// File name without the extension.
     name: &'static str,
     title: &'static str,
     bench: &'static str,
     shape: Shape,
-    /// What a result is of: one line, or a group of bars.
+    /// Returns the label of the line or bar group to which a result belongs.
     of: fn(&Value) -> String,
 }
 
 enum Shape {
-    /// Over one field, another one; each with its words.
+    /// The x and y fields, each with its axis label.
     Lines((&'static str, &'static str), (&'static str, &'static str)),
-    /// Fields of one unit, each with its words.
+    /// A unit, and the fields in that unit with their labels.
     Bars(&'static str, &'static [(&'static str, &'static str)]),
 }
 
@@ -34,42 +34,42 @@ const CALLERS: (&str, &str) = ("callers", "concurrent callers");
 const PICTURES: &[Picture] = &[
     Picture {
         name: "append",
-        title: "Durable writes a second",
+        title: "Durable writes per second",
         bench: "append",
         shape: Shape::Lines(WRITERS, ("events_per_s", "events/s")),
         of: written,
     },
     Picture {
         name: "append-p50",
-        title: "Durable writes: how long half of them take at most",
+        title: "Durable writes: median latency",
         bench: "append",
         shape: Shape::Lines(WRITERS, ("p50_us", "µs")),
         of: written,
     },
     Picture {
         name: "ask",
-        title: "Commands a second",
+        title: "Commands per second",
         bench: "ask",
         shape: Shape::Lines(CALLERS, ("asks_per_s", "commands/s")),
         of: asked,
     },
     Picture {
         name: "replay",
-        title: "Events that are read back",
+        title: "Event replay throughput",
         bench: "replay",
         shape: Shape::Bars("events/s", &[("events_per_s", "")]),
         of: replayed,
     },
     Picture {
         name: "recover",
-        title: "Entities that come into memory",
+        title: "Entity recovery throughput",
         bench: "recover",
         shape: Shape::Bars("entities/s", &[("entities_per_s", "")]),
         of: |row| format!("{} events each, {}", row["events_each"], sorted(row)),
     },
     Picture {
         name: "failover",
-        title: "A leader dies, or stops in good order: time without writes",
+        title: "Write downtime when a leader is killed or stops gracefully",
         bench: "failover",
         shape: Shape::Bars(
             "ms",
@@ -77,15 +77,15 @@ const PICTURES: &[Picture] = &[
                 ("p50_ms", "killed, p50"),
                 ("p99_ms", "killed, p99"),
                 ("worst_ms", "killed, worst"),
-                ("graceful_p50_ms", "announced, p50"),
-                ("graceful_worst_ms", "announced, worst"),
+                ("graceful_p50_ms", "graceful, p50"),
+                ("graceful_worst_ms", "graceful, worst"),
             ],
         ),
         of: |row| format!("{} shards", row["shards"]),
     },
     Picture {
         name: "idle",
-        title: "Processor time of a node that nobody writes to",
+        title: "CPU usage of an idle node",
         bench: "idle",
         shape: Shape::Bars("% of a core", &[("cpu_percent", "")]),
         of: |row| format!("{} nodes, {} shards", row["nodes"], row["shards"]),
@@ -96,7 +96,7 @@ fn written(row: &Value) -> String {
     match (row["nodes"].as_u64(), row["target"].as_str(), row["entities"].as_u64()) {
         (Some(1), Some("entity"), Some(1)) => "1 node, one hot entity".into(),
         (Some(1), Some("entity"), _) => "1 node, entities".into(),
-        (Some(1), ..) => "1 node, bare journal".into(),
+        (Some(1), ..) => "1 node, journal only".into(),
         _ => format!("{} nodes, {} shards", row["nodes"], row["shards"]),
     }
 }
@@ -120,14 +120,14 @@ fn sorted(row: &Value) -> &'static str {
     if row["clustered"] == true { "sorted by entity" } else { "as written" }
 }
 
-/// The lines of one run, and what it said of itself.
+/// The results of one run, and the notes that describe its machine and command.
 #[derive(Default)]
 struct Results {
     notes: Vec<String>,
     rows: Vec<Value>,
 }
 
-/// Draws what there is.
+/// Draws every chart for which there are results.
 pub(crate) fn run(args: &Chart) -> Result<(), Failure> {
     let mut runs = vec![Results::default()];
     for file in &args.files {
@@ -166,7 +166,7 @@ fn notes(row: &Value) -> Vec<String> {
 }
 
 impl Picture {
-    /// `None` where there are no results for it.
+    /// Renders the chart, or returns `None` if there are no results for it.
     fn draw(&self, runs: &[Results]) -> Result<Option<String>, Failure> {
         let (mut notes, mut series) = (Vec::<String>::new(), Vec::new());
         for run in runs {

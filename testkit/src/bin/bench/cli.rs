@@ -1,20 +1,19 @@
-//! The command line. The texts here are what `--help` prints.
+//! Command-line arguments. The doc comments in this file are the `--help` texts.
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// How fast Duractor is on this machine, and how that compares with its disk.
+/// Measures Duractor's performance on this machine, relative to its disk.
 ///
-/// Every result carries `fdatasync_per_s`, measured in the same run and the same folder: how often
-/// a second this disk completes a small write followed by fdatasync, one after the other, into one
-/// file that was filled with zeros before. Each write has the size of one frame of the benchmark
-/// (event bytes + 64) and goes right behind the one before it, as the log's own writes do. It is
-/// measured for a while before and after each result, and the mean is taken; `fdatasync_p50_us` is
-/// the median of one. `ratio` is the result's rate over `fdatasync_per_s`: 1.0 means once per
-/// fdatasync.
+/// Every result includes `fdatasync_per_s`, measured in the same run and directory: the number of
+/// sequential small writes, each followed by fdatasync, that the disk completes per second on one
+/// zero-filled file. Each write is the size of one benchmark frame (event bytes + 64) and directly
+/// follows the previous one, as in the log. The rate is the mean of measurements before and after
+/// each result; `fdatasync_p50_us` is the median latency. `ratio` is the result's rate divided by
+/// `fdatasync_per_s`, so 1.0 means one operation per fdatasync.
 ///
-/// Disks and neighbours drift: compare ratios of one run, and measure on a quiet machine.
+/// Disk speed and background load vary: compare ratios within one run, and use a quiet machine.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -24,21 +23,21 @@ pub(crate) struct Cli {
     pub common: Common,
 }
 
-/// What all benchmarks take.
+/// Options shared by all benchmarks.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Common {
-    /// Folder to work in. A temporary folder is made in it and removed at the end. Without it:
-    /// `target` of the current folder. It must be on a real disk.
+    /// Working directory, which must be on a real disk. A temporary directory is created in it and
+    /// removed at the end. Defaults to `target` in the current directory.
     #[arg(long, global = true)]
     pub dir: Option<PathBuf>,
-    /// Print one JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long, global = true)]
     pub json: bool,
-    /// As `--json`, with a line before the results that says on which machine they were made, and by
-    /// which command: for `chart`.
+    /// Like `--json`, but first print a line that describes the machine and the command, for
+    /// `chart`.
     #[arg(long, global = true)]
     pub record: bool,
-    /// How long the disk's raw rate is measured before and after each result, in seconds.
+    /// Duration of the raw disk measurement before and after each result, in seconds.
     #[arg(long, global = true, default_value_t = 1.0, value_parser = seconds)]
     pub probe_seconds: f64,
 }
@@ -59,111 +58,110 @@ pub(crate) enum Benchmark {
     Idle(Idle),
     All(All),
     Chart(Chart),
-    /// Measures one thing in a process of its own. Started by the other benchmarks.
+    /// Takes one measurement in a separate process. Started by the other benchmarks.
     #[command(hide = true, subcommand)]
     Child(Child),
-    /// A node of a cluster. Started by the other benchmarks.
+    /// Runs a cluster node. Started by the other benchmarks.
     #[command(hide = true)]
     Node {
         config: String,
     },
 }
 
-/// What is appended to.
+/// The layer to append to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Target {
-    /// The bare journal: each writer has entities of its own.
+    /// The journal directly. Each writer has its own entities.
     Journal,
-    /// Entities of the framework: each writer asks, and the entity persists.
+    /// Entities. Each writer sends commands, and the entity persists the events.
     Entity,
 }
 
-/// Durable writes: events a second that were acknowledged after their fsync.
+/// Durable writes: events per second, acknowledged after fsync.
 ///
-/// Each of the concurrent writers appends one batch, waits until it is acknowledged, and goes on
-/// with the next. With `--target journal` a writer calls the journal's append for entities of its
-/// own; with `--target entity` it asks one of the entities, chosen at random, through the whole
-/// framework, and gets its reply after the commit. The first tenth of the time (at most a second)
-/// warms up and does not count. `p50_us` and `p99_us` are of one append or ask, as its caller
-/// sees it. `cpu_us` is the processor time of this whole process per event: it stays meaningful on
-/// a machine that others use too.
+/// Each concurrent writer appends one batch, waits for the acknowledgement, and repeats. With
+/// `--target journal`, a writer appends directly to the journal for its own entities. With
+/// `--target entity`, it sends a command to a random entity through the whole framework and gets
+/// the reply after the commit. The first tenth of the time (at most one second) is an uncounted
+/// warm-up. `p50_us` and `p99_us` are the latency of one append or command as seen by the caller.
+/// `cpu_us` is the whole process's CPU time per event, which stays meaningful on a shared machine.
 ///
-/// With `--nodes 3` the nodes are processes of their own on this machine, each with its own data
-/// directory, with mutual TLS between them; an event is acknowledged when it is fsynced on a quorum.
-/// One node leads all groups for the run, and the writers are in its process. `cpu_us` is of all
-/// nodes together. `fdatasync_per_s` is then the rate of each of as many raw files as there are nodes
-/// (`raw_files`), all written and synced at once; `ratio_per_writer` is `ratio` over the number of
-/// writers, each of which can have one event in a sync.
+/// With `--nodes 3`, each node is a separate process on this machine with its own data directory,
+/// connected by mutual TLS. An event is acknowledged once a quorum has fsynced it. One node leads
+/// all groups during the run, and the writers run in its process. `cpu_us` covers all nodes.
+/// `fdatasync_per_s` is then the per-file rate with one raw file per node (`raw_files`), all
+/// written and synced concurrently. `ratio_per_writer` is `ratio` divided by the number of writers,
+/// each of which can have one event in a sync.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Append {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Concurrent writers; one result for each number.
+    /// Number of concurrent writers. Each value produces one result.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256,1024", value_parser = count)]
     pub writers: Vec<usize>,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// Events of one append, or that one command persists.
+    /// Events per append or command.
     #[arg(long, default_value_t = 1, value_parser = count)]
     pub batch: usize,
-    /// How long each result is measured, in seconds.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
-    /// What is appended to.
+    /// The layer to append to.
     #[arg(long, value_enum, default_value_t = Target::Journal)]
     pub target: Target,
-    /// Entities that are written to. Without it: one for each writer of the journal; 1000 for
-    /// `--target entity`, where 1 means one hot entity.
+    /// Number of entities to write to. Defaults to one per writer for the journal, and to 1,000 for
+    /// `--target entity`, where 1 means a single hot entity.
     #[arg(long, value_parser = count)]
     pub entities: Option<usize>,
 }
 
-/// Of benchmarks that run on one node or on several.
+/// Options for benchmarks that run on one node or several.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClusterArgs {
-    /// Nodes of the cluster: 1, or 3 to 7.
+    /// Number of nodes: 1, or 3 to 7.
     #[arg(long, default_value_t = 1, value_parser = nodes)]
     pub nodes: u32,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
 
-/// Of all clusters.
+/// Options for all clusters.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupArgs {
-    /// Shards, and so groups, of a cluster of several nodes.
+    /// Number of shards (Raft groups) in a multi-node cluster.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
-    /// Plain TCP between several nodes instead of mutual TLS.
+    /// Use plain TCP between nodes instead of mutual TLS.
     #[arg(long)]
     pub insecure: bool,
 }
 
-/// Local reads: commands a second that persist nothing.
+/// Local reads: commands per second that persist nothing.
 ///
-/// Each of the concurrent callers asks one of the entities, chosen at random, for its count, waits
-/// for the reply, and goes on. All entities are in memory before the clock starts. `cpu_us` is the
-/// processor time of this whole process per ask.
+/// Each concurrent caller asks a random entity for its count, waits for the reply, and repeats. All
+/// entities are in memory before the measurement starts. `cpu_us` is the whole process's CPU time
+/// per command.
 ///
-/// With `--nodes 3` the nodes are processes of their own with mutual TLS between them, and one of them
-/// runs all entities: each result comes once with the callers there (`at` is `owner`), and once with the
-/// callers in another node's process (`other`); once for reads, and once for commands that persist an
-/// event (`what`), fsynced on a quorum.
+/// With `--nodes 3`, each node is a separate process, connected by mutual TLS, and one node runs
+/// all entities. Each result is measured with the callers on that node (`at` is `owner`) and on
+/// another node (`other`), both for reads and for commands that persist an event on a quorum
+/// (`what`).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Ask {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Concurrent callers; one result for each number.
+    /// Number of concurrent callers. Each value produces one result.
     #[arg(
         long, alias = "writers", value_delimiter = ',', default_value = "1,16,256",
         value_parser = count
     )]
     pub callers: Vec<usize>,
-    /// Entities that are asked.
+    /// Number of entities to send commands to.
     #[arg(long, default_value_t = 1000, value_parser = count)]
     pub entities: usize,
-    /// How long each result is measured, in seconds.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     pub seconds: f64,
 }
@@ -173,103 +171,103 @@ pub(crate) struct Ask {
 pub(crate) enum Streams {
     /// One entity has all events.
     One,
-    /// Many entities have `--stream-events` each.
+    /// Many entities with `--stream-events` events each.
     Many,
 }
 
-/// Replay: events a second that come back from the journal, decoded.
+/// Replay: events per second read from the journal and decoded.
 ///
-/// The log is filled event by event in turns over all entities, so that a stream's events lie far
-/// apart, and left alone until its background work is done. Then it is read whole, entity by entity in random order, `--readers` at a time: `hot`
-/// with the files in the page cache, `cold` after they were thrown out of it and the log was
-/// opened anew. All that before maintenance (`clustered` false: as the log lies after filling)
-/// and after it (`clustered` true: the events of an entity stand together). `cold_by` says how the
-/// cache was emptied, and `disk_read_mib` what was then read from the disk: 0 for a cold result
-/// means that the operating system kept its cache, and the result is void. Reading stops after
-/// `--seconds`, and then the rate is of what was read. `cpu_us` is the processor time of this whole
-/// process per event.
+/// The log is filled one event at a time, round-robin over all entities, so that each stream's
+/// events are far apart. Once its background work has finished, the whole log is read entity by
+/// entity in random order, `--readers` at a time: `hot` with the files in the page cache, and
+/// `cold` after evicting them and reopening the log. Both are measured before maintenance
+/// (`clustered` false: the log as written) and after it (`clustered` true: events grouped by
+/// entity). `cold_by` names the eviction method, and `disk_read_mib` is the amount then read from
+/// disk. If that is 0 for a cold result, the operating system kept its cache and the result is
+/// invalid. Reading stops after `--seconds`, and the rate then covers the events read so far.
+/// `cpu_us` is the whole process's CPU time per event.
 ///
-/// With `--nodes 3` the log is filled at the leader of a cluster, and read by a follower's process
-/// while it goes on following: hot, and cold after its files were thrown out of the cache.
+/// With `--nodes 3`, the log is filled on the leader and read by a follower that keeps replicating:
+/// hot, and cold after evicting its files from the page cache.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Replay {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Events in the log.
+    /// Number of events in the log.
     #[arg(long, default_value_t = 1_000_000, value_parser = count)]
     pub events: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// One long stream, or many short ones. Without it: both, one after the other.
+    /// One long stream or many short ones. Defaults to both, in sequence.
     #[arg(long, value_enum)]
     pub streams: Option<Streams>,
-    /// Events of each stream, where there are many.
+    /// Events per stream, with many streams.
     #[arg(long, default_value_t = 100, value_parser = count)]
     pub stream_events: usize,
-    /// Streams that are read at once, where there are many.
+    /// Number of streams read concurrently, with many streams.
     #[arg(long, default_value_t = 8, value_parser = count)]
     pub readers: usize,
-    /// The longest that one reading takes, in seconds.
+    /// Maximum duration of one read pass, in seconds.
     #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Empty the page cache of the whole machine (/proc/sys/vm/drop_caches) for cold results,
-    /// where that is allowed, and not just that of the log's files (posix_fadvise).
+    /// For cold results, drop the whole machine's page cache (/proc/sys/vm/drop_caches) if
+    /// permitted, instead of only the log's files (posix_fadvise).
     #[arg(long)]
     pub drop_caches: bool,
 }
 
-/// Recovery: entities a second from a restarted node to their first reply.
+/// Recovery: entities per second that reach their first reply after a node restart.
 ///
-/// The log is filled with the events of all entities in turns, the node is started on it, and
-/// `--callers` concurrent callers ask each entity once for its count; the answer tells that all its
-/// events were replayed. The files are in the page cache. Once with the log as it lies after
-/// filling (`clustered` false), once after maintenance (`clustered` true). `start_ms` is what
-/// starting the node took, `cpu_us` the processor time of this whole process per entity.
+/// The log is filled round-robin with the events of all entities, and a node is started on it. Then
+/// `--callers` concurrent callers ask each entity once for its count, which confirms that all its
+/// events were replayed. The files are in the page cache. This is measured with the log as written
+/// (`clustered` false) and after maintenance (`clustered` true). `start_ms` is the node's startup
+/// time, and `cpu_us` is the whole process's CPU time per entity.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Recover {
-    /// Entities to recover.
+    /// Number of entities to recover.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
-    /// Events of each entity.
+    /// Events per entity.
     #[arg(long, default_value_t = 10, value_parser = count)]
     pub events: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// Concurrent callers.
+    /// Number of concurrent callers.
     #[arg(long, default_value_t = 256, value_parser = count)]
     pub callers: usize,
 }
 
-/// Idle entities: how fast they come to life, and how much memory each takes.
+/// Idle entities: activation rate and memory per entity.
 ///
-/// A process of its own starts a node, brings 1000 entities to life to warm up, then the others, and
-/// waits for each one's first reply. `bytes_per_entity` is by how much
-/// the process's resident memory (/proc/self/statm) grew meanwhile, divided by the entities: all
-/// that the node keeps for an idle entity without events, and nothing of the benchmark's own.
+/// A separate process starts a node, activates 1,000 entities as a warm-up, then activates the rest
+/// and waits for each one's first reply. `bytes_per_entity` is the growth of resident memory
+/// (/proc/self/statm) divided by the number of entities. It covers everything that the node keeps
+/// for an idle entity without events, and excludes the benchmark's own memory.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Spawn {
-    /// Entities.
+    /// Number of entities.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
 }
 
-/// Start-up: how long opening a log takes, by its size, and how much memory it takes.
+/// Startup: time and memory needed to open a log, by log size.
 ///
-/// For each size the log is filled in large batches and closed. Then a process of its own opens it
-/// and does nothing else: once with the files out of the page cache (`cache` cold), once with them
-/// in it (hot). `open_ms` is the time of opening, `rss_mib` all resident memory of that process
-/// (/proc/self/statm) right after.
+/// For each size, the log is filled in large batches and closed. A separate process then only opens
+/// it: once with the files evicted from the page cache (`cache` cold) and once with them cached
+/// (hot). `open_ms` is the time to open the log, and `rss_mib` is the process's resident memory
+/// (/proc/self/statm) immediately afterwards.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Open {
-    /// Events in the log; one pair of results for each number.
+    /// Number of events in the log. Each value produces one pair of results.
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000", value_parser = count)]
     pub events: Vec<usize>,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// Events of each entity.
+    /// Events per entity.
     #[arg(long, default_value_t = 100, value_parser = count)]
     pub stream_events: usize,
     /// See `bench replay --help`.
@@ -277,190 +275,193 @@ pub(crate) struct Open {
     pub drop_caches: bool,
 }
 
-/// Memory over time: whether it stays flat while the log grows and entities come and go.
+/// Memory over time: whether it stays flat while the log grows and entities are passivated and
+/// recovered.
 ///
-/// Callers write to entities chosen at random out of `--entities`, of which a tenth fits in memory
-/// (`active_limit`) and which leave it after `--idle-ms` without a command, so that entities
-/// passivate and recover all the time; each takes a snapshot every 100 events. Resident memory
-/// (/proc/self/statm) is sampled every second. `rss_warm_mib` is the mean over the quarter of the
-/// time after the warm-up (the first quarter), `rss_last_mib` the mean over the last quarter,
-/// `drift_percent` by how much the latter is above the former, `rss_max_mib` the highest sample
-/// after the warm-up.
+/// Callers write to random entities out of `--entities`. A tenth of them fit in memory
+/// (`active_limit`), and each is passivated after `--idle-ms` without a command, so entities are
+/// constantly passivated and recovered. Each takes a snapshot every 100 events. Resident memory
+/// (/proc/self/statm) is sampled every second, and the first quarter of the run is the warm-up.
+/// `rss_warm_mib` is the mean of the second quarter, `rss_last_mib` the mean of the last quarter,
+/// `drift_percent` the increase between them, and `rss_max_mib` the highest sample after the
+/// warm-up.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Soak {
-    /// How long it runs, in seconds.
+    /// Duration of the run, in seconds.
     #[arg(long, default_value_t = 60.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Entities that are written to.
+    /// Number of entities to write to.
     #[arg(long, default_value_t = 20_000, value_parser = count)]
     pub entities: usize,
-    /// Concurrent callers.
+    /// Number of concurrent callers.
     #[arg(long, default_value_t = 64, value_parser = count)]
     pub callers: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// After how many milliseconds without a command an entity leaves memory.
+    /// Idle time after which an entity is passivated, in milliseconds.
     #[arg(long, default_value_t = 500)]
     pub idle_ms: u64,
 }
 
-/// Failover: how long a group of three real nodes takes no writes when its leader dies.
+/// Failover: write downtime of a group on three real nodes when its leader dies.
 ///
-/// Writers in this process, `--writers` for each group, write one event after the other, each going
-/// to whoever leads its group and trying the others when that fails. In each trial the leader of one
-/// group, chosen at random, is killed with SIGKILL: `p50_ms`, `p99_ms` and `worst_ms` are of the time
-/// from the kill to the first write of that group that another node acknowledged; `groups_*` of the
-/// same for all groups that the killed node led. Then it is restarted and catches up.
+/// This process runs `--writers` writers per group. Each writes one event at a time to its group's
+/// leader, and tries the other nodes on failure. Each trial kills the leader of a random group with
+/// SIGKILL. `p50_ms`, `p99_ms` and `worst_ms` measure the time from the kill to that group's first
+/// write acknowledged by another node; `groups_*` measure the same for all groups that the killed
+/// node led. The node is then restarted and catches up.
 ///
-/// `graceful_*` are of restarts that are announced: the node hands its groups over, stops, and is
-/// started again. They are of the longest gap between two acknowledged writes of a group that it
-/// led, from before that until after it.
+/// `graceful_*` measure graceful restarts, in which the node transfers its leaderships, stops and
+/// starts again. They give the longest gap between two acknowledged writes of any group that it
+/// led, over the whole restart.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Failover {
-    /// Kills.
+    /// Number of kills.
     #[arg(long, default_value_t = 100, value_parser = count)]
     pub trials: usize,
-    /// Announced restarts.
+    /// Number of graceful restarts.
     #[arg(long, default_value_t = 20)]
     pub graceful: usize,
-    /// Writers of each group.
+    /// Writers per group.
     #[arg(long, default_value_t = 1, value_parser = count)]
     pub writers: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
 
-/// Hand-off: how long a shard's entities answer nobody while its leadership moves, with notice.
+/// Handoff: how long a shard's entities are unavailable during a graceful shard handoff.
 ///
-/// Three whole nodes, as an application runs them. Callers on each of them, `--callers`, ask entities of
-/// all shards: one command that persists an event, under a request id, after the other. Then each node in
-/// turn hands over all that it leads, one shard after the other, until there were `--moves`. `gap_*` are
-/// of the longest time in which nobody got an answer from the shard that moved, from its order until a tenth
-/// of a second after it was done; `worst_ms` is the longest of these and of all calls of the whole run;
-/// `errors` are calls that failed within their deadline. `quiet_*` are the same for moments before, in which
-/// nothing moves: what the load itself and the machine make of it, whose disk may stand still now and then.
+/// Runs three complete nodes, as an application would. On each node, `--callers` callers send
+/// commands to entities of all shards, one at a time; each command has a request id and persists an
+/// event. The nodes take turns handing off all their shards, one by one, until `--moves` is
+/// reached. `gap_*` measure the longest time without any reply from the moving shard, from the
+/// handoff request until 100 ms after its completion. `worst_ms` is the maximum of these gaps and
+/// of all call latencies in the run. `errors` counts calls that did not succeed within their
+/// deadline. `quiet_*` are the same measurements from an earlier period without handoffs: the
+/// baseline due to the load and the machine, whose disk may stall occasionally.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Handoff {
-    /// Leaderships that move, at least.
+    /// Minimum number of handoffs.
     #[arg(long, default_value_t = 200, value_parser = count)]
     pub moves: usize,
-    /// Concurrent callers on each node.
+    /// Concurrent callers per node.
     #[arg(long, default_value_t = 16, value_parser = count)]
     pub callers: usize,
-    /// Entities that are asked, chosen at random.
+    /// Number of entities, from which each command picks one at random.
     #[arg(long, default_value_t = 1000, value_parser = count)]
     pub entities: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// How long a caller waits for an answer, in seconds.
+    /// How long a caller waits for a reply, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub deadline_s: f64,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
 
-/// Rebalancing: how long a cluster takes to spread over a node that joins, and what it costs meanwhile.
+/// Rebalancing: how long a cluster takes to spread shards onto a new node, and the cost to
+/// throughput.
 ///
-/// Three whole nodes, as an application runs them, with callers on each of them, `--callers`, that persist an
-/// event, under a request id, after the other. When there are `--events`, and nothing is to be moved, a
-/// fourth node starts and joins. `rebalance_s` is the time from the start of its process until nothing is to
-/// be moved any more; `before_per_s`, `meanwhile_per_s` and `after_per_s` are rates of acknowledged events,
-/// `kept` is the second over the first; `worst_ms` is the longest call meanwhile, and `errors` are calls
-/// that failed within 5 s.
+/// Runs three complete nodes, as an application would. On each node, `--callers` callers persist
+/// one event at a time, each with a request id. Once there are `--events` events and no moves are
+/// pending, a fourth node starts and joins. `rebalance_s` is the time from the start of its process
+/// until no moves are pending. `before_per_s`, `meanwhile_per_s` and `after_per_s` are rates of
+/// acknowledged events, and `kept` is the second divided by the first. `worst_ms` is the slowest
+/// call during rebalancing, and `errors` counts calls that did not succeed within 5 s.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Rebalance {
-    /// Events that are there before the node joins, at least.
+    /// Minimum number of events before the node joins.
     #[arg(long, default_value_t = 1_000_000, value_parser = count)]
     pub events: usize,
-    /// Concurrent callers on each of the first nodes.
+    /// Concurrent callers on each of the initial nodes.
     #[arg(long, default_value_t = 64, value_parser = count)]
     pub callers: usize,
-    /// Entities that are asked, chosen at random.
+    /// Number of entities, from which each command picks one at random.
     #[arg(long, default_value_t = 10_000, value_parser = count)]
     pub entities: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// How long the rates before and after are measured, in seconds.
+    /// Duration of the rate measurements before and after, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
 
-/// Catching up: what it takes, and what it costs the others.
+/// Catch-up: how long a lagging node takes to catch up, and the cost to throughput.
 ///
-/// Writers in the process that leads all groups of three real nodes write all the time. First
-/// (`lag` "missed") another node is killed, misses `--events` events, and is started again; then
-/// (`lag` "empty") its disk is thrown away, and its next incarnation takes its place in all groups.
-/// `catch_up_s` is the time from the start of its process until it has applied what the leader had
-/// applied a moment before (and until it votes in all groups). `before_per_s` is the rate of
-/// acknowledged events with all nodes there, `meanwhile_per_s` the rate while it catches up,
-/// `meanwhile_ratio` the latter over the former.
+/// One of three real nodes leads all groups, and writers in its process write continuously. First
+/// (`lag` "missed"), another node is killed, misses `--events` events and is restarted. Then (`lag`
+/// "empty"), its disk is wiped and its next incarnation replaces it in all groups. `catch_up_s` is
+/// the time from the start of its process until it has applied what the leader had applied a moment
+/// earlier and is a voter in all groups. `before_per_s` is the rate of acknowledged events with all
+/// nodes up, `meanwhile_per_s` is the rate during catch-up, and `meanwhile_ratio` is the second
+/// divided by the first.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Catchup {
-    /// Events that the node misses.
+    /// Number of events that the node misses.
     #[arg(long, default_value_t = 1_000_000, value_parser = count)]
     pub events: usize,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 64, value_parser = count)]
     pub writers: usize,
-    /// Bytes of an event's payload.
+    /// Event payload size in bytes.
     #[arg(long, default_value_t = 256)]
     pub event_bytes: usize,
-    /// How long the rate before is measured, in seconds.
+    /// Duration of the baseline rate measurement, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
 
-/// Idle groups: the processor time of three real nodes that nobody writes to.
+/// Idle groups: CPU usage of three real nodes without writes.
 ///
-/// `cpu_percent` is of one processor, the mean of the nodes; `us_per_group` the processor time of one
-/// node for one group in a second.
+/// `cpu_percent` is the mean usage per node as a percentage of one core. `us_per_group` is one
+/// node's CPU time per group per second.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Idle {
-    /// Groups; one result for each number.
+    /// Number of groups. Each value produces one result.
     #[arg(long, value_delimiter = ',', default_value = "12,64")]
     pub shards: Vec<u16>,
-    /// Nodes of the cluster: 1, or 3 to 7.
+    /// Number of nodes: 1, or 3 to 7.
     #[arg(long, default_value_t = 3, value_parser = nodes)]
     pub nodes: u32,
-    /// How long each is measured, in seconds.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Plain TCP instead of mutual TLS.
+    /// Use plain TCP instead of mutual TLS.
     #[arg(long)]
     pub insecure: bool,
 }
 
-/// Every benchmark, one after the other, with its default sizes.
+/// Runs every benchmark in sequence, with its default sizes.
 ///
 /// `open` includes a log of 10 million events, and `soak` takes 5 minutes.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct All {
-    /// Small sizes and short times: to see that all of it runs, in about half a minute. The
-    /// figures mean little.
+    /// Use small sizes and short durations to check that everything runs, in about 30 seconds. The
+    /// results are not meaningful.
     #[arg(long)]
     pub quick: bool,
 }
 
-/// Pictures of results: an SVG file for each benchmark that is in the files.
+/// Draws an SVG chart for each benchmark found in the input files.
 ///
-/// The files have what `bench .. --record` printed, of as many runs as you like. Each run says first on
-/// which machine and by which command it was made; that stands below the pictures.
+/// The files contain the output of `bench .. --record`, from any number of runs. Each run starts
+/// with its machine and command, which are printed below the charts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Chart {
-    /// Files with JSON lines.
+    /// Files of JSON lines.
     #[arg(required = true)]
     pub files: Vec<PathBuf>,
-    /// The folder for the pictures; made if need be.
+    /// Output directory for the charts. Created if missing.
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub out: PathBuf,
 }
@@ -482,13 +483,13 @@ fn count(text: &str) -> Result<usize, String> {
     match text.replace('_', "").parse() {
         Ok(0) => Err("must be at least 1".into()),
         Ok(n) => Ok(n),
-        Err(_) => Err("not a whole number".into()),
+        Err(_) => Err("must be a whole number".into()),
     }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(seconds) if seconds > 0.0 && seconds <= 1e6 => Ok(seconds),
-        _ => Err("not a number of seconds above 0".into()),
+        _ => Err("must be a number of seconds above 0 and at most 1,000,000".into()),
     }
 }

@@ -1,6 +1,6 @@
-//! Drawing with plotters, as SVG: lines over a number, and bars.
+//! SVG line and bar charts, drawn with plotters.
 //!
-//! A picture has a light ground of its own, so it can be read on light and dark pages.
+//! Each chart has its own light background, so that it is readable on both light and dark pages.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ const WIDTH: u32 = 860;
 const GROUND: RGBColor = RGBColor(250, 250, 248);
 const INK: RGBColor = RGBColor(40, 40, 40);
 const FAINT: RGBColor = RGBColor(215, 215, 212);
-/// Okabe and Ito's: they can be told apart by people who see fewer colours.
+/// The Okabe-Ito palette, which is safe for color-blind readers.
 const COLORS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -22,19 +22,19 @@ const COLORS: [RGBColor; 7] = [
     RGBColor(86, 180, 233),
     RGBColor(90, 90, 90),
 ];
-/// Height of a bar with the space around it, in pixels.
+/// Height of a bar including its spacing, in pixels.
 const BAR: u32 = 26;
-/// How wide names are that stand left of bars, in pixels.
+/// Width of the labels to the left of the bars, in pixels.
 const NAMES: i32 = 300;
 
-/// What stands above and below a picture.
+/// The text above and below a chart.
 pub(crate) struct Text<'a> {
     pub title: &'a str,
-    /// Machine and command, a line each.
+    /// The machine and the command, one line each.
     pub notes: &'a [String],
 }
 
-/// A named line, or one bar, which has one point.
+/// A named line, or a bar with a single point.
 pub(crate) struct Series {
     pub name: String,
     pub points: Vec<(f64, f64)>,
@@ -42,7 +42,7 @@ pub(crate) struct Series {
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
-/// Draws the texts, and says where there is room for the rest.
+/// Draws the title and notes, and returns the remaining drawing area.
 fn frame<'a>(svg: &'a mut String, height: u32, text: &Text) -> Result<Area<'a>, Failure> {
     let notes = 16 * text.notes.len() as u32 + 8;
     let all = SVGBackend::with_string(svg, (WIDTH, height + 40 + notes)).into_drawing_area();
@@ -59,13 +59,13 @@ fn font(size: i32) -> TextStyle<'static> {
     ("sans-serif", size).into_font().color(&INK)
 }
 
-/// Lines with both axes logarithmic.
+/// Draws a line chart with two logarithmic axes.
 pub(crate) fn lines(text: &Text, axes: (&str, &str), series: &[Series]) -> Result<String, Failure> {
     let mut svg = String::new();
     let area = frame(&mut svg, 400, text)?;
     let points = || series.iter().flat_map(|one| &one.points);
     let x = span(points().map(|point| point.0), 0.9);
-    // With room for the names below the lines, which rise as a rule.
+    // Leave space for the legend below the lines, which usually rise.
     let y = span(points().map(|point| point.1), 0.3);
     let mut chart = ChartBuilder::on(&area)
         .x_label_area_size(42)
@@ -102,7 +102,7 @@ pub(crate) fn lines(text: &Text, axes: (&str, &str), series: &[Series]) -> Resul
     Ok(svg)
 }
 
-/// Horizontal bars from zero, each with its name and its value.
+/// Draws horizontal bars starting at zero, each with its label and value.
 pub(crate) fn bars(text: &Text, unit: &str, series: &[Series]) -> Result<String, Failure> {
     let mut svg = String::new();
     let area = frame(&mut svg, BAR * series.len() as u32 + 8, text)?;
@@ -125,14 +125,14 @@ pub(crate) fn bars(text: &Text, unit: &str, series: &[Series]) -> Result<String,
     Ok(svg)
 }
 
-/// From this part of the least to more than the greatest.
+/// Returns an axis range from `part` times the minimum to somewhat above the maximum.
 fn span(values: impl Iterator<Item = f64>, part: f64) -> Range<f64> {
     let (least, most) =
         values.fold((f64::MAX, f64::MIN_POSITIVE), |(a, b), value| (a.min(value), b.max(value)));
     least.min(most) * part..most * 1.3
 }
 
-/// A number in few characters.
+/// Formats a number compactly.
 fn short(value: f64) -> String {
     let (value, unit) = match value {
         v if v >= 1e6 => (v / 1e6, " M"),

@@ -1,4 +1,4 @@
-//! The entity that is benchmarked, and a node for it.
+//! The entity used by the benchmarks, and a node that hosts it.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,13 +15,13 @@ use crate::{
     run::Failure,
 };
 
-/// Something was noted.
+/// The event that `Note` persists.
 #[derive(Event)]
 pub(crate) struct Noted {
     data: Bytes,
 }
 
-/// Notes the data, `times` over.
+/// Persists the data `times` times.
 #[derive(Command)]
 #[command(reply = u64)]
 pub(crate) struct Note {
@@ -29,12 +29,12 @@ pub(crate) struct Note {
     pub times: u32,
 }
 
-/// How often something was noted.
+/// Replies with the number of persisted events.
 #[derive(Command)]
 #[command(reply = u64)]
 pub(crate) struct Count;
 
-/// An entity that counts what is noted.
+/// An entity that counts its events.
 #[derive(Default)]
 pub(crate) struct Notes {
     pub settings: EntitySettings,
@@ -73,29 +73,29 @@ impl Handle<Count> for Notes {
     }
 }
 
-/// A node in a folder.
+/// Starts a node in `dir`.
 pub(crate) async fn start(dir: &Path, settings: EntitySettings) -> Result<Node, Failure> {
     Ok(Node::builder(dir).register(Notes { settings }).start().await?)
 }
 
-/// Where a node's log is.
+/// Returns a node's log directory.
 pub(crate) fn log_dir(dir: &Path) -> std::path::PathBuf {
     dir.join("log")
 }
 
-/// The entity's events, as the node itself would append them.
+/// Returns the entity's events, encoded as the node would append them.
 pub(crate) fn events(bytes: usize, batch: usize) -> Result<Events, Failure> {
     let noted = Noted { data: payload(bytes) };
     let schema = noted.schema();
     Ok(Events { event: NewEvent::new(schema.name, schema.version, noted.encode()?), batch })
 }
 
-/// References to the entities number `0..n`.
+/// Returns references to entities `0..n`.
 pub(crate) fn references(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>, Failure> {
     (0..n).map(|i| Ok(node.entity::<Notes>(&i.to_string())?)).collect()
 }
 
-/// Asks each entity once for its count, so many at a time.
+/// Asks each entity once for its count, `callers` at a time.
 pub(crate) async fn touch(
     entities: impl Iterator<Item = EntityRef<Notes>>,
     callers: usize,
@@ -103,7 +103,7 @@ pub(crate) async fn touch(
     counts(entities, callers).try_for_each(|_| std::future::ready(Ok(()))).await
 }
 
-/// Asks each entity once for its count, so many at a time, and checks the answers.
+/// Asks each entity once for its count, `callers` at a time, and checks the replies.
 pub(crate) async fn ask_each(
     entities: impl Iterator<Item = EntityRef<Notes>>,
     callers: usize,
@@ -123,7 +123,7 @@ pub(crate) async fn ask_each(
         .await
 }
 
-/// Each entity's count, as the answers come.
+/// Returns each entity's count, in the order in which the replies arrive.
 fn counts(
     entities: impl Iterator<Item = EntityRef<Notes>>,
     callers: usize,

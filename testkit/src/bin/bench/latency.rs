@@ -1,4 +1,4 @@
-//! How long calls took, from many tasks at once.
+//! Latency recording from many concurrent tasks.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -8,12 +8,12 @@ use std::{
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Fewer parts than tasks would make them wait for each other; more would cost memory.
+/// Number of histograms. Fewer increase lock contention; more use more memory.
 const PARTS: usize = 16;
-/// Longer calls count as this long, in nanoseconds: 10 minutes.
+/// Upper bound to which latencies are clamped, in nanoseconds: 10 minutes.
 const LONGEST: u64 = 600_000_000_000;
 
-/// A histogram of durations, in parts that tasks fill independently.
+/// A latency histogram, striped so that tasks can record independently.
 pub(crate) struct Latency {
     parts: Vec<Mutex<Histogram<u64>>>,
 }
@@ -24,18 +24,18 @@ impl Latency {
         Ok(Self { parts: (0..PARTS).map(part).collect::<Result<_, _>>()? })
     }
 
-    /// Notes one call of the task with this number.
+    /// Records one call by the given task.
     pub(crate) fn record(&self, task: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(LONGEST).clamp(1, LONGEST);
         let part = &self.parts[task % PARTS];
         part.lock().unwrap_or_else(PoisonError::into_inner).saturating_record(nanos);
     }
 
-    /// All parts together.
+    /// Merges all stripes into a summary.
     pub(crate) fn total(&self) -> Summary {
         let mut all = self.parts[0].lock().unwrap_or_else(PoisonError::into_inner).clone();
         for part in &self.parts[1..] {
-            // All parts have the same bounds, so they always fit.
+            // All stripes have the same bounds, so merging cannot fail.
             let _ = all.add(&*part.lock().unwrap_or_else(PoisonError::into_inner));
         }
         let micros = |quantile| all.value_at_quantile(quantile) as f64 / 1000.0;
@@ -43,7 +43,7 @@ impl Latency {
     }
 }
 
-/// What a histogram says.
+/// Summary statistics of a histogram.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub count: u64,

@@ -1,4 +1,4 @@
-//! A log in a folder, and filling it.
+//! Opening a log in a directory and filling it.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::run::{Failure, Run};
 
-/// Most bytes that wait for their commit while a log is filled.
+/// Maximum uncommitted bytes while filling a log.
 const FILL_BYTES: usize = 16 << 20;
-/// The log has settled when its files stay the same for so long.
+/// The log has settled once its files are unchanged for `SETTLED_TICKS` of these intervals.
 const SETTLE_TICK: Duration = Duration::from_millis(50);
 const SETTLED_TICKS: u32 = 10;
-/// How long a leader may take until it takes claims.
+/// How long to wait for a leader to accept claims.
 const CLAIMED: Duration = Duration::from_secs(10);
 
-/// An open log with this process as the writer of all its shards.
+/// An open log in which this process is the writer of all shards.
 #[derive(Clone)]
 pub(crate) struct Log {
     pub journal: Arc<LogJournal>,
@@ -33,7 +33,7 @@ impl Log {
         Self::claim(LogJournal::open(LogConfig::new(dir), Env::production()).await?).await
     }
 
-    /// A log that is open, and whose shards this process leads all.
+    /// Claims all shards of an open log. This process must lead all of them.
     pub(crate) async fn claim(journal: Arc<LogJournal>) -> Result<Self, Failure> {
         let mut epochs = Vec::new();
         for shard in 0..journal.shards() {
@@ -42,12 +42,12 @@ impl Log {
         Ok(Self { journal, epochs: epochs.into() })
     }
 
-    /// A log that is only read.
+    /// Wraps a log for reading only.
     pub(crate) fn reading(journal: Arc<LogJournal>) -> Self {
         Self { journal, epochs: Arc::default() }
     }
 
-    /// A batch of equal events that follows `expected_seq`.
+    /// Builds a batch of identical events that follows `expected_seq`.
     pub(crate) fn batch(
         &self,
         entity: &EntityId,
@@ -66,35 +66,35 @@ impl Log {
     }
 }
 
-/// What is appended again and again.
+/// The batch contents that are appended repeatedly.
 #[derive(Clone)]
 pub(crate) struct Events {
     pub event: NewEvent,
-    /// How many at once.
+    /// Events per batch.
     pub batch: usize,
 }
 
 impl Events {
-    /// Events with a payload of so many random bytes.
+    /// Creates events with a random payload of `bytes` bytes.
     pub(crate) fn new(bytes: usize, batch: usize) -> Self {
         Self { event: NewEvent::new("noted", 1, payload(bytes)), batch }
     }
 }
 
-/// Random bytes: nothing on the way to the disk can make less of them.
+/// Returns random bytes, which no layer can compress.
 pub(crate) fn payload(bytes: usize) -> Bytes {
     let mut data = vec![0; bytes];
     Rng::new(bytes as u64).fill(&mut data);
     data.into()
 }
 
-/// The entities number `0..n` of a kind.
+/// Returns the ids of entities `0..n` of a kind.
 pub(crate) fn entities(kind: &str, n: usize) -> Result<Vec<EntityId>, Failure> {
     (0..n).map(|i| Ok(EntityId::new(kind, &i.to_string())?)).collect()
 }
 
-/// Appends `per_entity` events to each entity, a batch for each in turns, and waits until the log's
-/// own maintenance has nothing more to do.
+/// Appends `per_entity` events to each entity, one batch at a time in round-robin order, then waits
+/// for background maintenance to finish.
 pub(crate) async fn fill(
     run: &Run,
     log: &Log,
@@ -137,7 +137,7 @@ async fn settle(log: &Log) {
     }
 }
 
-/// Whoever is elected leads for a moment before it takes claims.
+/// Claims a shard with retries, because a newly elected leader briefly rejects claims.
 async fn claim(journal: &LogJournal, shard: ShardId) -> Result<Term, JournalError> {
     let end = Instant::now() + CLAIMED;
     loop {

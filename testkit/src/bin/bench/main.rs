@@ -1,21 +1,21 @@
-//! `bench`: how fast Duractor is on this machine, and how that compares with its disk.
+//! `bench`: measures Duractor's performance on this machine, relative to its disk.
 //!
-//! Read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `cli` | the command line, and what each benchmark measures, in its `--help` |
+//! | `cli` | the command line; its `--help` describes what each benchmark measures |
 //! | `report` | results as a table or as JSON lines |
-//! | `latency` | how long calls took |
-//! | `system` | resident memory, the page cache, kinds of file system |
+//! | `latency` | latency histograms |
+//! | `system` | resident memory, the page cache and file system types |
 //! | `probe` | the disk's raw rate of writes with fdatasync |
-//! | `run` | what every benchmark works with: folder, report, progress, probe |
-//! | `load` | a log in a folder, and filling it |
-//! | `entity` | the entity that is benchmarked, and a node for it |
+//! | `run` | context shared by all benchmarks: directory, report, progress bars and probe |
+//! | `load` | opening and filling a log |
+//! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak` | one benchmark each |
-//! | `cluster/` | benchmarks of clusters of real processes |
-//! | `all` | every benchmark, one after the other |
-//! | `draw`, `chart` | results as pictures |
+//! | `cluster/` | benchmarks on clusters of real processes |
+//! | `all` | runs every benchmark in sequence |
+//! | `draw`, `chart` | charts of the results |
 
 mod all;
 mod append;
@@ -45,7 +45,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use cli::{Benchmark, Child, Cli};
 use run::{Failure, Run};
 
-/// What docs/performance.md advises for services: with glibc's, a tenth of a busy node's time is allocation.
+/// The allocator that docs/performance.md recommends for services. With glibc's, a busy node spends
+/// a tenth of its time allocating.
 #[cfg(not(feature = "system-allocator"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -61,8 +62,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The folder is made before the runtime and removed after it: whatever still writes into it has
-/// ended by then, also after Ctrl-C.
+/// Runs the selected benchmark. The working directory is removed only after the runtime has shut
+/// down, so nothing is still writing to it, even after Ctrl-C.
 fn start(cli: Cli) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     if let Benchmark::Child(child) = &cli.benchmark {

@@ -1,4 +1,4 @@
-//! `open`: start-up by log size.
+//! `open`: startup time by log size.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::{
     system,
 };
 
-/// Events that are appended at once.
+/// Events per append.
 const BATCH: usize = 100;
 
 pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
@@ -37,7 +37,7 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
             bar.finish_and_clear();
             let probe = before.and(run.probe(args.event_bytes).await?);
             let [seconds, rss, disk] = measured[..] else {
-                return Err("the child process printed something else".into());
+                return Err("unexpected output from the child process".into());
             };
             let row = Row::new("open")
                 .with("events", entities.len() * args.stream_events)
@@ -55,8 +55,8 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the seconds that opening took, the resident bytes after it, and the bytes that were read
-/// from the disk.
+/// Opens the log and prints the seconds taken, the resident bytes afterwards and the bytes read
+/// from disk.
 pub(crate) async fn child(dir: &Path) -> Result<(), Failure> {
     let disk = system::disk_read_bytes();
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! The disk's raw rate: what no log that syncs once per write can be faster than.
+//! The disk's raw sync rate: the upper bound for a log that syncs once per write.
 
 use std::{
     fs::{self, OpenOptions},
@@ -10,19 +10,18 @@ use std::{
 
 use tokio::time::Instant;
 
-/// Bytes of the file that is written to, again from its start where it is full.
+/// Size of the probe file. Writes wrap around at its end.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// How long each write with its sync took.
+/// The latency of each write and its sync.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Probe {
     took: Vec<Duration>,
 }
 
 impl Probe {
-    /// Writes `bytes` and syncs, one after the other, for about `time`. The file was filled with
-    /// zeros and synced before, and each write goes right behind the one before it: as the log
-    /// does it, without the log.
+    /// Repeatedly writes `bytes` and syncs, for about `time`. The file is zero-filled and synced
+    /// first, and each write directly follows the previous one, as in the log.
     pub(crate) fn measure(path: &Path, bytes: usize, time: Duration) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
         let zeros = vec![0; 1 << 20];
@@ -48,19 +47,19 @@ impl Probe {
         Ok(Self { took })
     }
 
-    /// Both together.
+    /// Combines the samples of two probes.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.took.extend(other.took);
         self
     }
 
-    /// Syncs a second.
+    /// Returns syncs per second.
     pub(crate) fn per_second(&self) -> f64 {
         let time: Duration = self.took.iter().sum();
         self.took.len() as f64 / time.as_secs_f64().max(f64::EPSILON)
     }
 
-    /// How long half of them took at most, in microseconds.
+    /// Returns the median latency in microseconds.
     pub(crate) fn p50_us(mut self) -> f64 {
         self.took.sort_unstable();
         self.took.get(self.took.len() / 2).map_or(0.0, |took| took.as_secs_f64() * 1e6)

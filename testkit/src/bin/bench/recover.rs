@@ -1,4 +1,4 @@
-//! `recover`: from a restarted node to the entities' first replies.
+//! `recover`: time from a node restart to the entities' first replies.
 
 use duractor::EntitySettings;
 use duractor_journal::Journal;
@@ -34,7 +34,7 @@ pub(crate) async fn run(run: &Run, args: &Recover) -> Result<(), Failure> {
         let before = run.probe(args.event_bytes).await?;
         system::fill_cache(&log_dir)?;
         let starting = Instant::now();
-        // None leaves meanwhile, however many there are.
+        // Prevent passivation, however many entities there are.
         let settings = EntitySettings::default().active_limit(usize::MAX);
         let node = entity::start(&dir, settings).await?;
         let start_ms = starting.elapsed().as_secs_f64() * 1e3;

@@ -1,4 +1,4 @@
-//! `replay`: events that come back.
+//! `replay`: read throughput of the journal.
 
 use std::{path::Path, time::Duration};
 
@@ -75,7 +75,7 @@ struct Read {
     cpu_us: f64,
 }
 
-/// Opens the log and reads it, once where it is cold, or after a first reading that does not count.
+/// Opens the log and measures one read pass. A hot pass is preceded by an uncounted one.
 async fn read_once(
     run: &Run,
     args: &Replay,
@@ -105,7 +105,8 @@ async fn read_once(
     Ok(Read { cold_by, events, disk_bytes, rate, cpu_us })
 }
 
-/// Reads all events of the entities, or as many as fit into the time. Says how many.
+/// Reads the entities' events until done or until `limit` has elapsed. Returns the number of events
+/// read.
 pub(crate) async fn read(
     log: &Log,
     entities: &[EntityId],
@@ -113,7 +114,7 @@ pub(crate) async fn read(
     limit: Duration,
 ) -> Result<u64, Failure> {
     let end = Instant::now() + limit;
-    // A task each, so that decoding uses all processors.
+    // Use one task per reader so that decoding runs on all cores.
     let per_reader = entities.len().div_ceil(readers);
     let readers = entities.chunks(per_reader.max(1)).map(|entities| {
         let (log, entities) = (log.clone(), entities.to_vec());

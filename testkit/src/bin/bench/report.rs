@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-/// One result: its fields, in the order in which they are shown.
+/// One result, with its fields in display order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     fields: Vec<(String, Value)>,
@@ -23,7 +23,7 @@ impl Row {
         self
     }
 
-    /// A number with few decimals: as many as it takes to show three digits.
+    /// Adds a number, rounded to show about three significant digits.
     pub(crate) fn number(self, name: &str, value: f64) -> Self {
         let value = match value.abs() {
             v if v >= 100.0 => Value::from(value.round() as i64),
@@ -33,7 +33,7 @@ impl Row {
         self.with(name, value)
     }
 
-    /// Quantiles of times in milliseconds, each as `{prefix}{name}_ms`.
+    /// Adds quantiles of `times` in milliseconds, each named `{prefix}{name}_ms`.
     pub(crate) fn quantiles(
         mut self,
         prefix: &str,
@@ -55,10 +55,10 @@ impl Row {
     }
 }
 
-/// Prints results as they come.
+/// Prints results as they arrive.
 pub(crate) struct Report {
     json: bool,
-    /// Column names and widths of the table under way.
+    /// Column names and widths of the current table.
     columns: Vec<(String, usize)>,
 }
 
@@ -101,7 +101,7 @@ impl Report {
     }
 }
 
-/// A value for people: thousands apart, texts without quotes.
+/// Formats a value for display, with thousands separators and unquoted strings.
 fn cell(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

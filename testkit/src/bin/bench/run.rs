@@ -1,4 +1,4 @@
-//! What every benchmark works with.
+//! Context shared by all benchmarks.
 
 use std::{
     error::Error,
@@ -18,13 +18,14 @@ use crate::{
     system,
 };
 
-/// Whatever ends a benchmark early.
+/// An error that aborts a benchmark.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// What a frame has beside its event's payload, about: header, entity, numbers, name.
+/// Approximate size of a frame excluding the event payload: header, entity id, numbers and event
+/// name.
 const FRAME_OVERHEAD: usize = 64;
 
-/// Makes the folder that a run works in.
+/// Creates the temporary working directory for a run.
 pub(crate) fn folder(dir: Option<&Path>) -> Result<TempDir, Failure> {
     let dir = match dir {
         Some(dir) => dir.to_owned(),
@@ -33,28 +34,29 @@ pub(crate) fn folder(dir: Option<&Path>) -> Result<TempDir, Failure> {
     fs::create_dir_all(&dir)?;
     if system::is_memory(&dir) {
         eprintln!(
-            "bench: {} is in memory (tmpfs): fsync costs nothing there, so figures of writes mean \
-             nothing. Give a folder on a disk with --dir.",
+            "bench: {} is on tmpfs, where fsync is free, so write results are meaningless; use \
+             --dir to choose a directory on a disk",
             dir.display()
         );
     }
     Ok(tempfile::Builder::new().prefix("bench-").tempdir_in(dir)?)
 }
 
-/// Removes the folder of a run. A log's thread may still be making a file in it.
+/// Removes a run's working directory. Retries because a log thread may still be creating a file in
+/// it.
 pub(crate) fn remove(folder: TempDir) {
     let path = folder.keep();
     for _ in 0..1000 {
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-            Err(error) => return eprintln!("bench: {} is left: {error}", path.display()),
+            Err(error) => return eprintln!("bench: failed to remove {}: {error}", path.display()),
             Ok(()) => {}
         }
     }
 }
 
-/// One run of the program.
+/// One invocation of the program.
 pub(crate) struct Run {
     pub env: Env,
     dir: PathBuf,
@@ -74,14 +76,14 @@ impl Run {
         }
     }
 
-    /// Prints on which machine this is, and by which command.
+    /// Prints the machine description and the command line.
     pub(crate) fn introduce(&self) -> io::Result<()> {
         let command: Vec<_> = std::env::args().skip(1).collect();
         let row = system::machine()?.with("command", command.join(" "));
         self.report.lock().unwrap_or_else(PoisonError::into_inner).print(&row)
     }
 
-    /// A new empty folder.
+    /// Creates an empty subdirectory.
     pub(crate) fn new_folder(&self) -> io::Result<PathBuf> {
         let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
         *folders += 1;
@@ -95,17 +97,17 @@ impl Run {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.env.offload(job).await.ok_or_else(|| "a blocking job was given up".into())
+        self.env.offload(job).await.ok_or_else(|| "a blocking job panicked or was cancelled".into())
     }
 
-    /// Measures the disk's raw rate now, for events of so many bytes.
+    /// Measures the disk's current raw rate for events of `event_bytes`.
     pub(crate) async fn probe(&self, event_bytes: usize) -> Result<Probe, Failure> {
         self.probes(event_bytes, 1).await
     }
 
-    /// The same for so many files that are written at once: the rate of each.
+    /// Measures the per-file raw rate with `files` files written concurrently.
     pub(crate) async fn probes(&self, event_bytes: usize, files: u32) -> Result<Probe, Failure> {
-        let bar = self.progress("the disk's raw rate", None);
+        let bar = self.progress("measuring the disk's raw rate", None);
         let time = self.probe_time;
         let probe = |file: u32| {
             let path = self.dir.join(format!("probe-{file}.raw"));
@@ -117,7 +119,7 @@ impl Run {
         Ok(together.unwrap_or_else(|| Ok(Probe::default()))?)
     }
 
-    /// Prints a result, with the disk's raw rate and the ratio of the result's rate to it.
+    /// Prints a result, adding the disk's raw rate and the ratio of `rate` to it.
     pub(crate) fn print(&self, row: Row, rate: f64, probe: Probe) -> io::Result<()> {
         let raw = probe.per_second();
         let row = row
@@ -127,10 +129,10 @@ impl Run {
         self.report.lock().unwrap_or_else(PoisonError::into_inner).print(&row)
     }
 
-    /// A bar on the terminal, if a person watches. `length` is in whatever is counted; without it
-    /// only the time goes by.
+    /// Shows a progress bar if stderr is a terminal. Without a `length`, it shows only the elapsed
+    /// time.
     pub(crate) fn progress(&self, what: &str, length: Option<u64>) -> ProgressBar {
-        // Draws nothing where stderr is no terminal.
+        // Draws nothing if stderr is not a terminal.
         let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
         let template = match length {
             Some(_) => "{spinner} {msg} [{bar:30}] {percent}% {elapsed}",
@@ -146,7 +148,7 @@ impl Run {
         bar
     }
 
-    /// A bar that follows the time while `work` runs.
+    /// Runs `work` while showing a progress bar based on elapsed time.
     pub(crate) async fn timed<T>(
         &self,
         what: &str,
@@ -169,7 +171,8 @@ impl Run {
     }
 }
 
-/// Measures in a fresh process of this program, which prints numbers on one line.
+/// Runs a measurement in a new process of this program and parses the line of numbers that it
+/// prints.
 pub(crate) async fn measure_in_child(
     what: &str,
     dir: &Path,
@@ -184,7 +187,7 @@ pub(crate) async fn measure_in_child(
         .output()
         .await?;
     if !output.status.success() {
-        return Err(format!("the child process ended with {}", output.status).into());
+        return Err(format!("the child process exited with {}", output.status).into());
     }
     let text = String::from_utf8(output.stdout)?;
     Ok(text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)

@@ -71,8 +71,8 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Resident MiB at every second (or a twentieth of the time, if that is less), and how many
-/// entities are in memory in the end.
+/// Samples resident memory in MiB every second, or every twentieth of the run if that is shorter.
+/// Also returns the number of active entities at the end.
 async fn sample(node: &duractor::Node, end: Instant) -> Result<(Vec<f64>, usize), Failure> {
     let every = (end - Instant::now()).div_f64(20.0).min(Duration::from_secs(1));
     let mut ticks = tokio::time::interval(every);
@@ -84,7 +84,7 @@ async fn sample(node: &duractor::Node, end: Instant) -> Result<(Vec<f64>, usize)
     Ok((samples, node.active::<Notes>()?))
 }
 
-/// What the samples say.
+/// Summary of the memory samples.
 struct Memory {
     warm: f64,
     max: f64,
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_warm_up_does_not_count() {
+    fn warm_up_is_excluded() {
         let memory = Memory::of(&[1.0, 90.0, 10.0, 12.0, 15.0, 14.0, 13.0, 11.0]);
         assert_eq!((memory.warm, memory.max, memory.last), (11.0, 15.0, 12.0));
     }

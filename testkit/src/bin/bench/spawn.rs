@@ -13,7 +13,7 @@ use crate::{
     system,
 };
 
-/// Entities that come to life before the clock starts.
+/// Number of entities activated before the measurement starts.
 const WARM: usize = 1000;
 const CALLERS: usize = 256;
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
     let probe = before.and(run.probe(0).await?);
     std::fs::remove_dir_all(&dir)?;
     let [seconds, grown, total] = measured[..] else {
-        return Err("the child process printed something else".into());
+        return Err("unexpected output from the child process".into());
     };
     let rate = args.entities as f64 / seconds;
     let row = Row::new("spawn")
@@ -39,7 +39,8 @@ pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the seconds that it took, by how many bytes memory grew, and how many it is.
+/// Activates the entities and prints the seconds taken, the growth of resident memory in bytes, and
+/// its final size.
 pub(crate) async fn child(dir: &Path, entities: usize) -> Result<(), Failure> {
     let settings =
         EntitySettings::default().idle_timeout(Duration::from_secs(3600)).active_limit(usize::MAX);
@@ -54,7 +55,7 @@ pub(crate) async fn child(dir: &Path, entities: usize) -> Result<(), Failure> {
     let (seconds, after) = (began.elapsed().as_secs_f64(), system::rss_bytes()?);
     let active = node.active::<Notes>()?;
     if active != WARM + entities {
-        return Err(format!("{active} entities are in memory").into());
+        return Err(format!("unexpected number of active entities: {active}").into());
     }
     println!("{seconds} {} {after}", after.saturating_sub(before));
     node.shutdown().await;

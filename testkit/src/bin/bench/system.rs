@@ -1,4 +1,5 @@
-//! What the operating system knows: the machine, resident memory, the page cache, kinds of file system.
+//! Operating system queries: machine description, resident memory, the page cache and file system
+//! types.
 
 use std::{
     fs::{self, File},
@@ -10,10 +11,10 @@ use rustix::fs::statfs;
 
 use crate::report::Row;
 
-/// Linux' number for tmpfs.
+/// The Linux magic number of tmpfs.
 const TMPFS: u64 = 0x0102_1994;
 
-/// What figures depend on, beside the disk.
+/// Describes the machine properties other than the disk that affect results.
 pub(crate) fn machine() -> io::Result<Row> {
     let value = |file: &str, name: &str| {
         let text = fs::read_to_string(file).unwrap_or_default();
@@ -32,48 +33,48 @@ pub(crate) fn machine() -> io::Result<Row> {
         .with("allocator", if cfg!(feature = "system-allocator") { "system" } else { "mimalloc" }))
 }
 
-/// Resident memory of this process, in bytes.
+/// Returns this process's resident memory in bytes.
 pub(crate) fn rss_bytes() -> io::Result<u64> {
     let statm = fs::read_to_string("/proc/self/statm")?;
     let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    let pages = pages.ok_or_else(|| io::Error::other("/proc/self/statm has another form"))?;
+    let pages = pages.ok_or_else(|| io::Error::other("unexpected format of /proc/self/statm"))?;
     Ok(pages * rustix::param::page_size() as u64)
 }
 
-/// Processor time of this process so far, in seconds: all threads, in and out of the kernel.
+/// Returns this process's CPU time in seconds: user and system time of all threads.
 pub(crate) fn cpu_seconds() -> io::Result<f64> {
     cpu_seconds_of("self")
 }
 
-/// The same of another process, by its number.
+/// Returns the CPU time of the process with the given id, in seconds.
 pub(crate) fn cpu_seconds_of(process: &str) -> io::Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The program's name, in brackets, may have spaces: fields count from behind it.
+    // The program name, in parentheses, may contain spaces, so count fields from its end.
     let fields = stat.rsplit(')').next().unwrap_or_default().split(' ');
     let ticks: Vec<u64> = fields.skip(12).take(2).filter_map(|field| field.parse().ok()).collect();
     if ticks.len() != 2 {
-        return Err(io::Error::other("/proc/PID/stat has another form"));
+        return Err(io::Error::other("unexpected format of /proc/PID/stat"));
     }
     Ok((ticks[0] + ticks[1]) as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Bytes that this process has had read from disks so far.
+/// Returns the number of bytes that this process has read from disk.
 pub(crate) fn disk_read_bytes() -> u64 {
     let io = fs::read_to_string("/proc/self/io").unwrap_or_default();
     let line = io.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }
 
-/// Whether files in this folder are kept in memory only.
+/// Returns whether `dir` is on tmpfs.
 pub(crate) fn is_memory(dir: &Path) -> bool {
     statfs(dir).is_ok_and(|stat| stat.f_type as u64 == TMPFS)
 }
 
-/// Throws the files of a folder out of the page cache. Says how it did that.
+/// Evicts a directory's files from the page cache and returns the name of the method used.
 pub(crate) fn drop_cache(dir: &Path, whole_machine: bool) -> io::Result<&'static str> {
     for path in files(dir)? {
         let file = File::open(path)?;
-        // Pages that are not on disk yet would stay.
+        // Dirty pages would not be evicted.
         file.sync_all()?;
         forget(&file)?;
     }
@@ -83,19 +84,19 @@ pub(crate) fn drop_cache(dir: &Path, whole_machine: bool) -> io::Result<&'static
     Ok("fadvise")
 }
 
-/// Has the system forget the pages of a file.
+/// Evicts a file from the page cache.
 #[cfg(target_os = "linux")]
 fn forget(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
-/// Only Linux is known to do it when asked.
+/// Eviction is only supported on Linux.
 #[cfg(not(target_os = "linux"))]
 fn forget(_: &File) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Reads the files of a folder, so that they are in the page cache.
+/// Reads a directory's files into the page cache.
 pub(crate) fn fill_cache(dir: &Path) -> io::Result<()> {
     for path in files(dir)? {
         io::copy(&mut File::open(path)?, &mut io::sink())?;
@@ -103,7 +104,7 @@ pub(crate) fn fill_cache(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Bytes of all files in a folder.
+/// Returns the total size of a directory's files.
 pub(crate) fn folder_bytes(dir: &Path) -> io::Result<u64> {
     files(dir)?.iter().map(|path| Ok(fs::metadata(path)?.len())).sum()
 }

@@ -1,105 +1,108 @@
-//! The command line. The texts here are what `--help` prints.
+//! Command-line arguments. The doc comments in this file are the `--help` texts.
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-/// Kills a writing process with SIGKILL at random instants, restarts it, and looks for what it
-/// lost.
+/// Kills a writing process with SIGKILL at random times, restarts it, and checks for lost data.
 ///
-/// Each trial starts a real process that opens a log and writes to it from several tasks at once:
-/// batches of many sizes, several under way for one entity, deletions. Each acknowledgement is
-/// printed into a pipe at once. Up to 200 ms after the first of these the process is killed; every
-/// fourth time 2 to 15 ms after its start, while it may still recover from the kill before. Then
-/// everything is read back: acknowledged events must be there exactly once, in order, with their
-/// payload; batches that were not acknowledged must be there whole or not at all, at most once, and
-/// must stay as they were found. A folder lives for several trials, with segments of 64 KiB to
-/// 4 MiB, so that kills also hit sealing and merging.
+/// Each trial starts a real process that opens a log and writes from several concurrent tasks:
+/// batches of many sizes, several in flight per entity, and deletions. Each acknowledgement is
+/// printed to a pipe immediately. The process is killed up to 200 ms after its first output. In one
+/// trial out of four, it is instead killed 2 to 15 ms after it starts, while it may still be
+/// recovering from the previous kill. Everything is then read back. Acknowledged events must be
+/// present exactly once, in order and with their payloads. Unacknowledged batches must be present
+/// completely or not at all, at most once, and must stay as they were found. A data directory is
+/// reused for several trials, with segments of 64 KiB to 4 MiB, so that kills also interrupt
+/// sealing and merging.
 ///
-/// With `--target entity` the process asks entities, with request ids, with snapshots and with
-/// deletion of old events. Afterwards every command without a reply is sent again with the same
-/// request id, and so are some that had one: each command must have taken effect exactly once, and
-/// have the reply that its place in the entity's history demands.
+/// With `--target entity`, the process sends commands with request ids to entities that take
+/// snapshots and delete old events. Afterwards, every command without a reply is resent with the
+/// same request id, as are some that had a reply. Each command must have taken effect exactly once,
+/// and its reply must match its position in the entity's history.
 ///
-/// What a killed process had handed to the operating system survives it, so this finds
-/// acknowledgements before the write and faults of recovery. Acknowledgements before the fsync show
-/// only where the machine loses power: the simulated disk tests those.
+/// Data that a killed process passed to the operating system survives, so this tool finds recovery
+/// bugs and acknowledgements sent before the write. Acknowledgements sent before the fsync only
+/// show on power loss, which the simulated disk tests.
 ///
-/// With `--nodes 3` each trial does something to a cluster of real processes while writers in this
-/// process write to all its shards, going to whoever leads, each batch under a request id until it
-/// is acknowledged. One node, the leader, a majority or all are killed, or stand still (SIGSTOP) for
-/// a while; a node loses its disk and is replaced by its next incarnation; the network between
-/// nodes, which have mutual TLS and a proxy in between, is cut in both directions or in one. Then
-/// everything is started and healed; every entity must take a write again within 15 s, every
-/// acknowledged event must be there exactly once, and all replicas must hold the same records at the
-/// same positions. `slowest_ms` is the longest time from healing to the last of those writes.
+/// With `--nodes 3`, each trial injects a fault into a cluster of real processes. Meanwhile,
+/// writers in this process write to the leaders of all shards, retrying each batch with its request
+/// id until it is acknowledged. The faults are: killing or pausing (SIGSTOP) one node, the leader,
+/// a majority or all nodes; wiping a node's disk and replacing the node with its next incarnation;
+/// and cutting the network in one or both directions, at a proxy between the nodes, which use
+/// mutual TLS. Then all nodes are started and the network is healed. Every entity must accept a
+/// write within 15 s, every acknowledged event must be present exactly once, and all replicas must
+/// hold the same records at the same positions. `slowest_ms` is the longest time from healing to
+/// the last of those writes.
 ///
-/// With `--scenario transfer` the nodes host entities, and tellers at all nodes transfer money between
-/// them in transactions while the same faults strike; every other cluster is of whole nodes, which are
-/// also drained, stopped and resumed, and whose disks are left alone. At every look at all entities at once, and after
-/// each trial, the total must be what it was; every acknowledged transfer must be there once, in all of
-/// its entities; and no entity may stay held. `acked` then counts transfers.
+/// With `--scenario transfer`, the nodes host entities, and clients on all nodes transfer money
+/// between them in transactions under the same faults. Every other cluster consists of complete
+/// nodes, which are also drained, stopped and resumed, and whose disks are not wiped. The total
+/// must be unchanged at every atomic read of all entities and after each trial, every acknowledged
+/// transfer must appear once in each of its entities, and no entity may remain locked. `acked` then
+/// counts transfers.
 ///
-/// Ends with 1 where something is wrong.
+/// Exits with status 1 if a check fails.
 #[derive(Debug, Parser)]
 #[command(name = "crash", version, max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub mode: Option<Mode>,
-    /// How often the process is started and killed.
+    /// Number of times to start and kill the process.
     #[arg(long, default_value_t = 100)]
     pub trials: u64,
-    /// What the process writes to.
+    /// The layer that the process writes to.
     #[arg(long, value_enum, default_value_t = Target::Journal)]
     pub target: Target,
-    /// Nodes of the cluster: 1, or 3 to 7.
+    /// Number of nodes: 1, or 3 to 7.
     #[arg(long, default_value_t = 1, value_parser = nodes)]
     pub nodes: u32,
-    /// What happens in a cluster.
+    /// The workload to run on a cluster.
     #[arg(long, value_enum, default_value_t = Scenario::Write)]
     pub scenario: Scenario,
-    /// Decides what is written and when the process is killed. Random unless given. The same seed
-    /// gives the same choices, but the operating system's timing is never quite the same.
+    /// Seed that determines the writes and kill times. Defaults to a random value. The same seed
+    /// gives the same choices, but operating system timing still varies.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Trials in one folder, before it is emptied.
+    /// Number of trials per data directory before it is emptied.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     pub rounds: u64,
-    /// KiB of a segment of the logs of a cluster, instead of 64, 256, 1024 or 4096 by chance.
+    /// Log segment size for a cluster, in KiB. Defaults to a random choice of 64, 256, 1024
+    /// or 4096.
     #[arg(long, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
     pub segment_kib: Option<u64>,
-    /// Folder to work in. A temporary folder is made in it and removed at the end.
+    /// Working directory. A temporary directory is created in it and removed at the end.
     #[arg(long, default_value = "target")]
     pub dir: PathBuf,
     /// Print the result as one JSON object.
     #[arg(long)]
     pub json: bool,
-    /// Makes the worker do wrong on purpose, to see that it is noticed.
+    /// Plant a bug in the worker to check that it is detected.
     #[arg(long, value_enum, hide = true)]
     pub plant: Option<Plant>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Mode {
-    /// Writes until it is killed. Started by `crash` itself.
+    /// Writes until killed. Started by `crash` itself.
     #[command(hide = true)]
     Worker(Worker),
-    /// A node of a cluster. Started by `crash` itself.
+    /// Runs a cluster node. Started by `crash` itself.
     #[command(hide = true)]
     Node { config: String },
 }
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Worker {
-    /// The folder.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Of the folder: decides its log's settings.
+    /// Seed of the data directory, which determines the log's settings.
     #[arg(long)]
     pub folder_seed: u64,
-    /// Of this trial: decides what is written.
+    /// Seed of this trial, which determines the writes.
     #[arg(long)]
     pub seed: u64,
-    /// The number of this trial: makes what is written unique.
+    /// Number of this trial, which makes the writes unique.
     #[arg(long)]
     pub run: u32,
     #[arg(long, value_enum)]
@@ -110,14 +113,14 @@ pub(crate) struct Worker {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Target {
-    /// The bare journal.
+    /// The journal directly.
     Journal,
     /// Entities, through the framework.
     Entity,
 }
 
 impl Target {
-    /// As on the command line.
+    /// Returns the command-line name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Target::Journal => "journal",
@@ -126,17 +129,17 @@ impl Target {
     }
 }
 
-/// What happens in a cluster.
+/// The workload to run on a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Writers write to all shards.
+    /// Write to all shards.
     Write,
-    /// Money goes from entity to entity, in transactions.
+    /// Transfer money between entities in transactions.
     Transfer,
 }
 
 impl Scenario {
-    /// As on the command line.
+    /// Returns the command-line name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Scenario::Write => "write",
@@ -145,19 +148,19 @@ impl Scenario {
     }
 }
 
-/// What the worker does wrong.
+/// A bug planted in the worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Plant {
-    /// It acknowledges some writes that it never made.
+    /// Acknowledge some writes without performing them.
     Lose,
-    /// It makes some writes twice.
+    /// Perform some writes twice.
     Duplicate,
-    /// Node 2 does not tell of the last event that it has. For clusters.
+    /// Make node 2 omit its last event from reports. For clusters only.
     Differ,
 }
 
 impl Plant {
-    /// As on the command line.
+    /// Returns the command-line name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Plant::Lose => "lose",

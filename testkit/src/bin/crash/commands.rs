@@ -1,4 +1,4 @@
-//! Entities: what must be there, and comparing it with what is.
+//! The entity target's expected state, and its comparison with the actual state.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use crate::{findings::Findings, lines::Line, place::ENTITIES};
 /// A command that was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Command {
-    /// How many events it has.
+    /// Number of events that it persists.
     pub events: u64,
-    /// How many events the entity had after it, if it was answered.
+    /// The entity's event count after the command, if a reply was received.
     pub reply: Option<u64>,
 }
 
-/// What is known of the folder: for each entity its commands by their values.
+/// The model of a data directory: each entity's commands, keyed by value.
 pub(crate) struct Commands {
     entities: Vec<BTreeMap<u64, Command>>,
 }
@@ -23,7 +23,7 @@ impl Commands {
         Self { entities: (0..ENTITIES).map(|_| BTreeMap::new()).collect() }
     }
 
-    /// Takes note of what a worker printed.
+    /// Records a worker's output.
     pub(crate) fn printed(&mut self, lines: &[Line], findings: &mut Findings) {
         for line in lines {
             match *line {
@@ -33,12 +33,12 @@ impl Commands {
                 Line::Answered { entity, value, reply } => {
                     self.answered(entity, value, reply, findings);
                 }
-                _ => findings.other(|| format!("the worker printed {line:?}")),
+                _ => findings.other(|| format!("unexpected worker output: {line:?}")),
             }
         }
     }
 
-    /// A command got this reply, for the first time or again.
+    /// Records a first or repeated reply to a command.
     pub(crate) fn answered(
         &mut self,
         entity: usize,
@@ -47,25 +47,25 @@ impl Commands {
         findings: &mut Findings,
     ) {
         let Some(command) = self.entities[entity].get_mut(&value) else {
-            return findings.other(|| format!("{entity}: {value} was answered and not sent"));
+            return findings
+                .other(|| format!("{entity}: command {value} got a reply but was never sent"));
         };
         match command.reply {
             None => findings.acked += command.events,
-            Some(first) if first != reply => findings.other(|| {
-                format!("{entity}: {value} was answered with {first}, and then with {reply}")
-            }),
+            Some(first) if first != reply => findings
+                .other(|| format!("{entity}: command {value} got reply {first} and then {reply}")),
             Some(_) => {}
         }
         command.reply.get_or_insert(reply);
     }
 
-    /// An entity's commands.
+    /// Returns an entity's commands.
     pub(crate) fn of(&self, entity: usize) -> impl Iterator<Item = (u64, Command)> + '_ {
         self.entities[entity].iter().map(|(value, command)| (*value, *command))
     }
 
-    /// Compares an entity with the values of its events, in order. All its commands have been
-    /// answered by now.
+    /// Compares an entity's commands with the values of its events, in order. All its commands must
+    /// have a reply by now.
     pub(crate) fn compare(&self, entity: usize, values: &[u64], findings: &mut Findings) {
         let mut found: BTreeMap<u64, u64> = BTreeMap::new();
         for value in values {
@@ -74,9 +74,11 @@ impl Commands {
         for (value, Command { events, reply }) in self.of(entity) {
             let there = found.remove(&value).unwrap_or(0);
             if there > events {
-                findings.duplicated(|| format!("{entity}: {value} has {there} events of {events}"));
+                findings.duplicated(|| {
+                    format!("{entity}: command {value} has {there} events instead of {events}")
+                });
             }
-            // The reply tells where the command's events end.
+            // The reply is the position at which the command's events end.
             let end = usize::try_from(reply.unwrap_or(0)).unwrap_or(0);
             let place = end.checked_sub(events as usize).and_then(|start| values.get(start..end));
             let lost = match place {
@@ -85,13 +87,17 @@ impl Commands {
             };
             if reply.is_some() && lost > 0 {
                 findings.lost(lost, || {
-                    format!("{entity}: {lost} events of {value} are not where {reply:?} says")
+                    format!(
+                        "{entity}: {lost} events of command {value} are not at the position in \
+                         its reply {reply:?}"
+                    )
                 });
             }
         }
         for (value, events) in found {
-            findings
-                .other(|| format!("{entity}: {events} events of {value}, which was never sent"));
+            findings.other(|| {
+                format!("{entity}: found {events} events of command {value}, which was never sent")
+            });
         }
     }
 }
@@ -109,7 +115,7 @@ mod tests {
         Line::Answered { entity: 0, value: 8, reply: 3 },
     ];
 
-    /// Acknowledged, lost, duplicated and other findings.
+    /// Returns the counts of acknowledged, lost, duplicated and other findings.
     fn findings(lines: &[Line], values: &[u64]) -> (u64, u64, u64, u64) {
         let (mut commands, mut findings) = (Commands::new(), Findings::default());
         commands.printed(lines, &mut findings);
@@ -118,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_command_has_its_events_once_in_their_place() {
+    fn command_events_appear_once_at_their_position() {
         let lines = [SENT, ANSWERED].concat();
         assert_eq!(findings(&lines, &[7, 8, 8]), (3, 0, 0, 0));
         assert_eq!(findings(&lines, &[7]), (3, 2, 0, 0));
@@ -128,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_has_the_same_reply() {
+    fn repeated_command_gets_the_same_reply() {
         let again = Line::Answered { entity: 0, value: 7, reply: 2 };
         let lines = [&SENT[..], &ANSWERED, &[again]].concat();
         assert_eq!(findings(&lines, &[7, 8, 8]), (3, 0, 0, 1));

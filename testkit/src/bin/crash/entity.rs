@@ -1,4 +1,4 @@
-//! Entities: writing in the worker, retrying and reading in the parent.
+//! The entity target: the worker writes, and the parent retries and reads.
 
 use std::{collections::BTreeMap, future::IntoFuture, path::Path, sync::Arc};
 
@@ -21,11 +21,11 @@ use crate::{
     place::{ENTITIES, TASKS, log_config},
 };
 
-/// Commands that each task has under way.
+/// Commands in flight per task.
 const UNDER_WAY: usize = 4;
-/// One command in so many is done wrong, where that is wanted.
+/// A planted bug affects one command in this many.
 const PLANT_EVERY: u64 = 20;
-/// Commands with a reply that are sent again to each entity.
+/// Number of already acknowledged commands to resend to each entity.
 const AGAIN: usize = 5;
 
 /// A value was added.
@@ -34,7 +34,7 @@ struct Added {
     value: u64,
 }
 
-/// Adds a value, as so many events. Replies how many events there are then.
+/// Adds a value as `events` events. Replies with the resulting event count.
 #[derive(Debug, Clone, Command)]
 #[command(reply = u64)]
 struct Add {
@@ -42,7 +42,7 @@ struct Add {
     events: u64,
 }
 
-/// All values, in order.
+/// Replies with all values, in order.
 #[derive(Command)]
 #[command(reply = Vec<u64>)]
 struct Values;
@@ -88,7 +88,7 @@ async fn start(dir: &Path, folder_seed: u64) -> Result<Node, Failure> {
     let journal = LogJournal::open(log_config(dir, folder_seed), Env::production()).await?;
     let mut rng = Rng::new(folder_seed);
     let mut settings = EntitySettings::default()
-        // More than a folder sees: every repeat is recognised.
+        // More than one data directory ever receives, so every duplicate is recognized.
         .dedup_count(1_000_000)
         .delete_events(rng.chance(0.5));
     if rng.chance(0.8) {
@@ -101,13 +101,13 @@ fn references(node: &Node) -> Result<Arc<[EntityRef<Register>]>, Failure> {
     (0..ENTITIES).map(|number| Ok(node.entity::<Register>(&number.to_string())?)).collect()
 }
 
-/// Sends a command with the request id that belongs to its value.
+/// Sends a command with a request id derived from its value.
 async fn ask(entity: EntityRef<Register>, add: Add) -> Result<u64, Failure> {
     let id = RequestId::new(&add.value.to_string())?;
     Ok(entity.ask(add).request_id(id).into_future().await?)
 }
 
-/// Asks until the process is killed.
+/// Sends commands until the process is killed.
 pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
     let node = start(&args.dir, args.folder_seed).await?;
     let entities = references(&node)?;
@@ -141,8 +141,8 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a node in the folder, sends every command without a reply again and some of the others,
-/// all at once, and compares the entities with what they must be.
+/// Starts a node in `dir`, concurrently resends every command without a reply and some of the
+/// others, and compares the entities with the model.
 pub(crate) async fn verify(
     dir: &Path,
     folder_seed: u64,
@@ -157,7 +157,7 @@ pub(crate) async fn verify(
         let closed: Vec<_> = closed.into_iter().collect();
         let some = (0..AGAIN).filter_map(|_| rng.pick(&closed).copied());
         let mut again: Vec<_> = open.into_iter().chain(some).collect();
-        // Repeats of a repeat, also while the first is under way.
+        // Duplicate some retries, so that they also arrive while the first is in flight.
         again.extend(again.clone().iter().filter(|_| rng.chance(0.3)));
         let asks = again.iter().map(|(value, command)| {
             ask(entity.clone(), Add { value: *value, events: command.events })

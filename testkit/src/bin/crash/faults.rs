@@ -1,4 +1,4 @@
-//! What is done to a cluster, and undone again.
+//! Fault injection for clusters of real processes.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Failure, transfer_order::Order};
 
-/// How long a replaced node may take until it votes in all groups.
+/// Timeout for a replaced node to become a voter in all groups.
 const ADOPTED: Duration = Duration::from_secs(30);
 
-/// One thing that happens in a trial.
+/// The fault injected in one trial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// SIGKILL and restart.
     Kill { name: &'static str, nodes: Vec<u32> },
     /// SIGSTOP and SIGCONT.
     Freeze { name: &'static str, nodes: Vec<u32> },
-    /// A node's disk is lost, and it comes back as its next incarnation.
+    /// A node loses its disk and returns as its next incarnation.
     Replace { node: u32 },
-    /// A node is drained, stopped in good order, started and used again. For whole nodes.
+    /// A node is drained, stopped gracefully, restarted and resumed. For complete nodes only.
     Drain { node: u32 },
-    /// From whom to whom nothing comes through.
+    /// Traffic is blocked in the given directions, each a pair of sender and receiver.
     Cut { name: &'static str, directions: Vec<(u32, u32)>, how: Cut },
 }
 
 impl Fault {
-    /// Chooses one.
+    /// Chooses a random fault.
     pub(crate) fn choose(nodes: u32, leader: u32, rng: &mut Rng) -> Self {
         let all: Vec<u32> = (1..=nodes).collect();
         let majority = nodes as usize / 2 + 1;
@@ -69,7 +69,7 @@ impl Fault {
         }
     }
 
-    /// Chooses one for whole nodes: what becomes of their disks is their own business.
+    /// Chooses a random fault for complete nodes, whose disks are never wiped.
     pub(crate) fn choose_whole(nodes: u32, leader: u32, rng: &mut Rng) -> Self {
         match Self::choose(nodes, leader, rng) {
             Fault::Replace { node } => Fault::Drain { node },
@@ -78,7 +78,7 @@ impl Fault {
         }
     }
 
-    /// What it is called in reports.
+    /// Returns the name used in reports.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Fault::Kill { name, .. } | Fault::Freeze { name, .. } | Fault::Cut { name, .. } => name,
@@ -87,8 +87,8 @@ impl Fault {
         }
     }
 
-    /// Does it, waits for a while, and undoes it. Returns when all nodes run and all connections
-    /// come through.
+    /// Injects the fault, waits, and reverts it. Returns once all nodes are running and all
+    /// connections work.
     pub(crate) async fn happen(&self, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
         let part = rng.below(1_000_000) as f64 / 1e6;
         let while_it_lasts = Duration::from_secs_f64(1.2 * part * part);
@@ -97,7 +97,7 @@ impl Fault {
                 cluster.kill(nodes).await?;
                 sleep(while_it_lasts).await;
                 start(cluster, nodes).await?;
-                // Now and then again, while they still recover.
+                // Sometimes kill them again while they are still recovering.
                 if rng.chance(0.25) {
                     sleep(Duration::from_millis(rng.below(30))).await;
                     cluster.kill(nodes).await?;
@@ -119,7 +119,7 @@ impl Fault {
             }
             Fault::Drain { node } => drain(cluster, *node).await?,
             Fault::Cut { directions, how, .. } => {
-                let proxy = cluster.proxy().ok_or("there is no proxy to cut")?;
+                let proxy = cluster.proxy().ok_or("the cluster has no proxy to cut connections")?;
                 directions.iter().for_each(|(from, to)| proxy.cut(*from, *to, *how));
                 sleep(while_it_lasts).await;
                 Proxy::heal(proxy);
@@ -129,14 +129,15 @@ impl Fault {
     }
 }
 
-/// Maintenance, as an operator does it.
+/// Drains, restarts and resumes a node, as an operator would for maintenance.
 async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
-    let other = cluster.nodes().find(|other| *other != node).ok_or("there is one node alone")?;
+    let other =
+        cluster.nodes().find(|other| *other != node).ok_or("the cluster has only one node")?;
     let end = Instant::now() + ADOPTED;
-    // Another replica may lag for a moment: then it is drained, and not yet to be stopped.
+    // If another replica lags briefly, the node is drained but not yet safe to stop.
     while !at::<bool>(cluster, other, Order::Drain { node }).await? {
         if Instant::now() > end {
-            return Err(format!("node {node} is drained, and may never be stopped").into());
+            return Err(format!("node {node} was drained but never became safe to stop").into());
         }
         sleep(Duration::from_millis(20)).await;
     }
@@ -145,7 +146,7 @@ async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
     at(cluster, other, Order::Resume { node }).await
 }
 
-/// Has a node do something, which may take some tries: the others may be in the middle of something.
+/// Sends a request to a node, retrying because the cluster may be busy with another change.
 async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T, Failure> {
     let order = serde_json::to_value(super::order::Order::Transfers(order))?;
     let end = Instant::now() + ADOPTED;
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_is_chosen_and_fits_the_cluster() {
+    fn every_fault_is_chosen_and_valid() {
         let mut rng = Rng::new(1);
         let faults: Vec<_> = (0..500).map(|_| Fault::choose(3, 2, &mut rng)).collect();
         let names: BTreeSet<_> = faults.iter().map(Fault::name).collect();

@@ -1,21 +1,21 @@
-//! What was found, and how it is counted.
+//! Counts and descriptions of the violations found.
 
-/// Most descriptions that are kept: after so many the rest says nothing new.
+/// Maximum number of descriptions to keep. Further ones add little.
 const MOST_NOTES: usize = 20;
 
-/// The result of some trials.
+/// The result of a series of trials.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// Events that were acknowledged.
+    /// Number of acknowledged events.
     pub acked: u64,
-    /// Acknowledged events that are gone, changed or in another place.
+    /// Number of acknowledged events that are missing, changed or misplaced.
     pub lost: u64,
-    /// Events that are there more than once.
+    /// Number of events that are present more than once.
     pub duplicated: u64,
-    /// Whatever else must not be: half a batch, a deletion that nobody asked for, a journal that
-    /// does not open.
+    /// Number of other violations, such as a partial batch, an unrequested deletion or a journal
+    /// that fails to open.
     pub other: u64,
-    /// Descriptions, of the first ones.
+    /// Descriptions of the first violations.
     pub notes: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ impl Findings {
         }
     }
 
-    /// Whether nothing is wrong.
+    /// Returns whether no violation was found.
     pub(crate) fn is_clean(&self) -> bool {
         self.lost + self.duplicated + self.other == 0
     }

@@ -1,4 +1,4 @@
-//! The bare journal: writing in the worker, reading in the parent.
+//! The journal target: the worker writes, and the parent reads.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
     streams::ReadStream,
 };
 
-/// One write in so many is done wrong, where that is wanted.
+/// A planted bug affects one write in this many.
 const PLANT_EVERY: u64 = 20;
 
 /// Writes until the process is killed.
@@ -51,7 +51,7 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One task of the worker. Its entities are its own.
+/// One task of the worker, with its own entities.
 struct Writer {
     journal: Arc<LogJournal>,
     epochs: Arc<[Term]>,
@@ -79,7 +79,7 @@ impl Writer {
         }
     }
 
-    /// Appends a few batches, all under way at once, and prints each one's acknowledgement.
+    /// Appends a few pipelined batches and prints each acknowledgement.
     async fn append(
         &mut self,
         number: usize,
@@ -115,7 +115,7 @@ impl Writer {
 
     async fn delete(&mut self, number: usize, id: &EntityId, last: Seq) -> Result<(), Failure> {
         let to = 1 + self.rng.below(last.0);
-        // Before it is asked for: it may take effect without being acknowledged.
+        // Print the intent first, because the deletion may take effect without being acknowledged.
         Line::Deleting { entity: number, to }.print()?;
         self.journal.delete_to(id, Seq(to), self.epoch(id)).await?;
         Line::Deleted { entity: number, to }.print()?;
@@ -144,7 +144,7 @@ impl Writer {
     }
 }
 
-/// Opens the folder and reads all of it.
+/// Opens the log in `dir` and reads all of it.
 pub(crate) async fn read(
     dir: &Path,
     folder_seed: u64,
@@ -156,8 +156,8 @@ pub(crate) async fn read(
     Ok(streams)
 }
 
-/// Reads all of a journal: each entity's stream, and each shard's commit order, which must hold the
-/// same. Then the journal checks every byte itself.
+/// Reads each entity's stream and each shard's commit order, which must agree, then has the journal
+/// verify every byte.
 pub(crate) async fn read_all(
     journal: &LogJournal,
     findings: &mut Findings,
@@ -207,21 +207,28 @@ async fn tail(
         let Some(chunk) = chunks.next().await else { break };
         for record in chunk? {
             if record.position <= before {
-                findings.other(|| format!("{shard}: {} comes after {before}", record.position));
+                findings.other(|| {
+                    format!("{shard}: position {} was returned after {before}", record.position)
+                });
             }
             before = record.position;
             let Ok(number) = record.entity.key().parse::<usize>() else { continue };
             let deleted = record.seq <= streams[number].head.deleted_to;
             let found = expected.remove(&(number, record.seq.0));
             if !deleted && found != Some(Mark::of(&record.event.payload)) {
-                findings.other(|| format!("{number}: {} differs in the commit order", record.seq));
+                findings.other(|| {
+                    format!("{number}: event {} differs in the commit order", record.seq)
+                });
             }
         }
     }
     if let Some((number, seq)) = expected.keys().next() {
         findings.other(|| {
             let missing = expected.len();
-            format!("{shard}: {missing} are not in the commit order, {number}: {seq} the first")
+            format!(
+                "{shard}: {missing} events are missing from the commit order, starting with \
+                 {number}: {seq}"
+            )
         });
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! What the worker prints, a line each: intentions before they are carried out, where the parent
-//! must know of them, and acknowledgements as soon as they are there.
+//! The worker's line-based output. Intents that the parent must know about are printed before they
+//! are executed, and acknowledgements as soon as they arrive.
 
 use std::{
     fmt::Write as _,
@@ -8,33 +8,33 @@ use std::{
 
 use crate::mark::Mark;
 
-/// One line.
+/// One line of output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// A batch was acknowledged: its entity, the sequence number of its first event, and the mark
-    /// of that event.
+    /// A batch was acknowledged. Holds its entity, and the sequence number and mark of its first
+    /// event.
     Appended { entity: usize, first_seq: u64, first: Mark },
-    /// A deletion will be asked for.
+    /// A deletion is about to be requested.
     Deleting { entity: usize, to: u64 },
     /// A deletion was acknowledged.
     Deleted { entity: usize, to: u64 },
-    /// A command will be sent, with so many events.
+    /// A command with `events` events is about to be sent.
     Asking { entity: usize, value: u64, events: u64 },
-    /// A command was answered.
+    /// A command got a reply.
     Answered { entity: usize, value: u64, reply: u64 },
 }
 
 impl Line {
-    /// Prints the line at once. Who sees it whole can rely on it.
+    /// Prints the line immediately. The parent can rely on any line that it reads in full.
     pub(crate) fn print(self) -> io::Result<()> {
-        // One write, straight into the pipe: what is printed does not wait in a buffer.
+        // Use a single write to the pipe, so that nothing stays in a buffer.
         let mut text = String::with_capacity(64);
         self.write(&mut text);
         io::stdout().lock().write_all(text.as_bytes())
     }
 
     fn write(self, text: &mut String) {
-        // Writing into a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = match self {
             Line::Appended { entity, first_seq, first: Mark { run, batch, count, .. } } => {
                 writeln!(text, "a {entity} {first_seq} {run} {batch} {count}")
@@ -50,12 +50,14 @@ impl Line {
         };
     }
 
-    /// Reads what was printed. The last line may have been cut off by the kill, and is left out.
+    /// Parses the worker's output, ignoring a last line that was truncated by the kill.
     pub(crate) fn read(printed: &[u8]) -> Result<Vec<Line>, String> {
         let whole = printed.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let text = std::str::from_utf8(&printed[..whole]).map_err(|error| error.to_string())?;
         text.lines()
-            .map(|line| Line::parse(line).ok_or_else(|| format!("the worker printed {line:?}")))
+            .map(|line| {
+                Line::parse(line).ok_or_else(|| format!("unexpected worker output: {line:?}"))
+            })
             .collect()
     }
 
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_back_and_half_a_line_does_not() {
+    fn lines_round_trip_and_partial_line_is_ignored() {
         let first = Mark { run: 1, batch: 2, index: 0, count: 3 };
         let lines = [
             Line::Appended { entity: 4, first_seq: 5, first },

@@ -1,26 +1,27 @@
-//! `crash`: kills a writing process with SIGKILL, again and again, and looks for what it lost.
+//! `crash`: repeatedly kills a writing process with SIGKILL and checks for lost data.
 //!
 //! ```text
-//! parent ── starts ──▶ worker: opens the folder, writes, prints what was acknowledged ─┐
-//!   ▲                                                                                  │ pipe
-//!   └── kills it within 200 ms, reads the rest of the pipe, opens the folder itself,
-//!       and compares what is there with what was acknowledged; then the next trial
+//! parent ── starts ──▶ worker: opens the directory, writes, prints acknowledgements ─┐
+//!   ▲                                                                                │ pipe
+//!   └── kills it within 200 ms, drains the pipe, opens the directory itself,
+//!       and compares its contents with the acknowledgements; then the next trial
 //! ```
-//! Read downwards; each module uses only those above it:
 //!
-//! | module | what it holds |
+//! Each module uses only those listed above it:
+//!
+//! | module | contents |
 //! |---|---|
 //! | `cli` | the command line |
-//! | `findings` | what was found, and how it is counted |
-//! | `mark` | payloads that say what they are |
-//! | `lines` | what the worker prints |
-//! | `place` | the folder: its log's settings, its entities' names |
-//! | `streams` | the bare journal: what must be there, and comparing it |
-//! | `journal` | the bare journal: writing in the worker, reading in the parent |
-//! | `commands` | entities: what must be there, and comparing it |
-//! | `entity` | entities: writing in the worker, retrying and reading in the parent |
-//! | `trials` | the parent: start, kill, verify |
-//! | `transfer/`, `replicated/` | the same with clusters of real processes: transfers between entities, and the journal |
+//! | `findings` | counts and descriptions of violations |
+//! | `mark` | self-describing payloads |
+//! | `lines` | the worker's output format |
+//! | `place` | log settings and entity ids of a data directory |
+//! | `streams` | journal target: the expected state and its comparison |
+//! | `journal` | journal target: the worker writes, and the parent reads |
+//! | `commands` | entity target: the expected state and its comparison |
+//! | `entity` | entity target: the worker writes, and the parent retries and reads |
+//! | `trials` | the parent process: start, kill, verify |
+//! | `transfer/`, `replicated/` | the same on clusters of real processes, for transfers between entities and for the journal |
 
 mod cli;
 mod commands;
@@ -46,7 +47,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Args, Mode, Scenario, Target, Worker};
 
-/// Whatever ends the program early.
+/// An error that aborts the program.
 type Failure = Box<dyn Error + Send + Sync>;
 
 fn main() -> ExitCode {
@@ -62,7 +63,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// Writes until it is killed.
+/// Runs the worker, which writes until it is killed.
 fn work(worker: &Worker) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -74,7 +75,7 @@ fn work(worker: &Worker) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Serves as a node of a cluster until the parent is gone.
+/// Runs a cluster node until the parent process exits.
 fn serve(config: &str) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -86,8 +87,8 @@ fn serve(config: &str) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The folder is made before the runtime and removed after it, and with the runtime end the worker
-/// and whatever still writes: also after Ctrl-C.
+/// Runs the trials. The working directory is removed only after the runtime has shut down, which
+/// also stops the worker and any other writer, even after Ctrl-C.
 fn attack(args: &Args) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     fs::create_dir_all(&args.dir)?;
@@ -105,11 +106,11 @@ fn attack(args: &Args) -> Result<ExitCode, Failure> {
     let path = folder.keep();
     for _ in 0..1000 {
         match fs::remove_dir_all(&path) {
-            // A killed worker is not quite gone.
+            // A killed worker may not have exited yet.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             Err(error) => {
-                eprintln!("crash: {} is left: {error}", path.display());
+                eprintln!("crash: failed to remove {}: {error}", path.display());
                 break;
             }
             Ok(()) => {}
@@ -121,7 +122,7 @@ fn attack(args: &Args) -> Result<ExitCode, Failure> {
 async fn trials(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     match (args.nodes, args.scenario) {
         (1, Scenario::Write) => trials::run(args, dir).await,
-        (1, _) => Err("transfers are for clusters: --nodes 3".into()),
+        (1, _) => Err("the transfer scenario requires a cluster; use --nodes 3".into()),
         (_, Scenario::Transfer) => transfer::trials::run(args, dir).await,
         _ => replicated::trials::run(args, dir).await,
     }

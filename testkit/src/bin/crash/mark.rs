@@ -1,31 +1,31 @@
-//! Payloads that say what they are: which event of which batch of which run, and nothing else
-//! looks like it.
+//! Self-describing payloads that uniquely identify their event, batch and trial.
 
 use duractor_journal::NewEvent;
 use duractor_testkit::Rng;
 use serde::{Deserialize, Serialize};
 
-/// Bytes before the filling.
+/// Size of the header before the filler bytes.
 const HEADER: usize = 20;
 
-/// What an event is.
+/// The identity of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Mark {
     /// The trial that wrote it.
     pub run: u32,
-    /// Its batch: no other of the run has this number.
+    /// Its batch number, unique within the trial.
     pub batch: u64,
-    /// Its place in the batch, from 0.
+    /// Its zero-based index in the batch.
     pub index: u16,
-    /// How many events the batch has.
+    /// Number of events in the batch.
     pub count: u16,
 }
 
 impl Mark {
-    /// The payload of this event: the mark, its length, and bytes that follow from the mark.
+    /// Returns the event's payload: the mark, the filler length, and filler bytes derived from the
+    /// mark.
     pub(crate) fn payload(self) -> Vec<u8> {
         let mut rng = Rng::new(self.seed());
-        // Most are small; a few need more than a block.
+        // Most payloads are small, but a few span several blocks.
         let filling = if rng.chance(0.02) { rng.index(20_000) } else { rng.index(400) };
         let mut payload = vec![0; HEADER + filling];
         payload[..4].copy_from_slice(&self.run.to_le_bytes());
@@ -37,13 +37,13 @@ impl Mark {
         payload
     }
 
-    /// All events of the batch that this is the first one of.
+    /// Returns all events of the batch that starts with this mark.
     pub(crate) fn events(self) -> Vec<NewEvent> {
         let event = |index| NewEvent::new("marked", 1, Mark { index, ..self }.payload());
         (0..self.count).map(event).collect()
     }
 
-    /// The mark of a payload, if every byte is as it was written.
+    /// Returns a payload's mark if every byte is intact.
     pub(crate) fn of(payload: &[u8]) -> Option<Self> {
         let mark = Mark {
             run: u32::from_le_bytes(payload.get(..4)?.try_into().ok()?),
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_counts() {
+    fn any_changed_byte_is_detected() {
         let mark = Mark { run: 3, batch: 77, index: 1, count: 2 };
         let payload = mark.payload();
         assert_eq!(Mark::of(&payload), Some(mark));

@@ -1,4 +1,4 @@
-//! What the parent tells a node to do.
+//! Requests from the parent process to a node.
 
 use duractor_journal::{Head, Seq};
 use serde::{Deserialize, Serialize};
@@ -11,25 +11,25 @@ pub(crate) enum Order {
     Write { entity: usize, firsts: Vec<Mark> },
     /// Delete an entity's events up to `to`.
     Delete { entity: usize, to: u64 },
-    /// What entities are for.
+    /// A request for the transfer scenario's entities.
     Transfers(crate::transfer_order::Order),
-    /// Read everything, with every event where `whole`: answered with [`Image`].
+    /// Read everything, including the individual events if `whole` is set. Responds with an
+    /// [`Image`].
     Read { whole: bool },
 }
 
-/// What a replica holds.
+/// The contents of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Image {
-    /// For each entity a hash over all that is known of it: every byte of its records, their
-    /// positions and epochs, its head.
+    /// Per entity, a hash of its head and of every byte, position and epoch of its records.
     pub digests: Vec<u64>,
-    /// What does not fit together within this replica.
+    /// Inconsistencies within this replica.
     pub wrong: Vec<String>,
-    /// Each entity's events, where they were asked for.
+    /// Each entity's events, if requested.
     pub streams: Vec<Stream>,
 }
 
-/// An entity as a node read it; [`ReadStream`] for the wire.
+/// The wire form of a [`ReadStream`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stream {
     last_seq: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Stream {
     events: Vec<(u64, Option<Fields>)>,
 }
 
-/// Run, batch, index and count of a mark: by their places, for there are many.
+/// A mark's run, batch, index and count, as a tuple to keep large responses compact.
 type Fields = (u32, u64, u16, u16);
 
 impl From<&ReadStream> for Stream {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_come_back() {
+    fn streams_round_trip() {
         let mark = Mark { run: 1, batch: 2, index: 3, count: 4 };
         let head = Head { last_seq: Seq(9), deleted_to: Seq(7) };
         let read = ReadStream { head, events: vec![(8, Some(mark)), (9, None)] };

@@ -1,18 +1,18 @@
-//! The folder: its log's settings and its entities' names.
+//! Log settings and entity ids of a data directory.
 
 use std::path::{Path, PathBuf};
 
 use duractor_journal::{EntityId, InvalidId, LogConfig};
 use duractor_testkit::Rng;
 
-/// Tasks that write at once.
+/// Number of concurrent writer tasks.
 pub(crate) const TASKS: usize = 8;
-/// Entities of each task of the bare journal; entities that are asked are everybody's.
+/// Entities per task for the journal target. With the entity target, all tasks share all entities.
 pub(crate) const ENTITIES_EACH: usize = 4;
-/// All entities.
+/// Total number of entities.
 pub(crate) const ENTITIES: usize = TASKS * ENTITIES_EACH;
 
-/// Settings of the folder's log: segments that fill within a trial, or within several.
+/// Returns a directory's log settings, with segments that fill within one or several trials.
 pub(crate) fn log_config(dir: &Path, folder_seed: u64) -> LogConfig {
     let mut rng = Rng::new(folder_seed);
     let mut config = LogConfig::new(log_dir(dir));
@@ -21,12 +21,12 @@ pub(crate) fn log_config(dir: &Path, folder_seed: u64) -> LogConfig {
     config
 }
 
-/// Where the log is.
+/// Returns the log directory.
 pub(crate) fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }
 
-/// The entity with this number.
+/// Returns the id of the entity with this number.
 pub(crate) fn entity(number: usize) -> Result<EntityId, InvalidId> {
     EntityId::new("crash", &number.to_string())
 }

@@ -1,4 +1,4 @@
-//! The bare journal: what must be there, and comparing it with what is.
+//! The journal target's expected state, and its comparison with the actual state.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -6,28 +6,28 @@ use duractor_journal::Head;
 
 use crate::{findings::Findings, lines::Line, mark::Mark, place::ENTITIES};
 
-/// What is known of the folder.
+/// The model of a data directory.
 #[derive(Clone, Default)]
 pub(crate) struct Streams {
     entities: Vec<Stream>,
 }
 
-/// What is known of an entity.
+/// The model of one entity.
 #[derive(Clone, Default)]
 struct Stream {
-    /// Events that were acknowledged, or were there before: they must be there ever after.
+    /// Events that were acknowledged or found earlier. They must remain present.
     events: BTreeMap<u64, Mark>,
-    /// Up to where deletion was acknowledged, or was there before.
+    /// Highest deletion point that was acknowledged or found earlier.
     deleted_to: u64,
-    /// Up to where deletion was asked for.
+    /// Highest deletion point that was requested.
     deleting_to: u64,
 }
 
-/// An entity as it was read.
+/// An entity's stream as read from the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReadStream {
     pub head: Head,
-    /// In the order in which they came; without a mark where the payload is not as written.
+    /// The events in read order. The mark is `None` if the payload is not intact.
     pub events: Vec<(u64, Option<Mark>)>,
 }
 
@@ -36,7 +36,7 @@ impl Streams {
         Self { entities: (0..ENTITIES).map(|_| Stream::default()).collect() }
     }
 
-    /// Takes note of what a worker printed.
+    /// Records a worker's output.
     pub(crate) fn printed(&mut self, lines: &[Line], findings: &mut Findings) {
         for line in lines {
             match *line {
@@ -47,7 +47,10 @@ impl Streams {
                         let seq = first_seq + u64::from(index);
                         if let Some(before) = self.entities[entity].events.insert(seq, mark) {
                             findings.lost(1, || {
-                                format!("{entity}: {seq} was given to {before:?} and {mark:?}")
+                                format!(
+                                    "{entity}: sequence number {seq} was assigned to both \
+                                     {before:?} and {mark:?}"
+                                )
                             });
                         }
                     }
@@ -61,14 +64,14 @@ impl Streams {
                     stream.deleted_to = stream.deleted_to.max(to);
                 }
                 Line::Asking { .. } | Line::Answered { .. } => {
-                    findings.other(|| format!("the worker printed {line:?}"));
+                    findings.other(|| format!("unexpected worker output: {line:?}"));
                 }
             }
         }
     }
 
-    /// Compares all entities with what was read after `run` was killed, and takes that for what
-    /// must be there from now on.
+    /// Compares the model with the streams read after trial `run` was killed, then adopts them as
+    /// the new expected state.
     pub(crate) fn compare(&mut self, run: u32, read: &[ReadStream], findings: &mut Findings) {
         let mut seen = HashSet::new();
         for (number, (stream, read)) in self.entities.iter_mut().zip(read).enumerate() {
@@ -76,7 +79,7 @@ impl Streams {
                 if let Some(mark) = mark
                     && !seen.insert((mark.run, mark.batch, mark.index))
                 {
-                    findings.duplicated(|| format!("{number}: {mark:?} again, at {seq}"));
+                    findings.duplicated(|| format!("{number}: {mark:?} is duplicated at {seq}"));
                 }
             }
             stream.compare(number, run, read, findings);
@@ -97,7 +100,8 @@ impl Stream {
         if deleted_to < self.deleted_to || deleted_to > self.deleting_to.max(self.deleted_to) {
             findings.other(|| {
                 format!(
-                    "{number}: deleted up to {deleted_to}, but {} was acknowledged and {} asked for",
+                    "{number}: deleted up to {deleted_to}, but {} was acknowledged and {} was \
+                     requested",
                     self.deleted_to, self.deleting_to
                 )
             });
@@ -106,20 +110,21 @@ impl Stream {
         if !read.events.iter().map(|(seq, _)| *seq).eq(expected.clone()) {
             findings.other(|| {
                 let count = read.events.len();
-                format!("{number}: {expected:?} must be there, and {count} events are")
+                format!("{number}: expected events {expected:?}, found {count} events")
             });
         }
         let there: BTreeMap<u64, Option<Mark>> = read.events.iter().copied().collect();
         for (seq, mark) in self.events.range(deleted_to + 1..) {
             let found = there.get(seq).copied().flatten();
             if found != Some(*mark) {
-                findings.lost(1, || format!("{number}: {mark:?} at {seq} is {found:?} now"));
+                findings
+                    .lost(1, || format!("{number}: expected {mark:?} at {seq}, found {found:?}"));
             }
         }
         self.compare_unacknowledged(number, run, &there, findings);
     }
 
-    /// Events that nobody knew of: only whole batches of the run that was killed.
+    /// Checks that all unacknowledged events belong to complete batches of the killed trial.
     fn compare_unacknowledged(
         &self,
         number: usize,
@@ -137,12 +142,12 @@ impl Stream {
                 (at, Mark { index, ..*mark })
             });
             let whole = batch.all(|(at, mark)| {
-                // The front of a batch may have been deleted meanwhile.
+                // The start of a batch may have been deleted since.
                 at.is_some_and(|at| there.get(&at).is_none_or(|found| *found == Some(mark)))
             });
             let back = seq + u64::from(mark.count - 1 - mark.index);
             if mark.run != run || !whole || !there.contains_key(&back) {
-                findings.other(|| format!("{number}: {mark:?} at {seq} does not belong there"));
+                findings.other(|| format!("{number}: unexpected event {mark:?} at {seq}"));
             }
         }
     }
@@ -162,7 +167,7 @@ mod tests {
         ReadStream { head: Head { last_seq: Seq(last), deleted_to: Seq(deleted) }, events }
     }
 
-    /// Lost, duplicated and other findings.
+    /// Returns the counts of lost, duplicated and other findings.
     fn findings(printed: &[Line], found: ReadStream) -> (u64, u64, u64) {
         let (mut streams, mut findings) = (Streams::new(), Findings::default());
         streams.printed(printed, &mut findings);
@@ -173,7 +178,7 @@ mod tests {
     const APPENDED: Line = Line::Appended { entity: 0, first_seq: 1, first: FIRST };
 
     #[test]
-    fn acknowledged_events_must_be_there() {
+    fn acknowledged_events_must_be_present() {
         let whole = [(1, FIRST), (2, SECOND)];
         assert_eq!(findings(&[APPENDED], read(2, 0, &whole)), (0, 0, 0));
         assert_eq!(findings(&[APPENDED], read(0, 0, &[])), (2, 0, 0));
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn unacknowledged_batches_are_there_whole_or_not_at_all() {
+    fn unacknowledged_batches_must_be_atomic() {
         assert_eq!(findings(&[], read(0, 0, &[])), (0, 0, 0));
         assert_eq!(findings(&[], read(2, 0, &[(1, FIRST), (2, SECOND)])), (0, 0, 0));
         assert_eq!(findings(&[], read(1, 0, &[(1, FIRST)])), (0, 0, 1));
@@ -193,13 +198,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_there_twice() {
+    fn duplicates_are_detected() {
         let twice = [(1, FIRST), (2, SECOND), (3, FIRST), (4, SECOND)];
         assert_eq!(findings(&[APPENDED], read(4, 0, &twice)), (0, 2, 0));
     }
 
     #[test]
-    fn only_what_was_asked_for_is_deleted() {
+    fn only_requested_deletions_are_allowed() {
         let (deleting, deleted) =
             (Line::Deleting { entity: 0, to: 1 }, Line::Deleted { entity: 0, to: 1 });
         let rest = || read(2, 1, &[(2, SECOND)]);

@@ -1,4 +1,4 @@
-//! What the parent has a node do with its entities.
+//! Requests from the parent process for a node's entities.
 
 use std::path::PathBuf;
 
@@ -7,28 +7,29 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Make a transfer: answered with [`Ended`]. With `named` it has a request id.
+    /// Run a transfer, with a request id if `named` is set. Responds with [`Ended`].
     Transfer { number: u64, parts: Parts, named: bool, timeout_ms: u64 },
-    /// Look at so many purses in one transaction: answered with what each has gained, or why not.
+    /// Read `purses` purses in one transaction. Responds with each one's net change, or an error.
     Look { purses: usize, timeout_ms: u64 },
-    /// All transfers of a purse: answered with them.
+    /// Responds with all transfers of a purse.
     List { purse: usize, timeout_ms: u64 },
     /// Count one higher in this file, under a lock: answered with [`Counted`](crate::transfer::counter::Counted).
     Count { file: PathBuf, timeout_ms: u64 },
-    /// Take a node's leaderships away, and say whether it may be stopped. For whole nodes.
+    /// Move a node's leaderships away and report whether it is safe to stop. For complete nodes
+    /// only.
     Drain { node: u32 },
-    /// Use it again.
+    /// Resume a drained node.
     Resume { node: u32 },
 }
 
-/// What became of a transfer.
+/// The outcome of a transfer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Ended {
     Done,
-    /// A purse had not enough.
+    /// A purse had insufficient funds.
     Vetoed,
-    /// It had no effect, and why.
+    /// The transfer had no effect, for the given reason.
     Nothing(String),
-    /// It may have had an effect.
+    /// The transfer may have taken effect.
     Unknown(String),
 }

@@ -1,4 +1,4 @@
-//! The parent: start, kill, verify.
+//! The parent process: start, kill, verify.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ use crate::{
     streams::Streams,
 };
 
-/// A worker that has written nothing by then is killed as well.
+/// A worker that has printed nothing after this time is killed anyway.
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Runs all trials and prints the result.
@@ -65,7 +65,7 @@ pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
 }
 
 pub(crate) fn progress(trials: u64) -> ProgressBar {
-    // Draws nothing where stderr is no terminal.
+    // Draws nothing if stderr is not a terminal.
     let bar = ProgressBar::with_draw_target(Some(trials), ProgressDrawTarget::stderr());
     let template = "{spinner} {pos}/{len} kills [{bar:30}] {elapsed}, {msg}";
     if let Ok(style) = ProgressStyle::with_template(template) {
@@ -74,10 +74,10 @@ pub(crate) fn progress(trials: u64) -> ProgressBar {
     bar
 }
 
-/// What only clusters have.
+/// Results that only apply to clusters.
 pub(crate) struct OfCluster<'a> {
     pub replicas_equal: bool,
-    /// How often each was done.
+    /// Number of times that each fault was injected.
     pub faults: &'a BTreeMap<&'static str, u64>,
     pub slowest_ms: u64,
 }
@@ -109,11 +109,11 @@ pub(crate) fn report(
         let what = if cluster.is_some() { "trials" } else { "kills" };
         println!(
             "{trials} {what} in {seconds} s: {acked} events acknowledged, {lost} lost, \
-             {duplicated} duplicated, {other} otherwise wrong"
+             {duplicated} duplicated, {other} other violations"
         );
         if let Some(OfCluster { replicas_equal, faults, slowest_ms }) = cluster {
             let equal = if *replicas_equal { "equal" } else { "NOT EQUAL" };
-            println!("replicas {equal}; serving again after {slowest_ms} ms at most; {faults:?}");
+            println!("replicas {equal}; available again after at most {slowest_ms} ms; {faults:?}");
         }
     }
     for note in notes {
@@ -126,13 +126,13 @@ pub(crate) fn report(
         let (nodes, rounds, trials) = (args.nodes, args.rounds, args.trials);
         let plant = args.plant.map_or(String::new(), |plant| format!(" --plant {}", plant.name()));
         eprintln!(
-            "crash: again with: crash --target {target} --scenario {scenario} --nodes {nodes} --trials {trials} \
-             --rounds {rounds} --seed {seed}{segments}{plant}"
+            "crash: run again with: crash --target {target} --scenario {scenario} --nodes \
+             {nodes} --trials {trials} --rounds {rounds} --seed {seed}{segments}{plant}"
         );
     }
 }
 
-/// A folder that lives for some trials, and what must be in it.
+/// A data directory that is reused for several trials, and its expected contents.
 struct Folder {
     dir: PathBuf,
     seed: u64,
@@ -171,7 +171,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Starts a worker, kills it at a random instant, and returns what it printed until then.
+    /// Starts a worker, kills it at a random time, and returns its output.
     async fn killed(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
         let mut worker = Command::new(std::env::current_exe()?);
         worker.arg("worker").arg(&self.dir).args(["--target", args.target.name()]);
@@ -184,17 +184,17 @@ impl Folder {
         let delay = Duration::from_secs_f64(0.002 + 0.198 * part * part);
         let mut worker =
             worker.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut pipe = worker.stdout.take().ok_or("the worker has no pipe")?;
+        let mut pipe = worker.stdout.take().ok_or("the worker has no stdout pipe")?;
         let mut printed = Vec::new();
-        // Every fourth kill comes within 15 ms of the start, while the worker still recovers. The others wait until
-        // it writes, however busy the machine is.
+        // One kill in four comes within 15 ms of the start, while the worker is still recovering.
+        // The others wait for its first output, however busy the machine is.
         if part >= 0.25 {
             let _ = timeout(STARTS_WITHIN, pipe.read_buf(&mut printed)).await;
         }
         let reading = pipe.read_to_end(&mut printed);
         let kill = async {
             sleep(delay).await;
-            // Fails where the worker ended by itself, which its status tells better.
+            // This fails if the worker has already exited, which the status check below reports.
             let _ = worker.start_kill();
         };
         let ((), read) = tokio::join!(kill, reading);
@@ -202,7 +202,7 @@ impl Folder {
         let status = worker.wait().await?;
         match std::os::unix::process::ExitStatusExt::signal(&status) {
             Some(9) => Ok(printed),
-            _ => Err(format!("the worker ended by itself, with {status}").into()),
+            _ => Err(format!("the worker exited on its own with {status}").into()),
         }
     }
 }

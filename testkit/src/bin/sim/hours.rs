@@ -1,4 +1,4 @@
-//! Long runs: worker processes, one for each core, take turns with the scenarios until the time is over.
+//! Long runs: one worker process per core cycles through the scenarios until the time is up.
 
 use std::{
     collections::BTreeMap,
@@ -24,38 +24,39 @@ use crate::{
     worker::{self, Worker},
 };
 
-/// How long one worker process is to take: long enough that its start does not count, short enough that
-/// progress is seen.
+/// Target duration of a worker process: long enough to amortize its startup, and short enough to
+/// show progress.
 const SLICE: Duration = Duration::from_secs(20);
-/// How long it may take at most. The first seeds of a scenario, of which nobody knows how long they take, are done long
-/// before that, also twice and where nothing is optimised.
+/// Timeout for a worker process. A scenario's first seeds, whose speed is unknown, finish well
+/// within it, even when run twice in an unoptimized build.
 const LONGEST: Duration = SLICE.saturating_mul(60);
-/// How many seeds the first process of a scenario gets.
+/// Number of seeds for a scenario's first process.
 const FIRST_SEEDS: u64 = 50;
-/// How often progress is said where there is no terminal.
+/// Interval between progress lines if there is no terminal.
 const SAY: Duration = Duration::from_secs(60);
-/// Once so many processes of a scenario came to nothing, more of them tell nothing new.
+/// Number of failed worker processes after which a scenario is no longer scheduled.
 const MOST_LOST: u32 = 20;
-/// Where seeds that failed are noted, unless it is said.
+/// Default file for failing seeds.
 const FAILURES: &str = "sim-failures.txt";
 
 struct Hunt<'a> {
     args: &'a Args,
-    /// What workers run: this program.
+    /// The executable that workers run, which is this program.
     program: PathBuf,
     until: Instant,
     tallies: Mutex<Tallies>,
     bar: ProgressBar,
-    /// When progress was said last, where there is no terminal.
+    /// When progress was last printed, if there is no terminal.
     said: Mutex<Instant>,
-    /// Somebody wants it to end now.
+    /// Set when the user interrupts the run.
     stopped: Arc<AtomicBool>,
 }
 
-/// Runs for so long. Whether nothing was violated.
+/// Runs the scenarios for `hours`. Returns `true` if there were no violations.
 ///
 /// # Errors
-/// A file cannot be written.
+///
+/// Returns an error if a file cannot be written.
 pub(crate) fn run(args: &Args, hours: f64) -> Result<bool, String> {
     let begun = Instant::now();
     let tally = |what: &What| (*what, Tally { next: args.seed, ..Tally::default() });
@@ -86,14 +87,14 @@ pub(crate) fn run(args: &Args, hours: f64) -> Result<bool, String> {
         let text = report::page(&tallies, begun.elapsed(), threads);
         std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
     }
-    // Last, for they must not cost the report.
+    // Check worker errors last, so that the report is written regardless.
     for result in results {
-        result.map_err(|_| "a worker thread ended by a panic".to_owned())??;
+        result.map_err(|_| "a worker thread panicked".to_owned())??;
     }
     Ok(tallies.iter().all(|(_, tally)| tally.violations.is_empty()))
 }
 
-/// Becomes true with Ctrl-C: what was found until then is reported all the same.
+/// Returns a flag that is set on Ctrl-C, so that the results so far can still be reported.
 #[allow(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
 fn stopped() -> Arc<AtomicBool> {
     let stopped = Arc::new(AtomicBool::new(false));
@@ -122,7 +123,7 @@ impl Hunt<'_> {
             let worker = Worker { what, first, seeds, threads: 1, longest: LONGEST };
             let result = worker.run(&self.program, self.args);
             if result.is_err() && self.is_stopped() {
-                // Its process heard of it, too.
+                // The worker process received the Ctrl-C too.
                 break;
             }
             let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
@@ -138,7 +139,7 @@ impl Hunt<'_> {
             let new = tally.violations[before..].to_vec();
             self.say(report::line(&tallies));
             drop(tallies);
-            // At once: a long run may be stopped.
+            // Write failures immediately, because a long run may be stopped.
             let file = self.args.failures.as_deref().unwrap_or(Path::new(FAILURES));
             note_failures(file, what, &new)?;
         }
@@ -158,12 +159,14 @@ impl Hunt<'_> {
         self.bar.set_message(line);
     }
 
-    /// What has been worked on least is next, with as many seeds as fit into a slice. `None` where nothing is of use.
+    /// Picks the scenario with the least running time, and as many seeds as fit in a slice. Returns
+    /// `None` if every scenario has too many failed processes.
     fn next(&self) -> Option<(usize, What, u64, u64)> {
         let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
         let useful = tallies.iter().enumerate().filter(|(_, (_, tally))| tally.lost < MOST_LOST);
         let (at, _) = useful.min_by_key(|(_, (_, tally))| {
-            // Those that others just took come later, and so do those whose processes are lost.
+            // Deprioritize scenarios that another worker just took, and those with failed
+            // processes.
             let taken = u32::from(tally.next > self.args.seed + tally.seeds);
             (tally.worked + SLICE * (taken + tally.lost), tally.next)
         })?;
@@ -183,11 +186,12 @@ mod tests {
 
     use super::*;
 
-    /// Cause: a worker process that died was an error of the whole run. Consequence: a night's report was lost for
-    /// one process that had no memory left. Fix: its seeds are noted as a violation, and the run goes on.
+    /// Cause: the death of a worker process failed the whole run. Consequence: a nightly report was
+    /// lost because one process ran out of memory. Fix: its seeds are recorded as a violation and
+    /// the run continues.
     #[test]
-    fn processes_that_die_are_noted() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn failed_worker_processes_are_recorded() {
+        let dir = tempfile::tempdir().expect("a directory");
         let failures = dir.path().join("failures.txt");
         let line = ["sim", "--scenario", "log", "--failures", failures.to_str().expect("a name")];
         let args = Args::parse_from(line);
@@ -200,7 +204,7 @@ mod tests {
             said: Mutex::new(Instant::now()),
             stopped: Arc::default(),
         };
-        hunt.work().expect("it goes on until it is of no use");
+        hunt.work().expect("the run continues until too many processes have failed");
         let tallies = hunt.tallies.into_inner().expect("not poisoned");
         let found = &tallies[0].1.violations;
         assert_eq!(found.len(), MOST_LOST as usize);

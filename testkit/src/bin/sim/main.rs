@@ -17,79 +17,83 @@ use self::{
     what::{Bug, What},
 };
 
-/// A simulation is many small allocations.
+/// Simulations make many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tests the log, the snapshot store, journal groups, clusters of whole nodes and an application in
-/// simulations.
+/// Tests the log, the snapshot store, journal groups, clusters of complete nodes and an application
+/// by deterministic simulation.
 ///
-/// Of the log and the snapshot store, each seed is one history on a simulated disk: random load, and
-/// several lives of a process that end by a power failure at some disk operation, by a kill, or in
-/// good order. Of journal groups, each seed is a cluster of several nodes with simulated disks,
-/// network and clocks, under load while things go wrong; of whole nodes as well, with entities,
-/// singletons, and members that come and go. In the end everything is read and compared with what was
-/// acknowledged. The application is tested as users test theirs, with `sim_test`. The same seed gives the
-/// same run.
+/// For the log and the snapshot store, each seed is one history on a simulated disk: a random load
+/// over several process lifetimes, each ending in a power failure at some disk operation, a kill or
+/// a graceful shutdown. For journal groups, each seed is a cluster with simulated disks, network
+/// and clocks, under load and injected faults. The same holds for complete nodes, with entities,
+/// singletons and membership changes. At the end, everything is read back and compared with what
+/// was acknowledged. The application is tested with `sim_test`, as users test theirs. The same seed
+/// gives the same run.
 ///
-/// Exits with 1 where a violation was found, and where a planted bug was not, or where `--planted all` left some
-/// out that this build cannot plant; with 2 where the flags are wrong, such as one bug that it cannot plant.
+/// Exits with status 1 if a violation was found, if a planted bug was not found, or if
+/// `--planted all` skipped bugs that this build cannot plant. Exits with status 2 for invalid
+/// flags, such as naming a bug that this build cannot plant.
 #[derive(Debug, Parser)]
 #[command(version)]
-#[command(after_help = "Examples:
-  sim --scenario all --seeds 20000         test everything
-  sim --hours 8 --report night.md          the same for a night, and a page about it
-  sim --replay log:17                      run one seed, every step printed
-  sim --scenario journal --seeds 1000 --twice
-                                           run every seed twice, and compare the traces
-  sim --planted all --seeds 5000 --json    show that the tests find bugs; needs a build with
-                                           --features planted, for most are inside of the crates")]
+#[command(
+    after_help = "Examples:\n  sim --scenario all --seeds 20000         run every scenario\n  \
+                  sim --hours 8 --report night.md          run overnight and write a report\n  \
+                  sim --replay log:17                      run one seed and print every step\n  \
+                  sim --scenario journal --seeds 1000 \
+                  --twice\n                                           run every seed twice and \
+                  compare the traces\n  sim --planted all --seeds 5000 --json    check that the \
+                  tests find planted bugs; most are\n                                           \
+                  inside the crates and need --features planted"
+)]
 struct Args {
-    /// What to run: log, snapshot, flips (rot in closed files), journal (groups on several nodes),
-    /// cluster (whole nodes), app (an application on them) or all.
+    /// Scenario to run: log, snapshot, flips (bit flips in closed files), journal (groups on
+    /// several nodes), cluster (complete nodes), app (an application on complete nodes) or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,
-    /// How many seeds of each scenario.
+    /// Number of seeds per scenario.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Plant this bug, or each of them (all), and stop when it is found.
+    /// Plant this bug, or each bug in turn (all), and stop when it is found.
     #[arg(long, value_name = "NAME", value_parser = bugs)]
     planted: Option<String>,
-    /// Look for a planted bug until this many seeds have found it, and say what the median is.
+    /// Run until this many seeds have found the planted bug, and report the median number of seeds
+    /// needed.
     #[arg(long, default_value_t = 1)]
     finds: usize,
-    /// One JSON object for each result instead of a table.
+    /// Print one JSON object per result instead of a table.
     #[arg(long)]
     json: bool,
-    /// Print every step to standard error; on one thread.
+    /// Print every step to standard error. Runs on one thread.
     #[arg(long)]
     trace: bool,
-    /// Run every seed twice; two runs that differ are a violation.
+    /// Run every seed twice and report any difference as a violation.
     #[arg(long)]
     twice: bool,
-    /// Print the trace hash of each seed, or put it into the JSON.
+    /// Print each seed's trace hash, or include it in the JSON.
     #[arg(long)]
     hashes: bool,
-    /// Worker threads; with --hours, worker processes. One for each core unless set.
+    /// Number of worker threads, or of worker processes with --hours. Defaults to one per core.
     #[arg(long)]
     threads: Option<usize>,
-    /// Where there are more seeds, one process after the other runs so many: a seed that ends its process
-    /// takes no more with it. Not with --planted or --trace.
+    /// Maximum seeds per process. Larger runs use a sequence of processes, so that a seed that
+    /// crashes its process affects no more seeds than this. Ignored with --planted or --trace.
     #[arg(long, value_name = "SEEDS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..))]
     per_process: u64,
-    /// Run the scenarios in turns for so long, over seeds from --seed on.
+    /// Cycle through the scenarios for this many hours, starting at --seed.
     #[arg(long, value_name = "H", conflicts_with_all = ["seeds", "planted", "trace", "hashes"])]
     hours: Option<f64>,
-    /// Append seeds that failed to this file. With --hours that is sim-failures.txt unless set.
+    /// Append failing seeds to this file. With --hours, defaults to sim-failures.txt.
     #[arg(long, value_name = "FILE")]
     failures: Option<PathBuf>,
-    /// Where --hours writes a page about what it did.
+    /// File to which --hours writes a Markdown report.
     #[arg(long, value_name = "FILE", requires = "hours")]
     report: Option<PathBuf>,
-    /// Replay a seed, every step printed.
+    /// Replay one seed and print every step.
     #[arg(long, value_name = "SCENARIO:SEED", value_parser = replay, conflicts_with_all = ["hours", "seed", "seeds", "scenario"])]
     replay: Option<(What, u64)>,
 }
@@ -101,18 +105,18 @@ fn scenarios(name: &str) -> Result<Scenarios, String> {
     let found: Vec<_> = What::all().filter(|w| name == "all" || w.name() == name).collect();
     if found.is_empty() {
         let names: Vec<_> = What::all().map(What::name).collect();
-        return Err(format!("one of all, {}", names.join(", ")));
+        return Err(format!("must be one of: all, {}", names.join(", ")));
     }
     Ok(Scenarios(found))
 }
 
 fn replay(text: &str) -> Result<(What, u64), String> {
-    let parts = text.split_once(':').ok_or("a scenario and a seed, as in journal:17")?;
+    let parts = text.split_once(':').ok_or("must be a scenario and a seed, as in journal:17")?;
     let Scenarios(found) = scenarios(parts.0)?;
     let seed = parts.1.parse().map_err(|error| format!("{:?}: {error}", parts.1))?;
     match found[..] {
         [what] => Ok((what, seed)),
-        _ => Err("one scenario".into()),
+        _ => Err("must name a single scenario".into()),
     }
 }
 
@@ -123,10 +127,10 @@ fn bugs(name: &str) -> Result<String, String> {
         return Ok(name.to_owned());
     }
     if bugs.iter().any(|bug| bug.name() == name) {
-        return Err("this one needs a build with --features planted".into());
+        return Err("this bug requires a build with --features planted".into());
     }
     let names: std::collections::BTreeSet<_> = bugs.iter().map(|bug| bug.name()).collect();
-    Err(format!("one of all, {}", names.into_iter().collect::<Vec<_>>().join(", ")))
+    Err(format!("must be one of: all, {}", names.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
 fn main() -> ExitCode {
@@ -158,7 +162,7 @@ fn main() -> ExitCode {
     }
     let Wanted { runs: wanted, skipped } = wanted(&args, Bug::available);
     if wanted.is_empty() && skipped.is_empty() {
-        eprintln!("sim: none of these scenarios finds this bug");
+        eprintln!("sim: none of the selected scenarios can find this bug");
         return ExitCode::FAILURE;
     }
     let mut good = skipped.is_empty();
@@ -188,7 +192,7 @@ fn main() -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// All planted bugs together, as the last line.
+/// Returns the summary of all planted bugs, which is printed as the last line.
 fn catalogue(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
     let name = |run: &Run| format!("{}/{}", run.scenario(), run.planted().unwrap_or_default());
     let missed: Vec<_> = runs.iter().filter(|run| run.median().is_none()).map(name).collect();
@@ -203,7 +207,7 @@ fn catalogue(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
     })
 }
 
-/// Says which bugs were not planted, and which build can plant them.
+/// Reports the bugs that were skipped, and how to build a binary that can plant them.
 fn tell_skipped(args: &Args, skipped: &[(What, Bug)]) {
     if skipped.is_empty() {
         return;
@@ -214,14 +218,14 @@ fn tell_skipped(args: &Args, skipped: &[(What, Bug)]) {
         }
     }
     eprintln!(
-        "sim: {} bugs were skipped: they are inside of the crates, and this build has none of them. \
-         Build it with them:\n  cargo run --release -p duractor-testkit --features planted --bin sim \
-         -- --planted all",
+        "sim: {} bugs were skipped because they are inside the crates and this build does not \
+         include them. To include them, run:\n  cargo run --release -p duractor-testkit \
+         --features planted --bin sim -- --planted all",
         skipped.len()
     );
 }
 
-/// What is to be run; with bugs, each in the scenarios that find it.
+/// The runs to perform. Each planted bug is paired with the scenarios that can find it.
 struct Wanted {
     runs: Vec<(What, Option<Bug>)>,
     /// Bugs that this build cannot plant.
@@ -243,11 +247,11 @@ fn wanted(args: &Args, available: impl Fn(Bug) -> bool) -> Wanted {
 mod tests {
     use super::*;
 
-    /// Cause: bugs that a build cannot plant were left out without a word. Consequence: the summary of
-    /// `--planted all` said that none was missed, though most had not been tried. Fix: they are named as skipped,
-    /// and the program ends with 1.
+    /// Cause: bugs that a build cannot plant were skipped silently. Consequence: the summary of
+    /// `--planted all` reported no misses, although most bugs had not been tried. Fix: they are
+    /// listed as skipped, and the program exits with status 1.
     #[test]
-    fn bugs_that_cannot_be_planted_are_named() {
+    fn unavailable_bugs_are_reported_as_skipped() {
         let args = Args::parse_from(["sim", "--scenario", "log", "--planted", "all"]);
         let Wanted { runs, skipped } = wanted(&args, |bug| bug.name() == "no-rewrite");
         assert_eq!(runs.len(), 1);

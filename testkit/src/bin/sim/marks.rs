@@ -1,20 +1,21 @@
-//! Marks of coverage: whatever seeds count by name, as a rare way that was taken (`buggify`), a condition that was
-//! so (`sometimes!`), or a deadlock that came about.
+//! Coverage marks: anything that seeds count by name, such as a rare code path (`buggify`), a
+//! condition that held (`sometimes!`) or a deadlock.
 
 use std::collections::BTreeMap;
 
 use duractor_testkit::consistency::Report;
 use serde::{Deserialize, Serialize};
 
-/// Stands for whatever struck and whatever was reached. In order it comes before all names.
+/// Wildcard for any fault and any mark. Sorts before all names.
 const ALL: &str = "(all seeds)";
 
-/// For each mark that was reached, in how many seeds that was, by the faults that struck in them.
+/// For each mark, the number of seeds that reached it, broken down by the faults injected in those
+/// seeds.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Marks(BTreeMap<String, BTreeMap<String, u64>>);
 
 impl Marks {
-    /// Takes in one seed.
+    /// Adds one seed's report.
     pub(crate) fn take(&mut self, seed: &Report) {
         let faults = happened(&seed.faults);
         for mark in happened(&seed.counts) {
@@ -25,7 +26,7 @@ impl Marks {
         }
     }
 
-    /// Takes in other seeds.
+    /// Merges the marks of other seeds.
     pub(crate) fn add(&mut self, other: Marks) {
         for (mark, row) in other.0 {
             let sum = self.0.entry(mark).or_default();
@@ -35,13 +36,13 @@ impl Marks {
         }
     }
 
-    /// The marks that were reached.
+    /// Returns the marks that were reached.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str).filter(|mark| *mark != ALL)
     }
 
-    /// The rows of a table: first all seeds, by every fault that struck; then each mark. Those that every seed
-    /// reached tell nothing and are left out. Empty where no mark is left.
+    /// Returns the table rows: first all seeds by injected fault, then each mark. Marks that every
+    /// seed reached are uninformative and omitted. Returns no rows if no mark remains.
     pub(crate) fn rows(&self) -> Vec<(&String, &BTreeMap<String, u64>)> {
         let seeds = self.0.get(ALL).and_then(|all| all.get(ALL));
         let rows = self.0.iter().filter(|(mark, row)| *mark == ALL || row.get(ALL) != seeds);
@@ -50,7 +51,7 @@ impl Marks {
     }
 }
 
-/// The names of what happened at all, and [`ALL`].
+/// Returns [`ALL`] and the names with a non-zero count.
 fn happened(counts: &BTreeMap<&'static str, u64>) -> Vec<&'static str> {
     let names = counts.iter().filter(|(_, count)| **count > 0).map(|(name, _)| *name);
     std::iter::once(ALL).chain(names).collect()

@@ -1,4 +1,4 @@
-//! What is said of a long run: on one line while it goes on, in a table, and as a page.
+//! Output of a long run: a progress line, a table and a Markdown report.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use crate::{
     what::What,
 };
 
-/// How far it is, on one line.
+/// Formats the progress line.
 pub(crate) fn line(tallies: &Tallies) -> String {
     let each = tallies
         .iter()
@@ -25,7 +25,7 @@ pub(crate) fn line(tallies: &Tallies) -> String {
     format!("{each}; {acked} acknowledged, {faults} faults, {marks} marks, {violations} violations")
 }
 
-/// A scenario, as a row of the table.
+/// Formats a scenario's table row.
 pub(crate) fn row(what: What, tally: &Tally) -> String {
     let Tally { seeds, acked, checked, violations, .. } = tally;
     let rate = tally.rate();
@@ -39,21 +39,21 @@ pub(crate) fn row(what: What, tally: &Tally) -> String {
     row
 }
 
-/// A page for people.
+/// Formats the Markdown report.
 pub(crate) fn page(tallies: &Tallies, took: Duration, processes: usize) -> String {
-    let mut page = String::from("# A run of the simulation\n\n");
+    let mut page = String::from("# Simulation run\n\n");
     let violations: usize = tallies.iter().map(|(_, tally)| tally.violations.len()).sum();
     let minutes = took.as_secs_f64() / 60.0;
     let processes =
         if processes == 1 { "one process".into() } else { format!("{processes} processes") };
-    // A String takes everything.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(
         page,
-        "{minutes:.0} minutes in {processes} at a time, by version {}: **{violations} violations**.\n",
+        "{minutes:.0} minutes, {processes} at a time, version {}: **{violations} violations**.\n",
         env!("CARGO_PKG_VERSION")
     );
     page.push_str(
-        "| scenario | seeds | seeds/s of one process | acknowledged | checked | violations |\n",
+        "| scenario | seeds | seeds/s per process | acknowledged | checked | violations |\n",
     );
     page.push_str("|---|---:|---:|---:|---:|---:|\n");
     for (what, tally) in tallies {
@@ -62,8 +62,8 @@ pub(crate) fn page(tallies: &Tallies, took: Duration, processes: usize) -> Strin
         let (name, found) = (what.name(), violations.len());
         let _ = writeln!(page, "| {name} | {seeds} | {rate:.1} | {acked} | {checked} | {found} |");
     }
-    matrix(&mut page, tallies, "Faults that struck", |tally| &tally.faults);
-    matrix(&mut page, tallies, "What happened, and was done", |tally| &tally.counts);
+    matrix(&mut page, tallies, "Injected faults", |tally| &tally.faults);
+    matrix(&mut page, tallies, "Operations and events", |tally| &tally.counts);
     reached(&mut page, tallies);
     if violations > 0 {
         page.push_str("\n## Violations\n\n");
@@ -77,7 +77,7 @@ pub(crate) fn page(tallies: &Tallies, took: Duration, processes: usize) -> Strin
     page
 }
 
-/// How often each thing was in each scenario.
+/// Appends a table of counts by name and scenario.
 fn matrix(
     page: &mut String,
     tallies: &Tallies,
@@ -95,7 +95,8 @@ fn matrix(
     table(page, &names, kinds.into_iter().map(|kind| (kind, row(kind))));
 }
 
-/// Which marks were reached under which faults: a table for each scenario, as each has faults of its own.
+/// Appends tables of the marks reached under each fault, one per scenario because their faults
+/// differ.
 fn reached(page: &mut String, tallies: &Tallies) {
     let mut tables = String::new();
     for (what, tally) in tallies {
@@ -110,15 +111,15 @@ fn reached(page: &mut String, tallies: &Tallies) {
     }
     if !tables.is_empty() {
         page.push_str(
-            "\n## Marks that were reached, by fault\n\n\
-             In how many seeds that was: of all, and of those that a fault struck in. What every seed of \
-             a scenario reached is left out.\n",
+            "\n## Coverage marks by fault\n\nThe number of seeds that reached each mark, overall \
+             and among the seeds with each fault. Marks that every seed of a scenario reached are \
+             omitted.\n",
         );
         page.push_str(&tables);
     }
 }
 
-/// A table of numbers. An empty field says that it never was.
+/// Appends a table of counts. An empty cell means zero.
 fn table<'a>(
     page: &mut String,
     columns: &[&str],
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_told_by_the_faults_of_their_seeds() {
+    fn marks_are_broken_down_by_fault() {
         let mut tally = Tally::default();
         let seeds: [(&[&'static str], u64); 3] =
             [(&["crash"], 2), (&["crash", "cut"], 0), (&[], 1)];
@@ -158,6 +159,9 @@ mod tests {
                      | (all seeds) | 3 | 2 | 1 |\n\
                      | deadlocks | 2 | 1 |  |\n";
         let page = page(&tallies, Duration::from_secs(60), 1);
-        assert!(page.ends_with(table), "every seed had ops: {page}");
+        assert!(
+            page.ends_with(table),
+            "`ops` should be omitted because every seed reached it: {page}"
+        );
     }
 }

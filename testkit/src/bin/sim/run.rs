@@ -1,4 +1,4 @@
-//! Many seeds of one scenario, on all cores, and what is printed of them.
+//! Runs many seeds of one scenario on all cores and formats the results.
 
 use std::{
     collections::BTreeMap,
@@ -24,10 +24,10 @@ use crate::{
     worker::{self, Worker},
 };
 
-/// How many violations are printed in full.
+/// Number of violations that are printed in full.
 const SHOWN: usize = 10;
 
-/// What many seeds of one scenario gave.
+/// Results of many seeds of one scenario.
 pub(crate) struct Run {
     what: What,
     bug: Option<Bug>,
@@ -36,11 +36,11 @@ pub(crate) struct Run {
     seconds: f64,
     sum: Report,
     marks: Marks,
-    /// Seeds with what they violated, in order.
+    /// Failing seeds and their violations, in order.
     violations: Vec<(u64, String)>,
-    /// The trace hash of each seed, where they are wanted.
+    /// Each seed's trace hash, if requested.
     hashes: BTreeMap<u64, u64>,
-    /// All trace hashes, in any order, as one number.
+    /// An order-independent combination of all trace hashes.
     hash: u64,
 }
 
@@ -71,12 +71,12 @@ pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
     run
 }
 
-/// Has one process after the other run some of the seeds.
+/// Runs the seeds in batches, one worker process after another.
 fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, bar: &ProgressBar) {
     let mut done = 0;
     while done < args.seeds {
         let (first, seeds) = (args.seed + done, args.per_process.min(args.seeds - done));
-        // A seed in which time stands still ends its process by itself.
+        // No timeout is needed, because the watchdog exits a process whose seed hangs.
         let worker = Worker { what: run.what, first, seeds, threads, longest: Duration::MAX };
         match worker.run(program, args) {
             Ok(result) => run.take_printed(&result),
@@ -114,10 +114,12 @@ fn here(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
     });
 }
 
-/// Appends seeds that failed to a file, each as `--replay` takes it and with the first line of what it violated.
+/// Appends failing seeds to a file, each in the format of `--replay` and followed by the first line
+/// of its violation.
 ///
 /// # Errors
-/// The file cannot be written.
+///
+/// Returns an error if the file cannot be written.
 pub(crate) fn note_failures(
     file: &Path,
     what: What,
@@ -137,7 +139,7 @@ pub(crate) fn note_failures(
     write().map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// How many threads run at once.
+/// Returns the available parallelism.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -155,7 +157,7 @@ fn one(args: &Args, what: What, bug: Option<Bug>, seed: u64) -> Report {
     report
 }
 
-/// Shows itself only to a person.
+/// Creates a progress bar, which is shown only on a terminal.
 fn progress(args: &Args, what: What) -> ProgressBar {
     if args.trace {
         return ProgressBar::hidden();
@@ -178,7 +180,8 @@ impl Run {
         self.seeds += 1;
         self.sum.add(&report);
         self.marks.take(&report);
-        // Each seed's hash is spread by itself, so that the order of threads does not matter.
+        // Mix each seed's hash separately and add them, so that thread scheduling does not affect
+        // the result.
         let spread = (report.trace ^ seed.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.hash = self.hash.wrapping_add(spread ^ (spread >> 29));
         if args.hashes {
@@ -189,7 +192,7 @@ impl Run {
         }
     }
 
-    /// Takes in the [`json`](Self::json) of other seeds.
+    /// Merges the [`json`](Self::json) output of a worker process.
     fn take_printed(&mut self, result: &Value) {
         let number = |name: &str| result[name].as_u64().unwrap_or(0);
         let hash = |hex: &Value| u64::from_str_radix(hex.as_str()?, 16).ok();
@@ -200,7 +203,7 @@ impl Run {
         for (sum, key) in [(&mut self.sum.faults, "faults"), (&mut self.sum.counts, "counts")] {
             for (name, count) in worker::counted(result, key) {
                 let known = sum.get_key_value(name).map(|(name, _)| *name);
-                // A report's names are for ever, and they are some dozens.
+                // A report needs `'static` names. There are only a few dozen, so leak them.
                 let name = known.unwrap_or_else(|| name.to_owned().leak());
                 *sum.entry(name).or_default() += count;
             }
@@ -213,18 +216,18 @@ impl Run {
             .extend(hashes.filter_map(|(seed, hex)| seed.parse::<u64>().ok().zip(hash(hex))));
     }
 
-    /// For the progress bar.
+    /// Formats the progress bar message.
     fn so_far(&self) -> String {
         let (acked, faults) = (self.sum.acked, self.sum.faults.values().sum::<u64>());
         format!("{acked} acked, {faults} faults, {} violations", self.violations.len())
     }
 
-    /// Appends the seeds that failed to a file.
+    /// Appends the failing seeds to a file.
     pub(crate) fn note(&self, file: &Path) -> Result<(), String> {
         note_failures(file, self.what, &self.violations)
     }
 
-    /// Whether it is as it must be: no violation, but one where a bug was planted.
+    /// Returns whether the run passed: no violation, or at least one if a bug was planted.
     pub(crate) fn is_good(&self) -> bool {
         self.violations.is_empty() != self.bug.is_some()
     }
@@ -241,7 +244,7 @@ impl Run {
         self.bug.map(Bug::name)
     }
 
-    /// How many seeds it took, in the middle of all findings, until the bug was found.
+    /// Returns the median number of seeds between detections of the bug.
     pub(crate) fn median(&self) -> Option<u64> {
         let before = [self.first.wrapping_sub(1)];
         let seeds = before.into_iter().chain(self.violations.iter().map(|(seed, _)| *seed));
@@ -264,7 +267,7 @@ impl Run {
         if self.bug.is_some() {
             row.push_str(&match (self.violations.first(), self.median()) {
                 (Some((seed, what)), Some(median)) => {
-                    format!("\n  found by seed {seed}, the median is {median} seeds: {what}")
+                    format!("\n  found by seed {seed}, median {median} seeds: {what}")
                 }
                 _ => "\n  NOT FOUND".to_owned(),
             });
@@ -273,7 +276,7 @@ impl Run {
     }
 
     pub(crate) fn json(&self) -> Value {
-        // All seeds, for whoever counts them, as `--hours` does.
+        // List every failing seed, because consumers such as `--hours` count them.
         let found = self.violations.iter().enumerate().map(|(n, (seed, what))| {
             let what =
                 if n < SHOWN { what.as_str() } else { what.lines().next().unwrap_or_default() };
@@ -306,12 +309,12 @@ impl Run {
         json
     }
 
-    /// The hash of each seed, a line for each.
+    /// Returns one line per seed with its hash.
     pub(crate) fn hashes(&self) -> impl Iterator<Item = String> + '_ {
         self.hashes.iter().map(|(seed, hash)| format!("{} {seed} {hash:016x}", self.what.name()))
     }
 
-    /// Says what was violated, and how to see it again.
+    /// Prints the violations and how to reproduce them.
     pub(crate) fn tell(&self) {
         for (seed, what) in self.violations.iter().take(SHOWN) {
             let name = self.what.name();

@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::{runtime, time::Instant};
 
-/// What a scenario gave so far.
+/// Accumulated results of a scenario.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) seeds: u64,
@@ -29,17 +29,18 @@ pub(crate) struct Tally {
     pub(crate) faults: BTreeMap<String, u64>,
     pub(crate) counts: BTreeMap<String, u64>,
     pub(crate) marks: Marks,
-    /// Seeds with what they violated. Of a process that came to nothing: its first seed, and what became of it.
+    /// Failing seeds and their violations. A failed process is recorded as its first seed and its
+    /// error.
     pub(crate) violations: Vec<(u64, String)>,
-    /// How long processes worked on it, all together.
+    /// Total running time of the scenario's processes.
     pub(crate) worked: Duration,
-    /// How many processes came to nothing.
+    /// Number of processes that produced no result.
     pub(crate) lost: u32,
     pub(crate) next: u64,
 }
 
 impl Tally {
-    /// Seeds a second of one process.
+    /// Returns seeds per second per process.
     pub(crate) fn rate(&self) -> f64 {
         self.seeds as f64 / self.worked.as_secs_f64().max(1e-9)
     }
@@ -76,5 +77,5 @@ impl Tally {
     }
 }
 
-/// All scenarios of a long run.
+/// Results of all scenarios of a long run.
 pub(crate) type Tallies = Vec<(What, Tally)>;

@@ -1,4 +1,4 @@
-//! What can be run, and which bugs can be planted in it.
+//! The scenarios, and the bugs that can be planted in them.
 
 use duractor_testkit::{
     cluster,
@@ -6,20 +6,20 @@ use duractor_testkit::{
     nodes, sim,
 };
 
-/// Something that is run over many seeds.
+/// A scenario that is run over many seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum What {
-    /// The files of one node.
+    /// The storage of one node.
     Store(Scenario),
     /// Journal groups on several nodes.
     Journal,
-    /// Whole nodes of a cluster.
+    /// A cluster of complete nodes.
     Cluster,
-    /// An application on such a cluster, tested as users do.
+    /// An application on such a cluster, tested as users test theirs.
     App,
 }
 
-/// A bug in it.
+/// A bug that can be planted in a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
     Store(consistency::Planted),
@@ -32,7 +32,7 @@ impl What {
         Scenario::ALL.into_iter().map(What::Store).chain([What::Journal, What::Cluster, What::App])
     }
 
-    /// The name on the command line.
+    /// Returns the command-line name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             What::Store(scenario) => scenario.name(),
@@ -42,7 +42,7 @@ impl What {
         }
     }
 
-    /// Runs one seed. A bug of something else is not planted.
+    /// Runs one seed. A bug that belongs to another scenario is ignored.
     pub(crate) fn run(self, seed: u64, bug: Option<Bug>, trace: bool) -> Report {
         match (self, bug) {
             (What::Store(scenario), Some(Bug::Store(bug))) => scenario.run(seed, Some(bug), trace),
@@ -55,7 +55,7 @@ impl What {
         }
     }
 
-    /// The bugs that it finds.
+    /// Returns the bugs that this scenario can find.
     pub(crate) fn bugs(self) -> Vec<Bug> {
         match self {
             What::Store(scenario) => {
@@ -64,14 +64,14 @@ impl What {
             }
             What::Journal => cluster::Planted::ALL.map(Bug::Journal).to_vec(),
             What::Cluster => nodes::Planted::ALL.map(Bug::Cluster).to_vec(),
-            // Its bugs are the application's: see `testkit/tests/it/sim`.
+            // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
         }
     }
 }
 
 impl Bug {
-    /// The name on the command line; one name may stand for a bug of each scenario.
+    /// Returns the command-line name. Bugs of different scenarios may share a name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Bug::Store(bug) => bug.name(),

@@ -1,5 +1,5 @@
-//! Worker processes: this program once more, for some seeds of a scenario. One that dies or grows takes nothing else
-//! with it.
+//! Worker processes, which run this program again for a range of seeds. This isolates crashes and
+//! memory growth.
 
 use std::{
     path::Path,
@@ -12,19 +12,19 @@ use tokio::{process::Command, runtime, time::timeout};
 
 use crate::{Args, what::What};
 
-/// What one process is to do.
+/// The job of one worker process.
 pub(crate) struct Worker {
     pub(crate) what: What,
     pub(crate) first: u64,
     /// At least one.
     pub(crate) seeds: u64,
     pub(crate) threads: usize,
-    /// After this time it is killed.
+    /// Timeout after which the process is killed.
     pub(crate) longest: Duration,
 }
 
 impl Worker {
-    /// What it printed. `Err`: what became of it, where it came to nothing.
+    /// Runs the process and returns its JSON output, or a description of why it produced none.
     pub(crate) fn run(&self, program: &Path, args: &Args) -> Result<Value, String> {
         let Self { what, first, seeds, threads, longest } = *self;
         let again = format!("--scenario {} --seed {first} --seeds {seeds}", what.name());
@@ -37,7 +37,7 @@ impl Worker {
                 let said = String::from_utf8_lossy(&output.stderr);
                 let said: Vec<_> = said.lines().collect();
                 let said = said[said.len().saturating_sub(20)..].join("\n");
-                format!("ended with {} ({error}):\n{said}", output.status)
+                format!("exited with {} ({error}):\n{said}", output.status)
             })
         });
         let last = first + seeds - 1;
@@ -45,7 +45,7 @@ impl Worker {
     }
 }
 
-/// The seeds that failed in what a process printed, with what they violated.
+/// Returns the failing seeds and their violations from a process's output.
 pub(crate) fn found(result: &Value) -> impl Iterator<Item = (u64, String)> {
     result["found"].as_array().into_iter().flatten().map(|found| {
         let text = found["what"].as_str().unwrap_or_default().to_owned();
@@ -53,20 +53,21 @@ pub(crate) fn found(result: &Value) -> impl Iterator<Item = (u64, String)> {
     })
 }
 
-/// What a process has counted by name, under `key`.
+/// Returns the named counts under `key` in a process's output.
 pub(crate) fn counted<'a>(result: &'a Value, key: &str) -> Vec<(&'a str, u64)> {
     let counts = result[key].as_object().into_iter().flatten();
     counts.map(|(name, count)| (name.as_str(), count.as_u64().unwrap_or(0))).collect()
 }
 
-/// What a process prints until it ends. `Err`: it does not start, or takes longer than this and is killed.
+/// Runs a process and returns its output. Fails if it cannot be started, or if it exceeds `longest`
+/// and is killed.
 fn output(command: &mut Command, longest: Duration) -> Result<Output, String> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("is not started: {error}"))?;
+    let runtime = runtime.map_err(|error| format!("was not started: {error}"))?;
     let command = command.stdin(Stdio::null()).kill_on_drop(true);
     match runtime.block_on(async { timeout(longest, command.output()).await }) {
-        Ok(output) => output.map_err(|error| format!("does not start: {error}")),
-        Err(_) => Err(format!("did not end within {longest:?}, and was killed")),
+        Ok(output) => output.map_err(|error| format!("failed to start: {error}")),
+        Err(_) => Err(format!("did not exit within {longest:?} and was killed")),
     }
 }
 
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_never_ends_is_killed() {
+    fn hung_process_is_killed() {
         let mut command = Command::new("sleep");
         let ended = output(command.arg("3600"), Duration::from_millis(50));
         assert!(ended.is_err_and(|how| how.contains("was killed")));

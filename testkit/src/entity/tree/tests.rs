@@ -23,15 +23,15 @@ fn sample() -> Sample {
 fn differ(change: impl FnOnce(&mut Sample)) -> Option<String> {
     let mut other = sample();
     change(&mut other);
-    let tree = |sample| Tree::of(sample).expect("a tree");
+    let tree = |sample| Tree::of(sample).expect("the value serializes");
     difference(["live", "replayed"], &tree(&sample()), &tree(&other))
 }
 
 #[test]
-fn the_first_difference_is_told_by_its_path() {
+fn first_difference_is_reported_with_its_path() {
     assert_eq!(differ(|_| {}), None);
     assert_eq!(
-        Tree::of(&sample()).expect("a tree").to_string(),
+        Tree::of(&sample()).expect("the value serializes").to_string(),
         "{total: -1, lines: [[1, None], [2, Some(0.5)]], by_name: {\"a\": Plain, \"b\": \
          Deep({depth: 3})}}"
     );
@@ -49,13 +49,15 @@ fn the_first_difference_is_told_by_its_path() {
         differ(|s| s.lines.truncate(1)),
         told("`.lines`: live [[1, None], [2, Some(0.5)]], replayed [[1, None]]")
     );
-    let swapped = differ(|s| s.lines.swap(0, 1)).expect("another order");
+    let swapped = differ(|s| s.lines.swap(0, 1)).expect("the order differs");
     assert!(swapped.contains("Is it a `HashSet`"), "{swapped}");
 }
 
 #[test]
-fn of_long_values_the_change_is_told() {
-    let tree = |last: u32| Tree::of(&(0..100).chain([last]).collect::<Vec<_>>()).expect("a tree");
+fn long_values_show_only_the_difference() {
+    let tree = |last: u32| {
+        Tree::of(&(0..100).chain([last]).collect::<Vec<_>>()).expect("the value serializes")
+    };
     assert_eq!(changed(&tree(1), &tree(2)), "`[100]`: before 1, now 2");
     let (one, other) = (Tree::Leaf("1".to_owned()), Tree::Leaf("2".to_owned()));
     assert_eq!(changed(&one, &other), "2");
@@ -64,7 +66,7 @@ fn of_long_values_the_change_is_told() {
 }
 
 #[test]
-fn the_order_of_a_map_is_of_no_account() {
+fn map_order_is_ignored() {
     let numbers = || (0..100).map(|n| (n, n)).collect::<HashMap<u32, u32>>();
     assert_eq!(Tree::of(&numbers()), Tree::of(&numbers()));
 }

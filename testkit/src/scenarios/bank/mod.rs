@@ -1,6 +1,8 @@
-//! Transfers between purses: what simulated clusters and real ones are tested with. In the end, and at
-//! every look at all purses at once, nothing was lost or made; each transfer that was acknowledged is in
-//! all of its purses once, and each that was refused in none.
+//! A workload of transfers between purses, for simulated and real clusters.
+//!
+//! At the end, and at every atomic read of all purses, no money may have been lost or created. Each
+//! acknowledged transfer must appear exactly once in each of its purses, and each rejected transfer
+//! in none.
 
 mod purse;
 
@@ -12,18 +14,18 @@ use std::{
 pub use self::purse::{Listing, Purse, Shift, Shifted, Shifts, Weigh};
 use crate::simulator::rng::Rng;
 
-/// Which purses, and what is put into each; together nothing.
+/// The purses of a transfer and the amount added to each. The amounts sum to zero.
 pub type Parts = Vec<(usize, i64)>;
 
-/// All transfers of a run.
+/// A record of all transfers in a run.
 #[derive(Default)]
 pub struct Book(Mutex<Vec<Transfer>>);
 
 struct Transfer {
-    /// Which purses, and what is put into each.
+    /// The purses and the amount added to each.
     parts: Parts,
     acked: bool,
-    /// Some try of it may have taken effect.
+    /// Whether an attempt with an unknown outcome may have taken effect.
     unknown: bool,
 }
 
@@ -32,7 +34,7 @@ impl Book {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Draws a transfer between some of so many purses: its number.
+    /// Generates and records a random transfer among `purses` purses. Returns its number and parts.
     pub fn begin(&self, purses: usize, rng: &mut Rng) -> (u64, Parts) {
         let count = (2 + rng.index(2)).min(purses);
         let first = rng.index(purses);
@@ -45,32 +47,34 @@ impl Book {
         (all.len() as u64 - 1, parts)
     }
 
-    /// It was acknowledged.
+    /// Records that a transfer was acknowledged.
     pub fn acked(&self, number: u64) {
         self.lock()[number as usize].acked = true;
     }
 
-    /// Some try of it may have taken effect.
+    /// Records that an attempt of a transfer may have taken effect.
     pub fn unknown(&self, number: u64) {
         self.lock()[number as usize].unknown = true;
     }
 
-    /// How many transfers there were, and how many were acknowledged.
+    /// Returns the number of transfers and how many of them were acknowledged.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
         let all = self.lock();
         (all.len() as u64, all.iter().filter(|transfer| transfer.acked).count() as u64)
     }
 
-    /// Compares what the purses hold with what the clients saw. Returns how many transfers were compared.
+    /// Compares the purses' contents with what the clients observed. Returns the number of
+    /// transfers checked.
     ///
     /// # Errors
-    /// What is wrong.
+    ///
+    /// Returns a description of the first violation.
     pub fn check(&self, purses: &[Vec<(u64, i64)>]) -> Result<u64, String> {
         let all = self.lock();
         let total: i64 = purses.iter().flatten().map(|(_, by)| by).sum();
         if total != 0 {
-            return Err(format!("A: {total} too much is in the purses: {purses:?}"));
+            return Err(format!("A: the purses' total is off by {total}: {purses:?}"));
         }
         let mut found: BTreeMap<u64, Vec<(usize, i64)>> = BTreeMap::new();
         for (purse, shifts) in purses.iter().enumerate() {
@@ -79,7 +83,7 @@ impl Book {
             }
         }
         if let Some(unknown) = found.keys().find(|transfer| **transfer >= all.len() as u64) {
-            return Err(format!("A: nobody made transfer {unknown}"));
+            return Err(format!("A: transfer {unknown} was never requested"));
         }
         for (number, transfer) in (0..).zip(all.iter()) {
             let mut parts = transfer.parts.clone();
@@ -91,7 +95,7 @@ impl Book {
                     return Err(format!("A: transfer {number} is {found:?}, not {parts:?}"));
                 }
                 Some(_) if !transfer.acked && !transfer.unknown => {
-                    return Err(format!("A: transfer {number} was refused, and is there"));
+                    return Err(format!("A: transfer {number} was rejected but took effect"));
                 }
                 Some(_) => {}
             }
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_passes() {
+    fn consistent_histories_pass() {
         let both = [vec![(0, -5)], vec![(0, 5)]];
         assert_eq!(book(true, false).check(&both), Ok(1));
         assert_eq!(book(false, true).check(&both), Ok(1));
@@ -119,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn each_violation_is_found() {
+    fn each_violation_is_detected() {
         type Held = [Vec<(u64, i64)>; 2];
         let cases: [(Book, Held, &str); 5] = [
-            (book(true, false), [vec![(0, -5)], vec![]], "too much"),
+            (book(true, false), [vec![(0, -5)], vec![]], "total is off"),
             (book(true, false), [vec![], vec![]], "is lost"),
             (book(true, false), [vec![(0, -5), (0, -5)], vec![(0, 5), (0, 5)]], "transfer 0 is"),
-            (book(false, false), [vec![(0, -5)], vec![(0, 5)]], "was refused"),
-            (book(true, false), [vec![(7, -5)], vec![(7, 5)]], "nobody made"),
+            (book(false, false), [vec![(0, -5)], vec![(0, 5)]], "was rejected"),
+            (book(true, false), [vec![(7, -5)], vec![(7, 5)]], "never requested"),
         ];
         for (book, purses, says) in cases {
             let error = book.check(&purses).expect_err("a violation");

@@ -1,47 +1,48 @@
-//! The entity of the transfers: it keeps every one that it took part in, and is never overdrawn.
+//! The entity of the transfer workload. It records every transfer that it took part in and is never
+//! overdrawn.
 
 use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
 use serde::{Deserialize, Serialize};
 
-/// What a purse holds in the beginning.
+/// A purse's initial balance.
 const BEGIN: i64 = 40;
 
-/// A transfer put this into it, or took it out.
+/// A transfer changed the purse's balance.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub struct Shifted {
-    /// Which one.
+    /// The transfer's number.
     pub transfer: u64,
-    /// What is put in.
+    /// The amount added, negative for a withdrawal.
     pub by: i64,
 }
 
-/// A purse's part of a transfer: says no where there is not enough.
+/// Applies a purse's part of a transfer. Vetoes the transaction if the balance is insufficient.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Result<i64, i64>)]
 pub struct Shift {
-    /// Which one.
+    /// The transfer's number.
     pub transfer: u64,
-    /// What is put in.
+    /// The amount to add, negative for a withdrawal.
     pub by: i64,
 }
 
-/// Replies by how much the content has changed since the beginning.
+/// Replies with the net change from the initial balance.
 #[derive(Debug, Clone, Command)]
 #[command(reply = i64)]
 pub struct Weigh;
 
-/// Replies all transfers, in order.
+/// Replies with all transfers, in order.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Vec<(u64, i64)>)]
 pub struct Listing;
 
-/// The entity.
+/// The purse entity.
 pub struct Purse {
-    /// How purses behave.
+    /// The settings of all purses.
     pub settings: EntitySettings,
 }
 
-/// All transfers, in order.
+/// A purse's state: all its transfers, in order.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Shifts(Vec<(u64, i64)>);
 

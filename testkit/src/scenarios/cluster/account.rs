@@ -1,4 +1,4 @@
-//! The entity of the load: it keeps every operation that was applied to it, in order.
+//! The entity of the main workload. It stores every operation applied to it, in order.
 
 use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use crate::simulator::rng::mix;
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) struct Applied {
     pub(crate) op: u64,
-    /// Makes events of different sizes.
+    /// Varies the event size.
     pub(crate) padding: Vec<u8>,
 }
 
-/// Applies an operation. Replies how many were applied, this one included.
+/// Applies an operation. Replies with the number of operations applied, including this one.
 #[derive(Debug, Clone, Command)]
 #[command(reply = u64)]
 pub(crate) struct Apply {
@@ -21,17 +21,17 @@ pub(crate) struct Apply {
     pub(crate) padding: u32,
 }
 
-/// Replies how many operations were applied, and a digest of them.
+/// Replies with the number of operations applied and their digest.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (u64, u64))]
 pub(crate) struct Look;
 
-/// Replies all operations.
+/// Replies with all operations.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Vec<u64>)]
 pub(crate) struct All;
 
-/// The entity.
+/// The workload's entity.
 pub(crate) struct Account {
     pub(crate) settings: EntitySettings,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Ops {
     ops: Vec<u64>,
 }
 
-/// A number that depends on all operations and their order.
+/// Returns an order-dependent hash of the operations.
 pub(crate) fn digest(ops: &[u64]) -> u64 {
     ops.iter().fold(ops.len() as u64, |sum, op| mix(sum ^ op))
 }

@@ -1,4 +1,5 @@
-//! Leaderships that moved for load: that they do, and never while nothing is to be moved for balance.
+//! Checks of load-based leadership moves: counts them, and verifies that none happens while
+//! balancing is paused.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use futures_util::TryStreamExt;
 use super::world::World;
 use crate::simulator::machines::Site;
 
-/// Reads all that was decided of the cluster.
+/// Replays the cluster's state history and checks its leadership moves.
 pub(crate) async fn check(world: &Arc<World>) {
     if !world.plan.extra.balanced {
         return;
@@ -32,7 +33,7 @@ pub(crate) async fn check(world: &Arc<World>) {
     }
 }
 
-/// How many there were.
+/// Returns the number of load-based leadership moves.
 async fn moves(journal: &dyn Journal) -> Result<u64, String> {
     let entity = state_entity(journal.shards()).map_err(|error| error.to_string())?;
     let records = journal.replay(&entity, ReplayRange::ALL).try_collect::<Vec<_>>().await;
@@ -45,7 +46,7 @@ async fn moves(journal: &dyn Journal) -> Result<u64, String> {
                 moves += 1;
                 if let Some(why) = state.held_back() {
                     return Err(format!(
-                        "a leadership moves for load in a pause ({why}): {event:?}"
+                        "leadership moved for load while balancing was paused ({why}): {event:?}"
                     ));
                 }
             }

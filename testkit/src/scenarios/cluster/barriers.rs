@@ -1,6 +1,9 @@
-//! Parties that wait for each other at a barrier. Of each generation: nobody passes before all have come, not
-//! more pass than it has parties, and it is opened for all or broken for all; who comes later has a higher one
-//! (**W**). In the end a broken one is heard of, and all pass together again (**V**).
+//! The barrier workload.
+//!
+//! For each generation (**W**): no party passes before all have arrived, no more parties pass than
+//! the barrier has, the barrier either opens for all or breaks for all, and later arrivals get a
+//! higher generation. At the end of the run (**V**), a broken barrier is reported to its waiters,
+//! and all parties can pass together again.
 
 use std::{
     collections::BTreeMap,
@@ -21,12 +24,13 @@ use crate::simulator::{
 };
 
 const NAME: &str = "gate";
-/// So much longer than its own time a party may wait.
+/// Grace period beyond a party's own timeout.
 const LATER: Duration = Duration::from_secs(6);
-/// Invariant V: so long it may take until all pass again. Who died before must have been missed.
+/// Invariant V: time limit for all parties to pass again. It includes detecting parties that died
+/// earlier.
 const WORKS_WITHIN: Duration = Duration::from_secs(20);
 
-/// Somebody who comes again and again.
+/// A client that arrives at the barrier repeatedly.
 pub(crate) struct Comer {
     world: Arc<World>,
     rng: Rng,
@@ -48,7 +52,8 @@ impl Comer {
     }
 }
 
-/// Comes once, in a session of its own or in the node's. `None` where it does not know what became of it.
+/// Waits at the barrier once, in its own session or the node's. Returns `None` if the outcome is
+/// unknown.
 async fn come(world: &World, node: NodeId, own: bool, patience: Duration) -> Option<(u64, bool)> {
     let (process, host) = world.process(node)?;
     let party = world.barriers.come(world.tick());
@@ -65,7 +70,9 @@ async fn come(world: &World, node: NodeId, own: bool, patience: Duration) -> Opt
         }
         None if process.is_dead() => return None,
         None => {
-            world.violated(format!("V: party {party} of a barrier was not answered in its time"));
+            world.violated(format!(
+                "V: party {party} of a barrier got no result within its timeout"
+            ));
             return None;
         }
     };
@@ -91,11 +98,14 @@ fn refused(world: &World, process: &Process, error: &CoordinationError) {
         E::Ask(error) => failed(world, process, error),
         E::Timeout { .. } | E::SessionEnded | E::Lost { .. } => {}
         _ if process.is_dead() => {}
-        _ => world.violated(format!("S: a barrier at node {}: {error}", process.node)),
+        _ => {
+            world.violated(format!("S: unexpected barrier error at node {}: {error}", process.node))
+        }
     }
 }
 
-/// Whoever waits hears that another gave up; and all pass together again.
+/// Checks that waiters are notified when another party times out, and that all parties can then
+/// pass together.
 pub(crate) async fn work(world: &Arc<World>) {
     let parties = world.plan.extra.parties as usize;
     if parties == 0 {
@@ -105,10 +115,10 @@ pub(crate) async fn work(world: &Arc<World>) {
     if parties > 2 {
         let gives_up = come(world, nodes[1], true, Duration::from_millis(500));
         let waits = come(world, nodes[0], false, WORKS_WITHIN);
-        // Who is to give up may have passed with some that had come before: then nobody gives up.
+        // The party meant to time out may instead pass together with earlier arrivals.
         let (gave_up, heard) = tokio::join!(gives_up, waits);
         if heard.is_none() && gave_up.is_none_or(|(_, passed)| !passed) {
-            return world.violated("V: nobody says that a barrier is broken");
+            return world.violated("V: a broken barrier was not reported to its waiter");
         }
     }
     let until = Instant::now() + WORKS_WITHIN;
@@ -120,7 +130,7 @@ pub(crate) async fn work(world: &Arc<World>) {
             break;
         }
         if Instant::now() > until {
-            return world.violated(format!("V: nobody passes a barrier any more: {heard:?}"));
+            return world.violated(format!("V: parties can no longer pass the barrier: {heard:?}"));
         }
     }
     if let Err(violation) = check(&world.barriers.lock(), parties) {
@@ -137,18 +147,22 @@ mod tests {
     }
 
     #[test]
-    fn each_violation_is_found() {
+    fn detects_each_violation() {
         let pass = |came, at, generation| party(came, Some((at, generation, true)));
         let broken = |came, at, generation| party(came, Some((at, generation, false)));
         let well = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
-        assert_eq!(check(&well, 2), Ok(()), "who is unclear may have been the other one");
+        assert_eq!(
+            check(&well, 2),
+            Ok(()),
+            "the party with unknown outcome may have been the second one"
+        );
         for (all, what) in [
             (vec![pass(1, 4, 0), pass(2, 5, 0), pass(3, 6, 0)], "pass as generation 0"),
             (vec![pass(1, 2, 0), pass(3, 4, 0)], "comes after 0"),
-            (vec![pass(1, 2, 0)], "0 others came before"),
-            (vec![pass(1, 2, 0), party(3, None)], "0 others came before"),
+            (vec![pass(1, 2, 0)], "0 others with unknown outcome"),
+            (vec![pass(1, 2, 0), party(3, None)], "0 others with unknown outcome"),
             (vec![party(1, None), pass(2, 3, 0), pass(4, 5, 1)], "pass as generation 1"),
-            (vec![pass(1, 4, 0), pass(2, 4, 0), broken(3, 5, 0)], "was broken, and passes"),
+            (vec![pass(1, 4, 0), pass(2, 4, 0), broken(3, 5, 0)], "was both broken and passed"),
             (vec![pass(1, 4, 1), pass(2, 4, 1), broken(5, 6, 0)], "comes after 1"),
         ] {
             assert!(check(&all, 2).expect_err(what).contains(what), "{all:?}");

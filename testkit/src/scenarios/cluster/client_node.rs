@@ -1,4 +1,4 @@
-//! A client that is no node of the cluster: it asks from outside, through everything that happens.
+//! An external client, which is not a cluster member and sends commands throughout the run.
 
 use std::{
     future::IntoFuture,
@@ -26,10 +26,10 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// So much longer than its own time an ask may take.
+/// Grace period beyond an ask's own timeout.
 const LATER: Duration = Duration::from_secs(2);
 
-/// The links of the client.
+/// The client's links.
 struct Plug {
     net: Arc<SimNetwork>,
     me: Mutex<Option<Member>>,
@@ -49,20 +49,24 @@ impl Connect for Plug {
     }
 }
 
-/// Asks until the load ends.
+/// Sends commands until the load phase ends.
 pub(crate) async fn run(world: Arc<World>) {
     let mut rng = world.fork_rng();
     let client = match connect(&world, rng.next_u64()).await {
         Ok(client) => client,
-        Err(error) => return world.violated(format!("V: a client is not let in: {error}")),
+        Err(error) => {
+            return world.violated(format!("V: the external client failed to connect: {error}"));
+        }
     };
-    world.say(60, || "a client is linked".to_owned());
+    world.say(60, || "external client connected".to_owned());
     while !world.is_ending() {
         let account = rng.index(world.plan.accounts);
         match client.entity::<Account>(&account.to_string()) {
             Ok(entity) if rng.chance(0.7) => apply(&world, &mut rng, &entity, account).await,
             Ok(entity) => look(&world, &entity, account).await,
-            Err(error) => world.violated(format!("account {account} cannot be asked for: {error}")),
+            Err(error) => {
+                world.violated(format!("failed to get a reference to account {account}: {error}"))
+            }
         }
         sleep(Duration::from_millis(rng.below(world.plan.pause_ms + 1))).await;
     }
@@ -78,7 +82,7 @@ async fn connect(world: &World, seed: u64) -> Result<Client, ClusterError> {
     Client::connect_with(ClientParts { config, env, connect, discovery }).await
 }
 
-/// One operation, until it is known to have taken effect: once.
+/// Retries one operation until it is acknowledged. It must take effect only once.
 async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, account: usize) {
     let op = world.notes().history.begin(account);
     let id = || RequestId::new(&format!("op-{op}")).ok();
@@ -86,7 +90,7 @@ async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, a
         let ask = entity.ask(Apply { op, padding: 30 }).request_id(id);
         match answer(world, ask.timeout(world.plan.settings.ask_timeout).into_future()).await {
             Some(Ok(count)) => {
-                world.say(61 ^ op << 8, || format!("op {op} from outside: {count}"));
+                world.say(61 ^ op << 8, || format!("op {op} from the external client: {count}"));
                 world.count("asks_from_outside");
                 world.notes().history.acked(op, count);
                 return world.heard();
@@ -117,13 +121,13 @@ async fn answer<T>(
 ) -> Option<Result<T, AskError>> {
     let patience = world.plan.settings.ask_timeout + LATER;
     let Ok(answer) = timeout(patience, asked).await else {
-        world.violated("a client's ask was not answered within its time and 2 s");
+        world.violated("the external client's ask got no reply within its timeout plus 2 s");
         return None;
     };
     if let Err(error) = &answer {
-        world.say(62, || format!("from outside: {error}"));
+        world.say(62, || format!("external client: {error}"));
         if !world.excuses(error) {
-            world.violated(format!("S: a client was answered: {error}"));
+            world.violated(format!("S: the external client got an unexpected error: {error}"));
         }
     }
     Some(answer)

@@ -1,4 +1,5 @@
-//! Clients: they ask entities at any node, try again until they know, and look.
+//! The main workload: clients that send commands through any node, retry until the outcome is
+//! known, and read accounts.
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -15,12 +16,12 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// How often an operation is tried before its client gives up.
+/// Maximum number of attempts per operation.
 const TRIES: usize = 40;
-/// So much longer than a command's own time a call may take.
+/// Grace period beyond a command's own timeout.
 const LATER: Duration = Duration::from_secs(2);
 
-/// What a try came to.
+/// The outcome of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Tried {
     Done,
@@ -28,7 +29,7 @@ enum Tried {
     Unknown,
 }
 
-/// A client that goes on until the load ends.
+/// A client that runs until the load phase ends.
 pub(crate) struct Client {
     world: Arc<World>,
     rng: Rng,
@@ -56,7 +57,7 @@ impl Client {
         }
     }
 
-    /// Any node that is up.
+    /// Picks a random node and returns it if it is up.
     fn any(&mut self) -> Option<(Arc<Process>, Arc<Node>)> {
         let id = self.world.any_node(&mut self.rng);
         self.world.process(id)
@@ -67,7 +68,7 @@ impl Client {
         Apply { op, padding: self.rng.below(self.world.plan.padding + 1) as u32 }
     }
 
-    /// Tries an operation until its outcome is known: it must take effect once.
+    /// Retries an operation until its outcome is known. It must take effect only once.
     async fn apply(mut self, account: usize) {
         let command = self.command(account);
         for tries in 0..TRIES {
@@ -84,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Tries an operation without a request id, and so only once.
+    /// Attempts an operation once, without a request id.
     async fn apply_once(&mut self, account: usize) {
         let command = self.command(account);
         if self.try_once(account, &command, None).await == Tried::Unknown {
@@ -123,7 +124,7 @@ impl Client {
             None => {
                 if !process.is_dead() {
                     self.world.violated(format!(
-                        "a command at node {node} was not answered within its time and 2 s"
+                        "a command at node {node} got no reply within its timeout plus 2 s"
                     ));
                 }
                 Tried::Unknown
@@ -141,7 +142,7 @@ impl Client {
             Some(Ok((count, digest))) => {
                 let node = process.node;
                 self.world.say(40 ^ count << 8, || {
-                    format!("a look at account {account} at node {node}: {count}")
+                    format!("read of account {account} at node {node}: {count}")
                 });
                 let history = &mut self.world.notes().history;
                 let ended = history.tick();
@@ -153,20 +154,20 @@ impl Client {
     }
 }
 
-/// An account at a node.
+/// Returns a reference to an account on a node.
 pub(crate) fn find(world: &World, host: &Node, account: usize) -> Option<EntityRef<Account>> {
     match host.entity::<Account>(&account.to_string()) {
         Ok(entity) => Some(entity),
         Err(error) => {
-            world.violated(format!("account {account} cannot be asked for: {error}"));
+            world.violated(format!("failed to get a reference to account {account}: {error}"));
             None
         }
     }
 }
 
-/// Looks at an error that a living process gave: whether it may be.
+/// Records a violation if a live process returned an unexpected error.
 pub(crate) fn failed(world: &World, process: &Process, error: &AskError) {
     if !process.is_dead() && !world.excuses(error) {
-        world.violated(format!("S: node {} answered: {error}", process.node));
+        world.violated(format!("S: node {} returned an unexpected error: {error}", process.node));
     }
 }

@@ -1,32 +1,33 @@
-//! What some seeds have beside their load: scheduled tasks, workers, what only the leader does, barriers, and
-//! leaderships that move for load.
+//! Optional features of a seed: scheduled tasks, workers, leader-only calls, barriers and
+//! load-based leadership moves.
 
 use super::Planted;
 use crate::simulator::rng::{Rng, mix};
 
-/// What a seed has beside its load. It is drawn by a generator of its own, and everything here draws from
-/// that: seeds that found something once go on as they did, and every fourth has nothing of it.
+/// The optional workloads of a seed. They use a separate random generator, so that regression seeds
+/// keep their behavior. Every fourth seed has none of them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extra {
-    /// Of the generator.
+    /// Seed of the separate generator.
     pub(crate) seed: u64,
     pub(crate) schedules: usize,
-    /// Half of all processes know the schedules by another expression.
+    /// Whether half of the processes define the schedules with a different cron expression.
     pub(crate) reworded: bool,
-    /// Where there are some, there are workers of shards, too.
+    /// Number of workers. If nonzero, there are per-shard workers too.
     pub(crate) workers: usize,
-    /// Clients of the leader.
+    /// Number of clients that call the leader.
     pub(crate) callers: usize,
-    /// Of the barrier; 0 where there is none.
+    /// Number of parties of the barrier, or 0 if there is no barrier.
     pub(crate) parties: u32,
-    /// How many more come to the barrier than it has parties.
+    /// Number of barrier clients beyond `parties`.
     pub(crate) more: u32,
-    /// Leaderships move for little load, and soon.
+    /// Whether load balancing moves leaderships quickly and at low load.
     pub(crate) balanced: bool,
 }
 
 impl Extra {
-    /// What a seed has; of a bug that must be found, what finds it.
+    /// Draws the optional workloads of a seed. With a planted bug, selects the workload that
+    /// detects it.
     pub(crate) fn draw(seed: u64, planted: Option<Planted>) -> Self {
         if planted.is_none() && seed.is_multiple_of(4) {
             return Self::default();

@@ -1,6 +1,6 @@
 //! The kinds of fault that this scenario injects.
 
-/// A kind of trouble.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Trouble {
     /// One node loses power.
@@ -9,47 +9,47 @@ pub(crate) enum Trouble {
     Kill,
     /// All nodes, or most of them, lose power at once.
     CrashMany,
-    /// A node is shut down in good order, and starts again.
+    /// A node shuts down gracefully and restarts.
     Restart,
-    /// A leader is cut off, and the others lose power for a moment.
+    /// A leader is partitioned, and the other nodes briefly lose power.
     LeaderAlone,
-    /// Nodes are cut off, in both directions or in one.
+    /// Nodes are partitioned, in one or both directions.
     Cut,
-    /// A line is slow.
+    /// A link is slow.
     Slow,
     /// A session breaks.
     Break,
-    /// Nothing reaches a node and nothing leaves it for a while.
+    /// A node neither receives nor sends anything for a while.
     Freeze,
-    /// A node's clock jumps, by up to an hour.
+    /// A node's clock jumps by up to an hour.
     Skew,
     /// A node's disk is slow to sync.
     Stall,
-    /// A shard's leadership is handed over.
+    /// A shard's leadership is transferred.
     Transfer,
-    /// A node's disk is lost; an empty one takes its place.
+    /// A node's disk is replaced with an empty one.
     Replace,
-    /// A node leaves the cluster, and joins it again with an empty disk.
+    /// A node leaves the cluster and rejoins with an empty disk.
     Leave,
     /// A node is drained for maintenance.
     Maintain,
-    /// A node gives everything away for a while.
+    /// A node is decommissioned for a while.
     Decommission,
-    /// All nodes are drained and restarted, one after the other.
+    /// All nodes are drained and restarted in turn.
     Rolling,
-    /// Nothing is moved for balance for a while.
+    /// Rebalancing is paused for a while.
     Pause,
-    /// A node is away for so long that others get its replicas.
+    /// A node is down long enough for its replicas to be reassigned.
     Away,
     /// All nodes lose power right after an acknowledgement.
     CrashAtAck,
-    /// A node comes back, and loses power soon after, several times.
+    /// A node repeatedly restarts and loses power soon afterwards.
     CrashLoop,
-    /// A voter loses power right after it promised its vote, and is asked again by another.
+    /// A voter loses power right after granting its vote, and another candidate then requests it.
     TwoVotes,
-    /// A node's disk fails to sync, and its log stops for good.
+    /// A node's disk fails to sync, which stops its log permanently.
     FailSync,
-    /// A node's log rots.
+    /// A node's log is corrupted.
     Damage,
 }
 
@@ -76,7 +76,7 @@ impl Trouble {
         Trouble::Away,
     ];
 
-    /// What is drawn beside them: see [`Plan::harden`].
+    /// Additional faults drawn by [`Plan::harden`].
     const HARD: [Trouble; 5] = [
         Trouble::CrashAtAck,
         Trouble::CrashLoop,
@@ -85,7 +85,7 @@ impl Trouble {
         Trouble::Damage,
     ];
 
-    /// The name in the summary.
+    /// Returns the name shown in the summary.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Trouble::Crash => "crash",

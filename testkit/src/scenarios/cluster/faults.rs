@@ -1,4 +1,4 @@
-//! What goes wrong, one thing after the other; several last and overlap.
+//! Fault injection. Faults start one at a time, but some last a while and overlap.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -69,10 +69,10 @@ impl faults::Nodes for World {
     }
 }
 
-/// Makes trouble until the load ends.
+/// Injects faults until the load phase ends.
 pub(crate) async fn make(world: Arc<World>) {
     let mut rng = world.fork_rng();
-    // One change of members at a time: more of them may cost a group its quorum.
+    // Allow one membership change at a time, because more could cost a group its quorum.
     let members = Arc::new(Mutex::new(()));
     while !world.is_ending() {
         sleep(ms(1 + rng.below(2 * world.plan.trouble_ms))).await;
@@ -82,12 +82,12 @@ pub(crate) async fn make(world: Arc<World>) {
             one(&world, trouble, &mut rng, &members).await;
         }
     }
-    // What has begun is ended.
+    // Wait for the membership change in progress.
     drop(members.lock().await);
 }
 
-/// Invariant A: what a disk has acknowledged stays there, unless it rots. Whoever leads notices where it does
-/// not, and mends it, so that nothing else may show it.
+/// Invariant A: a disk keeps what it acknowledged unless it is corrupted. The leader detects and
+/// repairs such a loss, so no other check may reveal it.
 fn nothing_is_forgotten(world: &World) {
     let clusters: Vec<_> =
         world.processes().iter().filter_map(|process| process.up().cluster).collect();
@@ -99,7 +99,7 @@ fn nothing_is_forgotten(world: &World) {
         for shard in (0..world.plan.shards).map(ShardId) {
             let forgetful = cluster.groups().group(shard).forgetful;
             if let Some(member) = forgetful.into_iter().find(&is_sound) {
-                world.violated(format!("A: {member} has forgotten entries of {shard}"));
+                world.violated(format!("A: {member} lost acknowledged entries of {shard}"));
             }
         }
     }
@@ -108,7 +108,7 @@ fn nothing_is_forgotten(world: &World) {
 async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng, members: &Arc<Mutex<()>>) {
     let node = world.any_node(rng);
     world.fault(trouble.name());
-    world.say(50 ^ (trouble as u64) << 8, || format!("trouble: {}", trouble.name()));
+    world.say(50 ^ (trouble as u64) << 8, || format!("fault: {}", trouble.name()));
     match trouble {
         Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
         Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
@@ -130,7 +130,7 @@ async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng, members: &Arc<
         Trouble::Freeze => {
             let node = if rng.chance(0.5) { leader(world, rng) } else { node };
             let ms = 30 + rng.below(1_200);
-            // Pauses do not add up.
+            // Do not extend a freeze in progress.
             if !world.place(node).is_frozen() {
                 world.freeze(node, ms);
             }
@@ -185,19 +185,19 @@ fn transfer(world: &Arc<World>, to: NodeId, rng: &mut Rng) {
     });
 }
 
-/// Whoever leads gives all of it away, while its singletons run.
+/// Transfers all of a node's leaderships while its singletons are still running.
 async fn transfer_unstopped(groups: Arc<dyn Groups>, shards: u16, to: NodeId) {
     for shard in (0..shards).map(ShardId) {
         let group = groups.group(shard);
         let to = group.voters.into_iter().find(|voter| voter.node == to);
         if let (Role::Leader, Some(to)) = (group.role, to) {
-            // Whatever comes of it.
+            // The result does not matter.
             let _ = groups.transfer_leadership(shard, to).await;
         }
     }
 }
 
-/// A disk is lost, for good. The node comes back with an empty one.
+/// Destroys a node's disk and restarts the node with an empty one.
 fn replace(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
@@ -213,11 +213,12 @@ async fn replace_now(world: &Arc<World>, node: NodeId) {
     world.stop(node, Stop::Crashed);
     world.replace_disk(node);
     world.start(node, false);
-    ready(world, node, "a node with an empty disk never takes its place").await;
+    ready(world, node, "a node with an empty disk has not rejoined").await;
 }
 
-/// A node's log rots. The node may come back by itself, as another member or with other files; its disk
-/// is replaced all the same, for there may be what nobody has noticed. No other disk is lost meanwhile.
+/// Corrupts a node's log. The node may recover by itself, as a new member or with other files. Its
+/// disk is replaced anyway, because some damage may be undetected. No other disk is lost in the
+/// meantime.
 fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
@@ -227,13 +228,13 @@ fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()
         }
         if faults::rot(&world, node, &mut rng).await {
             world.count(ROTTED);
-            ready(&world, node, "a node whose log is damaged does not come back").await;
+            ready(&world, node, "a node with a corrupted log has not come back").await;
             replace_now(&world, node).await;
         }
     });
 }
 
-/// A node leaves, however often it has to be asked, and joins again with an empty disk.
+/// Makes a node leave, retrying as often as necessary, and rejoin with an empty disk.
 fn leave(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
@@ -249,7 +250,7 @@ fn leave(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
         world.stop(node, Stop::Killed);
         world.replace_disk(node);
         world.start(node, false);
-        ready(&world, node, "a node that left never joins again").await;
+        ready(&world, node, "a node that left has not rejoined").await;
     });
 }
 

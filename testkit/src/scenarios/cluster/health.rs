@@ -1,4 +1,5 @@
-//! How a cluster is: whether every node is a member, every group whole, every entity served.
+//! Cluster health checks: every node is a member, every group is fully replicated, and every entity
+//! is available.
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -16,35 +17,36 @@ use super::{
 };
 use crate::simulator::machines::{self, Site};
 
-/// Invariant V: so long may an entity take until it answers again.
+/// Invariant V: time limit for an entity to become available again.
 pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(10);
-/// And so long the whole cluster, until each group has its replicas where they belong.
+/// Time limit for every group to have all of its replicas in place.
 pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(60);
-/// So long a node that lost its disk, or leaves, may take.
+/// Time limit for a node to rejoin after losing its disk, or to leave.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
 
-/// Waits until every account answers at every node, and every singleton runs.
+/// Waits until every account replies through every node and every singleton is running.
 pub(crate) async fn all_serve(world: &Arc<World>) {
     let until = Instant::now() + SERVES_WITHIN;
     let accounts = (0..world.plan.accounts).map(|account| serves(world, account, until));
     tokio::join!(join_all(accounts), all_free(world));
     for name in singletons(world) {
-        // One that failed may wait for up to 10 s until it starts again, and before the load they go on to
-        // fail: one that ran while another was waited for may be down when its turn comes.
+        // A failed singleton may wait up to 10 s before restarting, and singletons keep failing
+        // before the load phase. One that ran while another was awaited may therefore be down when
+        // it is checked.
         let until = Instant::now() + 2 * SERVES_WITHIN;
         while world.resource.runs_in(&name).is_none() {
             if Instant::now() > until {
-                return world.violated(format!("V: {name} does not run"));
+                return world.violated(format!("V: {name} is not running"));
             }
             sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
-/// Waits until an account answers, at one node after the other.
+/// Waits until an account replies through each node in turn.
 async fn serves(world: &World, account: usize, until: Instant) {
     for id in world.machines.nodes.keys().copied() {
-        let mut last = "it is not up".to_owned();
+        let mut last = "the node is not up".to_owned();
         loop {
             match look(world, id, account).await {
                 Some(Ok(_)) => break,
@@ -53,7 +55,7 @@ async fn serves(world: &World, account: usize, until: Instant) {
             }
             if Instant::now() > until {
                 return world.violated(format!(
-                    "V: account {account} does not answer at node {id}: {last}"
+                    "V: account {account} does not reply through node {id}: {last}"
                 ));
             }
             sleep(Duration::from_millis(20)).await;
@@ -71,25 +73,27 @@ async fn look(world: &World, id: NodeId, account: usize) -> Option<Result<(u64, 
     Some(looked)
 }
 
-/// Waits until all replicas are where they belong.
+/// Waits until all replicas are in place.
 pub(crate) async fn whole(world: &Arc<World>) {
     let until = Instant::now() + WHOLE_WITHIN;
     while !all_whole(world) {
         if Instant::now() > until {
             let status = world.processes().into_iter().filter_map(|process| process.up().cluster);
             let status: Vec<_> = status.map(|cluster| cluster.status().problems).collect();
-            return world.violated(format!("V: the cluster is never whole: {status:?}"));
+            return world
+                .violated(format!("V: the cluster never became fully replicated: {status:?}"));
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Whether every node is up, and every group has all its replicas.
+/// Returns whether every node is up and every group has all of its replicas.
 pub(crate) fn all_whole(world: &World) -> bool {
     machines::all_whole(world, world.plan.shards)
 }
 
-/// Whether every group comes to have all its replicas soon, while the load goes on: no disk may be lost before.
+/// Returns whether every group becomes fully replicated within a second, during the load phase. No
+/// disk may be lost before that.
 pub(crate) async fn soon_whole(world: &World) -> bool {
     let until = Instant::now() + Duration::from_secs(1);
     while !world.is_ending() && Instant::now() < until {
@@ -101,7 +105,7 @@ pub(crate) async fn soon_whole(world: &World) -> bool {
     false
 }
 
-/// Waits until a node is ready, for as long as the load goes on.
+/// Waits until a node is ready or the load phase ends.
 pub(crate) async fn ready(world: &Arc<World>, node: NodeId, else_: &str) {
     let is_ready = || {
         let cluster = world.process(node).and_then(|(process, _)| process.up().cluster);
@@ -110,7 +114,7 @@ pub(crate) async fn ready(world: &Arc<World>, node: NodeId, else_: &str) {
     let until = Instant::now() + MEMBERS_WITHIN;
     while !is_ready() {
         if !world.is_ending() && Instant::now() > until {
-            // Troubles go on meanwhile: only the end of the run tells.
+            // Faults are still being injected, so only the end of the run can judge this.
             return world.say(56, || format!("{else_}, so far"));
         }
         sleep(Duration::from_millis(50)).await;

@@ -1,8 +1,8 @@
-//! What clients saw, and whether it keeps the invariants **A** and **L**.
+//! Client observations, checked against invariants **A** and **L**.
 
 use super::account::digest;
 
-/// A moment of a run: calls are numbered as they begin and end.
+/// Logical time, which ticks whenever a call starts or ends.
 pub(crate) type Moment = u64;
 
 /// An operation on an account.
@@ -10,13 +10,13 @@ pub(crate) type Moment = u64;
 pub(crate) struct Op {
     pub(crate) account: usize,
     pub(crate) begun: Moment,
-    /// When it was acknowledged, and as the how-many-th of its account.
+    /// When it was acknowledged, and its reported position among the account's operations.
     pub(crate) acked: Option<(Moment, u64)>,
-    /// Some try of it may have taken effect.
+    /// Whether some attempt may have taken effect.
     pub(crate) unknown: bool,
 }
 
-/// A look at an account.
+/// A read of an account.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
     pub(crate) account: usize,
@@ -40,7 +40,7 @@ impl History {
         self.now
     }
 
-    /// A new operation; its number.
+    /// Starts an operation and returns its number.
     pub(crate) fn begin(&mut self, account: usize) -> u64 {
         let begun = self.tick();
         self.ops.push(Op { account, begun, acked: None, unknown: false });
@@ -52,11 +52,12 @@ impl History {
         self.ops[op as usize].acked.get_or_insert((now, count));
     }
 
-    /// Compares what an account holds in the end with what its clients saw. Returns how many calls
-    /// were compared.
+    /// Compares an account's final contents with what its clients observed, and returns the number
+    /// of calls compared.
     ///
     /// # Errors
-    /// What was violated.
+    ///
+    /// Returns a description of the violation.
     pub(crate) fn check(&self, account: usize, found: &[u64]) -> Result<u64, String> {
         let at = self.places(account, found)?;
         let mut calls = Vec::new();
@@ -66,7 +67,7 @@ impl History {
                 (Some((_, count)), Some(place)) if count != place => {
                     return Err(format!(
                         "A: operation {number} was acknowledged as {count} of account {account}, \
-                         and is {place}"
+                         but is at position {place}"
                     ));
                 }
                 (Some((_, count)), None) => {
@@ -77,7 +78,8 @@ impl History {
                 }
                 (None, Some(place)) if !op.unknown => {
                     return Err(format!(
-                        "A: operation {number} was refused, and is {place} of account {account}"
+                        "A: operation {number} was rejected, but is at position {place} of \
+                         account {account}"
                     ));
                 }
                 _ => {}
@@ -89,11 +91,17 @@ impl History {
         }
         for seen in self.seen.iter().filter(|seen| seen.account == account) {
             let Some(part) = found.get(..seen.count as usize) else {
-                return Err(format!("A: account {account} held {} operations once", seen.count));
+                return Err(format!(
+                    "A: account {account} has fewer than the {} operations read earlier",
+                    seen.count
+                ));
             };
             if digest(part) != seen.digest {
                 let count = seen.count;
-                return Err(format!("A: the first {count} of account {account} were others once"));
+                return Err(format!(
+                    "A: the first {count} operations of account {account} differ from an earlier \
+                     read"
+                ));
             }
             calls.push((seen.begun, seen.ended, seen.count, seen.count));
         }
@@ -105,7 +113,7 @@ impl History {
         all.filter(move |(_, op)| op.account == account)
     }
 
-    /// Which place each operation has, from 1.
+    /// Returns each operation's position, counting from 1.
     fn places(
         &self,
         account: usize,
@@ -115,7 +123,7 @@ impl History {
         for (place, op) in (1..).zip(found) {
             let known = self.ops.get(*op as usize);
             if known.is_none_or(|known| known.account != account) {
-                return Err(format!("A: nobody sent operation {op} to account {account}"));
+                return Err(format!("A: no client sent operation {op} to account {account}"));
             }
             if let Some(before) = places.insert(*op, place) {
                 return Err(format!(
@@ -128,8 +136,9 @@ impl History {
     }
 }
 
-/// Whether calls can have happened in the order of their places: one that began after another had
-/// ended saw all that the other saw or did. Each is `(begun, ended, saw at least, left)`.
+/// Checks that positions respect real-time order: a call that started after another ended must
+/// observe everything that the other observed or wrote. Each call is `(start, end, operations
+/// observed, operations afterwards)`.
 fn in_order(account: usize, mut calls: Vec<(Moment, Moment, u64, u64)>) -> Result<u64, String> {
     let compared = calls.len() as u64;
     let mut ended: Vec<(Moment, u64)> =
@@ -143,8 +152,8 @@ fn in_order(account: usize, mut calls: Vec<(Moment, Moment, u64, u64)>) -> Resul
         }
         if saw < most {
             return Err(format!(
-                "L: a call on account {account} that began at {begun} came after {saw} operations, \
-                 when one that saw {most} had ended"
+                "L: a call on account {account} that started at {begun} observed {saw} \
+                 operations, but an earlier call had already observed {most}"
             ));
         }
     }
@@ -168,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_passes() {
+    fn accepts_consistent_history() {
         let mut all = history(&[Some(1), None, Some(2), None]);
         let begun = all.tick();
         let ended = all.tick();
@@ -177,20 +186,20 @@ mod tests {
     }
 
     #[test]
-    fn each_violation_is_found() {
+    fn detects_each_violation() {
         let two = || history(&[Some(1), Some(2)]);
         for (found, begins) in [
             (&[0][..], "A: operation 1, acknowledged"),
             (&[1, 0], "A: operation 0 was acknowledged as 1"),
             (&[0, 1, 0], "L: operation 0 of account 0 took effect twice"),
-            (&[0, 1, 7], "A: nobody sent"),
+            (&[0, 1, 7], "A: no client sent"),
         ] {
             let error = two().check(0, found).expect_err("a violation");
             assert!(error.starts_with(begins), "{error}");
         }
         let mut refused = history(&[None]);
         refused.ops[0].unknown = false;
-        assert!(refused.check(0, &[0]).expect_err("refused").contains("was refused"));
+        assert!(refused.check(0, &[0]).expect_err("refused").contains("was rejected"));
         let mut stale = two();
         let (begun, ended) = (stale.tick(), stale.tick());
         stale.seen.push(Seen { account: 0, begun, ended, count: 1, digest: digest(&[0]) });

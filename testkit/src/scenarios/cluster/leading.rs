@@ -1,6 +1,8 @@
-//! What only the leader does, called from all nodes: two nodes never do it at once, and tokens do not go back
-//! (**W**); a handler runs once for each call at most, an error that says that nothing was done is right, and so
-//! is a reply (**L**). In the end every node gets an answer (**V**).
+//! The workload of leader-only calls, made from all nodes.
+//!
+//! Two nodes never act as leader at once, and tokens never decrease (**W**). A handler runs at most
+//! once per call, and both replies and errors that report no effect are accurate (**L**). At the
+//! end of the run, every node can reach the leader (**V**).
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +19,14 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// The name under which the resource knows whoever leads.
+/// The name under which the leader uses the shared resource.
 const LEADER: &str = "the leader";
-/// So much longer than its own time a call may take.
+/// Grace period beyond a call's own timeout.
 const LATER: Duration = Duration::from_secs(2);
-/// Invariant V: so long the leader may take to answer after everything healed.
+/// Invariant V: time limit for the leader to reply after all faults are healed.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Has the leader do something that takes some steps. Replies the leader's token.
+/// Makes the leader perform multi-step work. Replies with the leader's token.
 #[derive(Debug, Clone, Command)]
 #[command(reply = u64)]
 struct Work {
@@ -48,14 +50,14 @@ pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> 
     })
 }
 
-/// What the leader does.
+/// The leader's handler.
 async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) -> u64 {
     let (Work { call, steps }, token) = (command, leadership.token());
     if world.place_of(boot).is_none() {
-        // It has ended, and nobody hears of it.
+        // The process has ended, so its reply is never delivered.
         return token;
     }
-    world.say(22 ^ call << 8, || format!("call {call} is done in process {boot}: {token}"));
+    world.say(22 ^ call << 8, || format!("call {call} runs in process {boot}: {token}"));
     if let Err(violation) = world.calls.begin(call) {
         world.violated(violation);
     }
@@ -73,7 +75,7 @@ async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) 
     token
 }
 
-/// A client of the leader.
+/// A client that calls the leader.
 pub(crate) struct Caller {
     world: Arc<World>,
     rng: Rng,
@@ -119,7 +121,7 @@ impl Caller {
     }
 }
 
-/// Whether a caller may hear that.
+/// Checks a call's result and returns whether it succeeded.
 fn heard(
     world: &World,
     process: &Process,
@@ -131,7 +133,7 @@ fn heard(
     world.say(66 ^ call << 8, || format!("call {call} by node {node}: {answer:?}"));
     let Some(answer) = answer else {
         if !process.is_dead() {
-            world.violated(format!("V: node {node} heard nothing of call {call} to the leader"));
+            world.violated(format!("V: node {node} got no result for call {call} to the leader"));
         }
         return false;
     };
@@ -148,23 +150,25 @@ fn heard(
             | E::Unreachable { .. }
             | E::ShuttingDown,
         ) => {}
-        Err(error) => world.violated(format!("S: call {call} to the leader: {error}")),
+        Err(error) => {
+            world.violated(format!("S: call {call} to the leader failed unexpectedly: {error}"))
+        }
     }
     answer.is_ok()
 }
 
-/// At no instant do two nodes take themselves for the leader.
+/// Checks that at most one node currently considers itself the leader.
 fn alone(world: &World) {
     let hosts = world.processes().into_iter().filter_map(|process| {
         Some(process.node).zip(process.up().host.filter(|host| host.leader().is_leader()))
     });
     let lead: Vec<_> = hosts.map(|(node, _)| node).collect();
     if lead.len() > 1 {
-        world.violated(format!("W: nodes {lead:?} lead at once"));
+        world.violated(format!("W: nodes {lead:?} are leaders at the same time"));
     }
 }
 
-/// Every node gets an answer of the leader, and the same one is known to all.
+/// Checks that every node gets a reply from the leader.
 pub(crate) async fn answers(world: &Arc<World>) {
     if world.plan.extra.callers == 0 {
         return;
@@ -182,7 +186,7 @@ pub(crate) async fn answers(world: &Arc<World>) {
                 }
             }
             if Instant::now() > until {
-                return world.violated(format!("V: node {id} gets no answer of the leader"));
+                return world.violated(format!("V: node {id} gets no reply from the leader"));
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -194,18 +198,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_violation_is_found() {
+    fn detects_each_violation() {
         let calls = Calls::default();
         let (done, refused, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
-        assert!(calls.answer(done, None).expect_err("not done").contains("was not done"));
+        assert!(calls.answer(done, None).expect_err("not executed").contains("was not executed"));
         assert_eq!(calls.begin(done), Ok(()));
         calls.end(done);
         assert_eq!(calls.answer(done, None), Ok(()));
-        assert!(calls.begin(done).expect_err("again").contains("done twice"));
+        assert!(calls.begin(done).expect_err("again").contains("executed twice"));
         assert_eq!(calls.answer(refused, Some(TookEffect::None)), Ok(()));
-        assert!(calls.begin(refused).expect_err("late").contains("was refused, and is done"));
+        assert!(
+            calls.begin(refused).expect_err("late").contains("was rejected, but executed later")
+        );
         assert_eq!(calls.begin(lost), Ok(()));
         assert_eq!(calls.answer(lost, Some(TookEffect::Unknown)), Ok(()));
-        assert!(calls.answer(lost, Some(TookEffect::None)).expect_err("no").contains("was begun"));
+        assert!(
+            calls
+                .answer(lost, Some(TookEffect::None))
+                .expect_err("no")
+                .contains("had already started")
+        );
     }
 }

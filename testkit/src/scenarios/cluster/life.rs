@@ -1,4 +1,5 @@
-//! What runs on a node: entities, and singletons and workers that tell the resource that they are there.
+//! The application on each node: entities, plus singletons and workers that report to the shared
+//! resource.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,15 +19,16 @@ use crate::{
     },
 };
 
-/// Workers, and those of shards.
+/// Names of the worker pool and the per-shard workers.
 const WORKERS: &str = "crew";
 const SHARD_WORKERS: &str = "tender";
-/// For so long a singleton works on when it is told to finish.
+/// How long a singleton keeps working after it is asked to finish.
 const FINISHES: Duration = Duration::from_millis(20);
 
-/// Has a process restarted whose log stops for good, as operators have it.
+/// Restarts a process whose log stops permanently, as an operator's supervisor would.
 fn watch_log(world: &Arc<World>, process: &Process) {
-    // Not where no log is made to: one task more would change what a seed does.
+    // Only if the plan can fail a log, because an extra task would change the behavior of other
+    // seeds.
     let fails = world.plan.troubles.contains(&Trouble::FailSync);
     let Some(cluster) = process.up().cluster.filter(|_| fails) else { return };
     let (world, boot, stopped) = (Arc::downgrade(world), process.boot, cluster.journal().stopped());
@@ -34,14 +36,14 @@ fn watch_log(world: &Arc<World>, process: &Process) {
         let why = stopped.await;
         let Some(world) = world.upgrade() else { return };
         let process = world.processes().into_iter().find(|process| process.boot == boot);
-        // One that is shut down closes its log.
+        // A graceful shutdown also closes the log.
         if let Some(process) = process.filter(|_| !matches!(why, JournalError::Closed)) {
-            world.unfit(&process, format!("S: the log of node {} stops: {why}", process.node));
+            world.unfit(&process, format!("S: the log of node {} stopped: {why}", process.node));
         }
     });
 }
 
-/// What an application does: its entities and singletons on a node of the cluster.
+/// Registers the application's entities and singletons with a node.
 fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     let builder = builder.register(Account { settings: world.plan.settings.clone() });
     let builder = builder.session(options(world));
@@ -71,12 +73,12 @@ fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     }
 }
 
-/// The name of a singleton.
+/// Returns the name of singleton `n`.
 fn worker(n: usize) -> String {
     format!("worker-{n}")
 }
 
-/// All singletons and workers that are to run.
+/// Returns the names of all singletons and workers that should be running.
 pub(super) fn singletons(world: &World) -> Vec<String> {
     let (plan, workers) = (&world.plan, world.plan.extra.workers);
     let shards = if workers > 0 { plan.shards } else { 0 };
@@ -86,7 +88,7 @@ pub(super) fn singletons(world: &World) -> Vec<String> {
     singletons.chain(workers).chain(shard_workers).collect()
 }
 
-/// A singleton's work: it tells the resource, again and again, that it is there.
+/// The body of a singleton, which repeatedly reports to the shared resource.
 async fn work(
     world: &World,
     singleton: &Singleton,
@@ -94,12 +96,12 @@ async fn work(
     rng: fn(&World) -> Rng,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     if world.place_of(boot).is_none() {
-        // It has ended, and does not know it yet.
+        // The process has ended, but this task has not been stopped yet.
         return Ok(());
     }
     let mut rng = rng(world);
     let (name, token) = (singleton.name(), singleton.token());
-    world.say(20, || format!("{name} begins in process {boot} with token {token}"));
+    world.say(20, || format!("{name} starts in process {boot} with token {token}"));
     let run = world.resource.begin(name, token, boot);
     while world.place_of(boot).is_some() {
         if let Some(violation) = world.resource.violation() {
@@ -108,16 +110,17 @@ async fn work(
         tokio::select! {
             biased;
             () = singleton.ending() => {
-                // What there is to finish takes a while, in which nobody else may work.
+                // Finishing takes a while, during which no other instance may work.
                 sleep(FINISHES).await;
                 run.work();
                 return Ok(());
             }
             () = sleep(Duration::from_millis(1 + rng.below(40))) => run.work(),
         }
-        // Not in the end, when it must be seen to run: the pauses between its starts grow.
+        // Never fail at the end of the run, when it must be seen running: the restart backoff grows
+        // with each failure.
         if rng.chance(0.01) && !world.is_ending() {
-            return Err("it fails sometimes".into());
+            return Err("simulated random failure".into());
         }
     }
     Ok(())

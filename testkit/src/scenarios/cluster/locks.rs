@@ -1,10 +1,15 @@
-//! Locks and semaphores under load: clients take them, hold them for a while and write to something
-//! outside with the fencing token, also where they have stood still since they last looked.
+//! The lock and semaphore workload. Clients acquire one, hold it for a while and write to an
+//! external resource with the fencing token, even if they were paused since they last checked the
+//! lock.
 //!
-//! What is checked: no token is given twice, and later holders have higher ones; at no instant do more
-//! sessions believe to hold than may (**W**, by the lease); whoever is sure to hold a lock is not fenced
-//! off by another's token (**W**, at the resource); a deadlock is found, and none where there is none; and in
-//! the end everything can be taken again (**V**).
+//! The checks are:
+//!
+//! - No token is granted twice, and later holders get higher tokens.
+//! - The sessions that consider themselves holders never exceed the permits (**W**, by the lease).
+//! - A holder that is certain of its lock is never fenced off by another token (**W**, at the
+//!   resource).
+//! - Deadlocks are detected, without false positives.
+//! - At the end of the run, everything can be acquired again (**V**).
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +28,16 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// So much longer than its own time a call may take.
+/// Grace period beyond a call's own timeout.
 const LATER: Duration = Duration::from_secs(6);
-/// For so long somebody waits for a second lock: longer than clients may go on after the load.
+/// Timeout for acquiring a second lock. It exceeds the time that clients get to finish after the
+/// load phase.
 const NESTED: Duration = Duration::from_secs(60);
-/// Invariant V: so long it may take until everything can be taken again. Longer than entities have: where
-/// nodes have just started, leases of before count anew once they serve.
+/// Invariant V: time limit for everything to become acquirable again. It is longer than for
+/// entities because earlier leases restart once freshly started nodes begin serving.
 const FREE_WITHIN: Duration = Duration::from_secs(20);
 
-/// A client of locks that goes on until the load ends.
+/// A lock client that runs until the load phase ends.
 pub(crate) struct Locker {
     world: Arc<World>,
     rng: Rng,
@@ -59,7 +65,8 @@ impl Locker {
         let session = own.clone().unwrap_or_else(|| host.session().clone());
         let wait = Duration::from_millis(self.rng.below(2_500));
         let permits = 1 + self.rng.below(u64::from(thing.permits)) as u32;
-        // Some give up earlier than they said: what they may have got must be given back.
+        // Some clients cancel before their stated timeout. Anything acquired for them must be
+        // released.
         let gives_up = self.rng.chance(0.2);
         let patience = if gives_up { wait / 2 } else { wait + LATER };
         let begun = self.world.tick();
@@ -74,14 +81,16 @@ impl Locker {
             Some(Err(_)) | None => {
                 if !process.is_dead() {
                     let name = thing.name();
-                    self.world.violated(format!("V: {name} was not answered within its time"));
+                    self.world.violated(format!(
+                        "V: acquiring {name} did not complete within its timeout"
+                    ));
                 }
             }
         }
     }
 
-    /// A holder of a lock takes another one: where others do so, too, it may wait for itself, and is to
-    /// hear of it. Nothing else ends its wait before the run is over.
+    /// Acquires a second lock while holding one. If other clients do the same, this can deadlock,
+    /// which must be reported. Nothing else ends the wait before the run is over.
     async fn another(&mut self, process: &Process, (thing, token): (Thing, u64), session: Session) {
         let world = self.world.clone();
         let number = (thing.number + 1) % world.plan.locks;
@@ -90,7 +99,9 @@ impl Locker {
         }
         let (held, other) = ((thing.number, token), Thing { number, permits: 1 });
         world.locks.nested().insert(held, number);
-        let text = || format!("{} at node {} is wanted, too: {held:?}", other.name(), process.node);
+        let text = || {
+            format!("{} at node {} is requested while holding {held:?}", other.name(), process.node)
+        };
         world.say(64, text);
         let taking = other.take(session, 1, NESTED);
         let taken = world.call(process, NESTED + LATER, taking).await;
@@ -98,12 +109,12 @@ impl Locker {
             world.count("deadlocks");
             world.say(63, || format!("{} at node {}: {cycle:?}", other.name(), process.node));
             if !world.locks.is_circle(held) {
-                world.violated(format!("S: a deadlock was found where there is none: {cycle:?}"));
+                world.violated(format!("S: a deadlock was reported, but there is none: {cycle:?}"));
             }
         } else if let Some(Err(error)) = &taken {
             self.refused(process, other, error);
         }
-        world.say(65, || format!("{held:?} waits no longer: {taken:?}"));
+        world.say(65, || format!("{held:?} stopped waiting: {taken:?}"));
         world.locks.waited(held, taken.as_ref());
     }
 
@@ -127,11 +138,12 @@ impl Locker {
             let look = guard.is_held();
             let most = 1 << self.rng.below(10);
             let ms = 1 + self.rng.below(most);
-            // As long as the process stands still, so does its client.
+            // The client is paused while its process is frozen.
             if world.call(process, LATER * 4, sleep(Duration::from_millis(ms))).await.is_none() {
                 break;
             }
-            // Some look again before they write, and some have looked before they stood still.
+            // Some clients check the lock again before writing; others rely on the check made
+            // before the pause.
             if !look || (self.rng.chance(0.5) && !guard.is_held()) {
                 world.count("locks_lost");
                 break;
@@ -167,17 +179,20 @@ impl Locker {
             E::Timeout { .. } => self.world.count("locks_timed_out"),
             E::SessionEnded | E::Lost { .. } => {}
             _ if process.is_dead() => {}
-            _ => self.world.violated(format!("S: {name} at node {node}: {error}")),
+            _ => self
+                .world
+                .violated(format!("S: unexpected error from {name} at node {node}: {error}")),
         }
     }
 }
 
-/// How sessions are set up.
+/// Returns the options for all sessions.
 pub(crate) fn options(world: &World) -> SessionOptions {
     SessionOptions::default().ttl(Duration::from_millis(world.plan.lease_ms)).label("simulated")
 }
 
-/// Everything can be taken again at every node: all at once, each at one node after the other.
+/// Checks that every lock and semaphore can be acquired through every node. Locks are checked
+/// concurrently, and nodes in turn.
 pub(crate) async fn all_free(world: &Arc<World>) {
     let until = Instant::now() + FREE_WITHIN;
     let numbers = 0..world.plan.locks;
@@ -191,14 +206,14 @@ pub(crate) async fn all_free(world: &Arc<World>) {
 }
 
 async fn free(world: &Arc<World>, id: NodeId, thing: Thing, until: Instant) {
-    let mut last = "it is not up".to_owned();
+    let mut last = "the node is not up".to_owned();
     while Instant::now() < until {
         if let Some((process, host)) = world.process(id) {
             let wait = until.saturating_duration_since(Instant::now());
             let taking = thing.take(host.session().clone(), thing.permits, wait);
             match world.call(&process, wait + LATER, taking).await {
                 Some(Ok(guard)) => {
-                    // Given back in the background, or with its lease: within the same time.
+                    // Released in the background or by lease expiry, within the same time limit.
                     drop(guard);
                     return;
                 }
@@ -208,17 +223,18 @@ async fn free(world: &Arc<World>, id: NodeId, thing: Thing, until: Instant) {
         }
         sleep(Duration::from_millis(20)).await;
     }
-    world.violated(format!("V: {} cannot be taken at node {id}: {last}", thing.name()));
+    world.violated(format!("V: {} cannot be acquired at node {id}: {last}", thing.name()));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Cause: two holders waited for each other, and the session of one ended, which ends its wait; the other one was
-    /// told of the deadlock that it had seen. Consequence: that was said to be none. Fix: it counts as one.
+    /// Cause: two holders waited for each other. One's session ended, which ended its wait, but the
+    /// other was still notified of the deadlock it had seen. Consequence: the check reported a
+    /// false deadlock. Fix: the cycle still counts.
     #[test]
-    fn who_waited_until_its_session_ended_may_still_be_seen() {
+    fn wait_of_ended_session_stays_in_cycle() {
         let locks = Locks::default();
         locks.nested().extend([((0, 1), 1), ((1, 2), 0)]);
         locks.waited((1, 2), Some(&Err(CoordinationError::SessionEnded)));

@@ -1,29 +1,35 @@
-//! Clusters of whole nodes, all in one process from one seed: links, forming and changing the cluster,
-//! journal groups, entities, singletons. Everything is what an application runs, but for the seams:
-//! network, disks, clocks and entropy are simulated.
+//! Deterministic simulation of clusters of complete nodes in one process: links, cluster formation
+//! and membership changes, journal groups, entities and singletons. The code is what an application
+//! runs; only the network, disks, clocks and entropy are simulated.
 //!
-//! A run forms a cluster, puts it under load while things go wrong, heals everything, restarts every
-//! node, and then checks what clients saw against what the nodes hold: **A** and **L** (each operation
-//! once, in an order that fits what clients saw), **W** (singletons and locks: never two at once, and their
-//! fencing tokens rise), **C** (all nodes hold the same), **V** (everything serves again), **S** (no
-//! panic, and no error but those that fit), and that the ledger of commands balances.
+//! A run forms a cluster, applies load while injecting faults, heals all faults, restarts every
+//! node, and then compares what clients observed with what the nodes store. It checks that:
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! - **A** and **L**: each operation took effect once, in an order consistent with what clients
+//!   observed.
+//! - **W**: singletons and locks are never held twice at once, and their fencing tokens increase.
+//! - **C**: all nodes store the same data.
+//! - **V**: everything becomes available again.
+//! - **S**: there are no panics and no unexpected errors.
+//! - The command counters balance.
 //!
-//! | module | what it holds |
+//! Read this module first, then the others from top to bottom. Each uses only those listed above
+//! it:
+//!
+//! | module | contents |
 //! |---|---|
-//! | `account` | the entity of the load |
-//! | `history` | what clients saw, and its checks |
-//! | `resource` | what singletons work on |
-//! | `planted`, `extra`, `plan` | bugs that must be found; what a seed is about |
-//! | `world`, `life` | the machines and what is written down; what runs on them |
-//! | `guest` | a client from outside |
-//! | `clients`, `errands`, `locks`, `transfers` | the load |
-//! | `schedules`, `leading`, `barriers`, `balance` | what only some seeds have |
-//! | `health` | whether all members, groups and entities are as they should be |
-//! | `upkeep` | what operators do: draining, restarting, pausing |
-//! | `trouble` | what goes wrong |
-//! | `settle` | the end of a run |
+//! | `account` | the entity of the main workload |
+//! | `history` | client observations and their checks |
+//! | `resource` | the shared resource that singletons use |
+//! | `planted`, `extra`, `plan` | planted bugs that must be detected; the parameters of a seed |
+//! | `world`, `life` | the machines and recorded state; the application that runs on them |
+//! | `client_node` | an external client |
+//! | `clients`, `deliveries`, `locks`, `transfers` | the workloads |
+//! | `schedules`, `leading`, `barriers`, `balance` | workloads and checks that only some seeds run |
+//! | `health` | health checks of members, groups and entities |
+//! | `operator_actions` | operator actions: draining, restarting and pausing |
+//! | `faults` | fault injection |
+//! | `settle` | the final checks of a run |
 
 mod account;
 mod balance;
@@ -75,7 +81,7 @@ use crate::{
 
 pub use planted::Planted;
 
-/// Runs one seed. `trace` prints what happens to standard error.
+/// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     let _watched = watch_seed("cluster", seed, planted.map(Planted::name), trace);
@@ -87,16 +93,17 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     let report = watched(|report| {
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, planted);
-        // Not drawn: seeds that found something once go on as they did.
+        // Derived from the seed without using the generator, so that regression seeds keep their
+        // behavior.
         plan.guest = planted.is_none() && seed % 3 == 1;
         plan.extra = Extra::draw(seed, planted);
         if planted.is_none() {
             plan.harden(seed);
         }
         if plan.extra.balanced {
-            // Where each node leads one shard, no move makes the greatest load less.
+            // If each node leads only one shard, no move can lower the maximum load.
             plan.shards += 3;
-            // What moves for load is not what a rehearsal counts on.
+            // A rehearsal does not account for load-based leadership moves.
             plan.rehearsal = false;
         }
         let runtime = paused_runtime()?;
@@ -112,7 +119,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     report
 }
 
-/// The whole run; how many calls were checked in the end.
+/// Performs the whole run and returns the number of calls checked at the end.
 async fn all(world: &Arc<World>) -> u64 {
     world.say(90, || format!("{:?}", world.plan));
     for id in world.machines.nodes.keys().copied() {
@@ -125,26 +132,26 @@ async fn all(world: &Arc<World>) -> u64 {
         crowd.add(format!("client {n}"), Client::new(world).run());
     }
     for n in 0..world.plan.lockers {
-        crowd.add(format!("locker {n}"), Locker::new(world).run());
+        crowd.add(format!("lock client {n}"), Locker::new(world).run());
     }
     for n in 0..world.plan.tellers {
-        crowd.add(format!("teller {n}"), Teller::new(world).run());
+        crowd.add(format!("transfer client {n}"), Teller::new(world).run());
     }
     for n in 0..world.plan.errands {
-        crowd.add(format!("errander {n}"), Errander::new(world).run());
+        crowd.add(format!("delivery client {n}"), Errander::new(world).run());
     }
     for n in 0..world.plan.extra.callers {
-        crowd.add(format!("caller {n}"), Caller::new(world).run());
+        crowd.add(format!("leader client {n}"), Caller::new(world).run());
     }
     if world.plan.extra.parties > 0 {
         for n in 0..world.plan.extra.parties + world.plan.extra.more {
-            crowd.add(format!("comer {n}"), Comer::new(world).run());
+            crowd.add(format!("barrier client {n}"), Comer::new(world).run());
         }
     }
     if world.plan.guest {
-        crowd.add("the client from outside".to_owned(), client_node::run(world.clone()));
+        crowd.add("external client".to_owned(), client_node::run(world.clone()));
     }
-    crowd.add("the trouble".to_owned(), faults::make(world.clone()));
+    crowd.add("fault injector".to_owned(), faults::make(world.clone()));
     let load = Duration::from_millis(world.plan.load_ms);
     let over = async { world.over.notified().await };
     if timeout(load, over).await.is_ok() {
@@ -155,7 +162,7 @@ async fn all(world: &Arc<World>) -> u64 {
     let healed = world.clock_ms();
     if timeout(Duration::from_secs(30), crowd.ended()).await.is_err() {
         let left = crowd.left.values().map(String::as_str).collect::<Vec<_>>().join(", ");
-        world.violated(format!("V: what was under way never ended: {left}"));
+        world.violated(format!("V: workload tasks never finished: {left}"));
     }
     for step in 0..9 {
         if world.notes().violation.is_some() {
@@ -180,11 +187,11 @@ async fn all(world: &Arc<World>) -> u64 {
     0
 }
 
-/// Those who do something to a cluster at once.
+/// The concurrent tasks that act on a cluster.
 #[derive(Default)]
 struct Crowd {
     tasks: JoinSet<()>,
-    /// Who has not ended.
+    /// Names of the tasks that have not finished.
     left: BTreeMap<tokio::task::Id, String>,
 }
 

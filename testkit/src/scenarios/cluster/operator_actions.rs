@@ -1,6 +1,6 @@
-//! What operators do: draining nodes, restarting one after the other, pausing; and a node that is gone for
-//! so long that others get its replicas. At the end of a run, all of it once more in quiet, where it must
-//! hold to the letter.
+//! Operator actions: draining nodes, rolling restarts and pausing rebalancing, plus a node that is
+//! down long enough for its replicas to be reassigned. At the end of a run, a drain is rehearsed
+//! without faults, when its guarantees must hold exactly.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,27 +17,27 @@ use super::{
 };
 use crate::simulator::{machines::Site, network::Stop, rng::Rng};
 
-/// One call of an operator takes no longer.
+/// Timeout of one operator call.
 const CALL: Duration = Duration::from_secs(10);
-/// So long after its end a process may still be heard: longer than any session outlives it.
+/// How long a process's messages may still arrive after it ends. No session outlives it by more.
 const HEARD: Duration = Duration::from_secs(2);
 
-/// What an operator does.
+/// An operator action.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Job {
     /// A node is drained, stopped for a while, and resumed.
     Maintenance,
-    /// A node gives everything away, and gets it back.
+    /// A node is decommissioned and then resumed.
     Decommission,
-    /// All nodes are drained and restarted, one after the other.
+    /// All nodes are drained and restarted in turn.
     Rolling,
-    /// Nothing is moved for balance for a while.
+    /// Rebalancing is paused for a while.
     Pause,
-    /// A node is away for so long that others get its replicas.
+    /// A node is down long enough for its replicas to be reassigned.
     Away,
 }
 
-/// Begins a job, unless another change of members goes on.
+/// Starts an action once no other membership change is in progress.
 pub(crate) fn begin(
     world: &Arc<World>,
     job: Job,
@@ -68,7 +68,8 @@ pub(crate) fn begin(
     });
 }
 
-/// An operator's call to the cluster, by some process that is up. `None` where there is none, or no answer.
+/// Makes an operator call through any running process. Returns `None` if there is none or it does
+/// not respond.
 async fn ask<T: Send, F: Future<Output = T> + Send>(
     world: &World,
     call: impl FnOnce(Cluster) -> F,
@@ -80,13 +81,13 @@ async fn ask<T: Send, F: Future<Output = T> + Send>(
     })?;
     let answer = world.call(&process, CALL, call(cluster)).await;
     if answer.is_none() && process.is_dead() {
-        // What it asked for must not take effect after what the operator asks for next.
+        // This request must not take effect after the operator's next one.
         sleep(HEARD).await;
     }
     answer
 }
 
-/// Drains a node. `None` where nobody could say that it is done.
+/// Drains a node. Returns `None` if the drain was not confirmed.
 async fn drain(world: &World, node: NodeId, mode: DrainMode) -> Option<DrainStatus> {
     let drain = |cluster: Cluster| async move { cluster.drain(node, mode, "upkeep").await };
     let drained = ask(world, drain).await;
@@ -100,7 +101,7 @@ async fn drain(world: &World, node: NodeId, mode: DrainMode) -> Option<DrainStat
     }
 }
 
-/// Whether an operator may be told so while things go wrong.
+/// Checks that an operator call may return this error while faults are being injected.
 fn expected(world: &World, error: &ClusterError) {
     match error {
         ClusterError::TimedOut { .. }
@@ -111,11 +112,11 @@ fn expected(world: &World, error: &ClusterError) {
             | Refusal::NotNow { .. }
             | Refusal::Unfinished { .. },
         ) => {}
-        _ => world.violated(format!("S: an operator is told: {error}")),
+        _ => world.violated(format!("S: an operator call failed unexpectedly: {error}")),
     }
 }
 
-/// Until it is so: an operator does not forget a node in maintenance.
+/// Resumes a node, retrying until it succeeds, so that no node stays in maintenance.
 async fn resume(world: &World, node: NodeId) {
     loop {
         let resume = |cluster: Cluster| async move { cluster.resume(node, "upkeep is over").await };
@@ -137,7 +138,7 @@ async fn maintain(world: &Arc<World>, node: NodeId, rng: &mut Rng) {
         stop(world, node, rng).await;
         sleep(Duration::from_millis(rng.below(600))).await;
         world.start(node, false);
-        ready(world, node, "a node in maintenance does not come back").await;
+        ready(world, node, "a node in maintenance has not come back").await;
     }
     resume(world, node).await;
 }
@@ -175,18 +176,18 @@ async fn pause(world: &Arc<World>, rng: &mut Rng) {
     }
 }
 
-/// Longer than others wait for it.
+/// Keeps a node down for longer than the others wait for it.
 async fn away(world: &Arc<World>, node: NodeId) {
     world.count("away");
     world.stop(node, Stop::Crashed);
     sleep(Duration::from_millis(world.plan.replace_after_ms.min(3_000) + 500)).await;
     world.start(node, false);
-    ready(world, node, "a node that was away does not come back").await;
+    ready(world, node, "a node that was down has not come back").await;
 }
 
-// ----- in quiet
+// ----- checks without faults
 
-/// Nothing is left to move: replicas and leaders are where they belong.
+/// Waits until all replicas and leaders are in place and no moves are planned.
 pub(crate) async fn balanced(world: &Arc<World>) {
     let until = Instant::now() + WHOLE_WITHIN;
     loop {
@@ -194,17 +195,17 @@ pub(crate) async fn balanced(world: &Arc<World>) {
             Some(Ok(plan)) if plan.moves.is_empty() && plan.unknown.is_empty() => return,
             Some(Ok(plan)) => plan.to_string(),
             Some(Err(error)) => error.to_string(),
-            None => "no answer".to_owned(),
+            None => "no response".to_owned(),
         };
         if Instant::now() > until {
-            return world.violated(format!("the cluster is never balanced: {last}"));
+            return world.violated(format!("the cluster never became balanced: {last}"));
         }
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// The shards that a node leads, as it says itself, but for those of which others know a later term: whoever
-/// was deposed hears of it with the next heartbeat.
+/// Returns the shards that a node claims to lead, except those for which other nodes know a later
+/// term. A deposed leader only finds out with the next heartbeat.
 fn led(world: &World, node: NodeId) -> Vec<ShardId> {
     let Some(cluster) = world.process(node).and_then(|(process, _)| process.up().cluster) else {
         return Vec::new();
@@ -218,7 +219,7 @@ fn led(world: &World, node: NodeId) -> Vec<ShardId> {
     (0..world.plan.shards).map(ShardId).filter(leads).collect()
 }
 
-/// Who leads each shard, and in which term, as the other nodes know.
+/// Returns each shard's term and leader according to the other nodes.
 fn leaders(world: &World, but: NodeId) -> Vec<Option<(u64, u32)>> {
     let clusters = world.processes().into_iter().filter(|process| process.node != but);
     let clusters: Vec<Cluster> = clusters.filter_map(|process| process.up().cluster).collect();
@@ -230,27 +231,27 @@ fn leaders(world: &World, but: NodeId) -> Vec<Option<(u64, u32)>> {
     (0..world.plan.shards).map(ShardId).map(of).collect()
 }
 
-/// A node is drained, stopped, started and resumed, with nothing in the way: now every word counts.
+/// Drains, stops, starts and resumes a node without any faults, checking each guarantee strictly.
 pub(crate) async fn rehearse(world: &Arc<World>) {
     balanced(world).await;
     let mut rng = world.fork_rng();
     let node = world.any_node(&mut rng);
-    // What has just come to the node must go as well.
+    // Leaderships that the node has only just received must be drained too.
     hand_over_to(world, node, &mut rng).await;
     let Some(status) = must_drain(world, node).await else { return };
     let led_still = led(world, node);
     if !led_still.is_empty() || !status.leads.is_empty() {
-        return world.violated(format!("node {node} leads {led_still:?}, though it is drained"));
+        return world.violated(format!("node {node} leads {led_still:?} although it is drained"));
     }
     let before = leaders(world, node);
     stop(world, node, &mut rng).await;
-    // Longer than any election would take to begin.
+    // Wait long enough for any election to start.
     let elections = Duration::from_millis(4 * world.plan.timing_ms.2);
     sleep(elections).await;
     let after = leaders(world, node);
     if before != after {
         return world.violated(format!(
-            "node {node} was safe to stop, and leaders went from {before:?} to {after:?}"
+            "node {node} was safe to stop, but leaders changed from {before:?} to {after:?}"
         ));
     }
     world.start(node, false);
@@ -258,14 +259,15 @@ pub(crate) async fn rehearse(world: &Arc<World>) {
     sleep(Duration::from_secs(1)).await;
     let led_again = led(world, node);
     if !led_again.is_empty() {
-        return world.violated(format!("node {node} leads {led_again:?} and was not resumed"));
+        return world
+            .violated(format!("node {node} leads {led_again:?} although it was not resumed"));
     }
     resume(world, node).await;
     balanced(world).await;
     world.count("rehearsed");
 }
 
-/// Some shards are handed over to a node by hand, whatever comes of it.
+/// Manually transfers some shards to a node, ignoring failures.
 async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
     let shards: Vec<ShardId> = (0..world.plan.shards).map(ShardId).collect();
     for shard in shards.into_iter().filter(|_| rng.chance(0.7)) {
@@ -278,14 +280,14 @@ async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
     }
 }
 
-/// In quiet it is never refused, and the node may be stopped soon.
+/// Drains a node. Without faults the drain must succeed, and the node must soon be safe to stop.
 async fn must_drain(world: &World, node: NodeId) -> Option<DrainStatus> {
     let until = Instant::now() + SERVES_WITHIN;
     loop {
         match drain(world, node, DrainMode::Leaderships).await {
             Some(status) if status.safe_to_stop => return Some(status),
             status if Instant::now() > until => {
-                world.violated(format!("node {node} is never safe to stop: {status:?}"));
+                world.violated(format!("node {node} never became safe to stop: {status:?}"));
                 return None;
             }
             _ => sleep(Duration::from_millis(100)).await,

@@ -1,4 +1,4 @@
-//! What a seed is about: how many nodes, how they are set up, which troubles strike.
+//! The parameters of a seed: the number of nodes, their configuration and the faults to inject.
 
 use std::time::Duration;
 
@@ -8,62 +8,62 @@ use duractor_journal::transport::Channel;
 use super::{Planted, extra::Extra, fault_kind::Trouble};
 use crate::simulator::{disk::DiskFaults, network::NetConfig, rng::Rng};
 
-/// What a seed is about.
+/// The parameters of a seed.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) nodes: u32,
     pub(crate) shards: u16,
     pub(crate) segment_bytes: u64,
-    /// Heartbeat, shortest and longest election.
+    /// Heartbeat interval, and minimum and maximum election timeout.
     pub(crate) timing_ms: (u64, u64, u64),
     pub(crate) net: NetConfig,
     pub(crate) disk: DiskFaults,
     pub(crate) troubles: Vec<Trouble>,
-    /// Between two troubles, on average.
+    /// Mean time between faults.
     pub(crate) trouble_ms: u64,
-    /// How long the load goes on.
+    /// Duration of the load phase.
     pub(crate) load_ms: u64,
     pub(crate) accounts: usize,
     pub(crate) clients: usize,
     pub(crate) singletons: usize,
-    /// Locks, and as many semaphores.
+    /// Number of locks, and also of semaphores.
     pub(crate) locks: usize,
-    /// Clients of them.
+    /// Number of lock clients.
     pub(crate) lockers: usize,
-    /// A session's lease.
+    /// Lease duration of a session.
     pub(crate) lease_ms: u64,
-    /// Between which transfers go.
+    /// Number of purses used by transfers.
     pub(crate) purses: usize,
-    /// Clients that transfer.
+    /// Number of transfer clients.
     pub(crate) tellers: usize,
-    /// Clients of entities that deliver, remind and are remembered.
+    /// Number of clients for deliveries, reminders and remembered entities.
     pub(crate) errands: usize,
-    /// How much later a reminder is due, at most.
+    /// Maximum reminder delay.
     pub(crate) remind_ms: u64,
-    /// Between two calls of a client, at most.
+    /// Maximum pause between a client's calls.
     pub(crate) pause_ms: u64,
-    /// Bytes of an event beside its number, at most.
+    /// Maximum padding bytes per event.
     pub(crate) padding: u64,
     pub(crate) settings: EntitySettings,
-    /// How long a node is away before others get its replicas.
+    /// How long a node may be down before its replicas are reassigned.
     pub(crate) replace_after_ms: u64,
-    /// How many groups may take in replicas at once.
+    /// Maximum number of groups that add replicas at once.
     pub(crate) moves: u64,
     /// Zone, rack and weight of each node.
     pub(crate) sites: Vec<(String, String, u64)>,
-    /// Whether a node is drained and stopped in quiet at the end.
+    /// Whether the run ends by draining and stopping a node without any faults.
     pub(crate) rehearsal: bool,
-    /// Whether a client asks that is no node.
+    /// Whether an external client sends commands.
     pub(crate) guest: bool,
-    /// What else there is in some seeds.
+    /// Optional workloads.
     pub(crate) extra: Extra,
 }
 
 impl Plan {
-    /// The plan of a seed; of a bug that must be found, with what finds it.
+    /// Draws a seed's plan. With a planted bug, includes the faults that expose it.
     pub(crate) fn draw(rng: &mut Rng, planted: Option<Planted>) -> Self {
         let wanted = planted.map_or(&[][..], Planted::needs);
-        // What finds a bug comes often then.
+        // With a planted bug, inject the exposing faults more often.
         let (part, rest_ms) = if wanted.is_empty() { (0.3, 400) } else { (0.1, 150) };
         let mut troubles: Vec<_> =
             Trouble::USUAL.into_iter().filter(|_| rng.chance(part)).collect();
@@ -104,8 +104,8 @@ impl Plan {
         }
     }
 
-    /// Adds what is hard on the journal's groups. It is drawn by a generator of its own, and two of
-    /// five seeds have nothing of it: those that found something once go on as they did.
+    /// Adds faults that stress the journal groups. They use a separate generator and two seeds in
+    /// five are left unchanged, so that regression seeds keep their behavior.
     pub(crate) fn harden(&mut self, seed: u64) {
         if matches!(seed % 5, 1 | 3) {
             return;
@@ -114,8 +114,8 @@ impl Plan {
         self.troubles.extend(Trouble::HARD.into_iter().filter(|_| rng.chance(0.4)));
         self.disk = DiskFaults::draw_kind(&mut rng);
         if rng.chance(0.4) {
-            // The rest of a node counts on what the transport promises: nothing comes twice, and who
-            // waits for a lost answer hears that the link is down.
+            // The rest of a node relies on the transport's guarantees: no frame is duplicated, and
+            // a lost response is reported as a link failure.
             self.net.channel = Some(Channel::Journal);
             self.net.loss = NetConfig::draw_part(&mut rng);
             self.net.duplicate = NetConfig::draw_part(&mut rng);
@@ -123,7 +123,8 @@ impl Plan {
     }
 }
 
-/// Mostly twice the default: with shorter ones, much of what a run costs is the work of idle groups.
+/// Usually picks twice the default timeouts, because with shorter ones idle groups dominate the
+/// cost of a run.
 fn timing(rng: &mut Rng) -> (u64, u64, u64) {
     match rng.below(8) {
         0 => (30, 100, 200),
@@ -141,7 +142,7 @@ fn net(rng: &mut Rng) -> NetConfig {
     }
 }
 
-/// Half of all clusters are all in one place.
+/// Draws each node's zone, rack and weight. At least half of all clusters use one zone and rack.
 fn sites(rng: &mut Rng, nodes: u32) -> Vec<(String, String, u64)> {
     let zones = if rng.chance(0.5) { 1 } else { 1 + rng.below(3) };
     let one = |rng: &mut Rng| {
@@ -154,7 +155,7 @@ fn sites(rng: &mut Rng, nodes: u32) -> Vec<(String, String, u64)> {
 
 fn settings(rng: &mut Rng) -> EntitySettings {
     let mut settings = EntitySettings::default()
-        // A run is shorter than that, but its clocks jump by an hour.
+        // A run is much shorter than this, but its clocks jump by an hour.
         .dedup_count(100_000)
         .dedup_age(Duration::from_secs(86_400))
         .ask_timeout(Duration::from_millis(300 + rng.below(1_700)))
@@ -185,15 +186,15 @@ mod tests {
     }
 
     #[test]
-    fn every_trouble_is_drawn() {
+    fn every_fault_is_drawn() {
         let drawn: BTreeSet<_> = (0..200).flat_map(|seed| plans(seed).1.troubles).collect();
         let all: BTreeSet<_> = Trouble::USUAL.into_iter().chain(Trouble::HARD).collect();
         assert_eq!(drawn, all);
     }
 
-    /// Seeds of tests that show what was wrong once: they show it as long as their runs do not change.
+    /// Regression seeds reproduce their bugs only as long as their runs stay unchanged.
     #[test]
-    fn seeds_of_regressions_are_not_hardened() {
+    fn regression_seeds_are_not_hardened() {
         for seed in [711_236, 5_000_423, 2_000_158] {
             let (usual, hard) = plans(seed);
             assert_eq!(format!("{usual:?}"), format!("{hard:?}"), "seed {seed}");

@@ -1,60 +1,60 @@
-//! Bugs that the simulation of whole nodes must find.
+//! Planted bugs that the cluster simulation must detect.
 
 use super::fault_kind::Trouble;
 
-/// A bug of a cluster's node.
+/// A bug that can be planted in a cluster's nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Planted {
     /// Writes are acknowledged first and fsynced later, before the next write.
     AckBeforeFsync,
-    /// A replica that was restarted votes at once, though a leader may count on its silence.
+    /// A restarted replica votes immediately, although a leader may rely on it not voting.
     PromiseForgotten,
-    /// Leadership is handed over while the shard's singletons still run.
+    /// Leadership is transferred while the shard's singletons are still running.
     HandOverUnstopped,
     /// Locks are not fenced: their tokens are counted in the owner's memory.
     LockUnfenced,
-    /// Leases of locks run by the wall clock.
+    /// Lock leases are measured by the wall clock.
     LeaseByWallClock,
-    /// A new owner takes holders whose leases it does not know for dead.
+    /// A new owner treats holders with unknown leases as dead.
     LeaseNotGivenAnew,
-    /// What was acquired for a caller who gave up stays acquired.
+    /// A lock acquired for a caller that has cancelled is not released.
     AcquireNotUndone,
-    /// The coordinator of a transaction forgets one of its participants.
+    /// A transaction coordinator forgets one of its participants.
     CoordinatorForgets,
-    /// An entity that is prepared for a transaction has forgotten it when it recovers.
+    /// An entity forgets its prepared transaction when it recovers.
     PreparedForgotten,
-    /// Who takes a shard does not look whether an entity of it has something to do.
+    /// A shard's new owner does not check its entities for pending work.
     ReminderLost,
-    /// Nor whether one is remembered.
+    /// A shard's new owner does not check for remembered entities.
     RememberedForgotten,
-    /// A receiver takes each delivery for new.
+    /// A receiver does not deduplicate deliveries.
     DeliveryRepeated,
-    /// An entity that has something to do is not put on the agenda.
+    /// An entity with pending work is not added to the wakeup index.
     AgendaSkipped,
-    /// Shards are moved on what was reported long ago, whatever has become of them.
+    /// Shards are moved on the basis of stale reports.
     StaleView,
-    /// A shard's entities are run from the election on, before the claim is applied.
+    /// A shard's entities start right after the election, before the claim is applied.
     HostedEarly,
-    /// Who does not lead a shard any more goes on with it.
+    /// A node keeps running a shard that it no longer leads.
     StopForgotten,
-    /// What waits for the next owner of a shard is dropped.
+    /// Commands buffered for a shard's next owner are dropped.
     BufferDropped,
-    /// That an occurrence of a schedule was begun is recorded once it is over.
+    /// The start of a scheduled occurrence is recorded only after it finishes.
     ScheduleUnrecorded,
-    /// A worker goes on when its shard is lost.
+    /// A worker keeps running after its shard is lost.
     WorkerGoesOn,
-    /// A handler of the leader goes on when the leadership is lost.
+    /// A leader handler keeps running after leadership is lost.
     LeaderGoesOn,
-    /// A call to the leader is repeated whatever became of it.
+    /// A call to the leader is retried regardless of its outcome.
     LeaderAskedAgain,
-    /// A party of a barrier that asks again is counted again.
+    /// A barrier party that retries is counted twice.
     PartyCountedTwice,
-    /// Leaderships move for load also while nothing is to be moved.
+    /// Leaderships move for load even while balancing is paused.
     PauseForgotten,
 }
 
 impl Planted {
-    /// All of them.
+    /// All planted bugs.
     pub const ALL: [Planted; 23] = [
         Planted::AckBeforeFsync,
         Planted::PromiseForgotten,
@@ -81,7 +81,7 @@ impl Planted {
         Planted::PauseForgotten,
     ];
 
-    /// The name on the command line.
+    /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -111,19 +111,20 @@ impl Planted {
         }
     }
 
-    /// Whether this build can plant it: bugs inside of other crates need the feature `planted`.
+    /// Returns whether this build can plant the bug. Bugs inside other crates need the `planted`
+    /// feature.
     #[must_use]
     pub fn available(self) -> bool {
         let outside = matches!(self, Planted::AckBeforeFsync | Planted::HandOverUnstopped);
         cfg!(feature = "planted") || outside
     }
 
-    /// Whether transfers bring it out.
+    /// Returns whether the transfer workload exposes the bug.
     pub(super) fn is_transfer(self) -> bool {
         matches!(self, Planted::CoordinatorForgets | Planted::PreparedForgotten)
     }
 
-    /// The troubles that bring it out. Other random ones come with them.
+    /// Returns the faults that expose the bug. Other random faults are injected as well.
     pub(super) fn needs(self) -> &'static [Trouble] {
         use Trouble::{
             Break, Crash, CrashMany, Cut, Freeze, Kill, LeaderAlone, Maintain, Pause, Skew,
@@ -132,7 +133,7 @@ impl Planted {
         match self {
             Planted::AckBeforeFsync => &[CrashMany, CrashMany, Crash],
             Planted::PromiseForgotten => &[LeaderAlone, LeaderAlone, LeaderAlone],
-            // On a quick network the new owner begins before the old one has stopped.
+            // On a fast network, the new owner starts before the old one has stopped.
             Planted::HandOverUnstopped => &[Transfer, Transfer, Transfer, Transfer],
             Planted::StaleView => &[Maintain, Transfer, Transfer],
             Planted::HostedEarly => &[LeaderAlone, Kill, Crash],
@@ -154,7 +155,7 @@ impl Planted {
     }
 }
 
-/// Plants a bug on this thread, or takes it away.
+/// Plants a bug on this thread, or removes it.
 #[cfg(feature = "planted")]
 pub(super) fn plant(bug: Option<Planted>) {
     use duractor::planted::Planted as Framework;

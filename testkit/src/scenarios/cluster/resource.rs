@@ -1,4 +1,4 @@
-//! Something outside of the cluster that singletons work on: it sees who they are.
+//! A resource outside the cluster that singletons use. It records which instance is using it.
 
 use std::{
     collections::BTreeMap,
@@ -7,18 +7,18 @@ use std::{
 
 use crate::simulator::machines::Boot;
 
-/// The resource.
+/// The shared resource.
 #[derive(Default)]
 pub(crate) struct Resource {
     inner: Mutex<BTreeMap<String, One>>,
 }
 
-/// What one singleton did.
+/// Recorded state of one singleton.
 #[derive(Default)]
 struct One {
-    /// The highest fencing token, and which process had it.
+    /// The highest fencing token and the process that held it.
     highest: Option<(u64, Boot)>,
-    /// Runs that have begun and not ended.
+    /// Runs in progress.
     running: BTreeMap<u64, Boot>,
     runs: u64,
     violation: Option<String>,
@@ -29,12 +29,13 @@ impl Resource {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A singleton begins to run in a process. Its token is to be higher than all before it.
+    /// Records that a singleton starts in a process. Its token must exceed all earlier ones.
     pub(crate) fn begin(self: &Arc<Self>, name: &str, token: u64, boot: Boot) -> Run {
         self.enter(name, token, boot, true)
     }
 
-    /// Something begins that may go on several times in one process, and with one token there.
+    /// Records the start of work that may run concurrently within one process, under the same
+    /// token.
     pub(crate) fn join(self: &Arc<Self>, name: &str, token: u64, boot: Boot) -> Run {
         self.enter(name, token, boot, false)
     }
@@ -46,13 +47,13 @@ impl Resource {
         let number = one.runs;
         if let Some(other) = one.running.values().find(|other| alone || **other != boot) {
             one.violation.get_or_insert(format!(
-                "W: singleton {name:?} begins in process {boot} while it runs in process {other}"
+                "W: singleton {name:?} starts in process {boot} while it runs in process {other}"
             ));
         }
         if let Some((highest, other)) = one.highest.filter(|(seen, _)| alone && *seen >= token) {
             one.violation.get_or_insert(format!(
-                "W: singleton {name:?} begins in process {boot} with token {token}, after process \
-                 {other} with token {highest}"
+                "W: singleton {name:?} starts in process {boot} with token {token}, after \
+                 process {other} with token {highest}"
             ));
         }
         one.running.insert(number, boot);
@@ -62,30 +63,30 @@ impl Resource {
         run
     }
 
-    /// What runs in the process ends here.
+    /// Ends all runs in a process.
     pub(crate) fn stopped(&self, boot: Boot) {
         for one in self.lock().values_mut() {
             one.running.retain(|_, runs| *runs != boot);
         }
     }
 
-    /// What must not have been.
+    /// Takes a recorded violation, if there is one.
     pub(crate) fn violation(&self) -> Option<String> {
         self.lock().values_mut().find_map(|one| one.violation.take())
     }
 
-    /// How many runs there were.
+    /// Returns the total number of runs.
     pub(crate) fn runs(&self) -> u64 {
         self.lock().values().map(|one| one.runs).sum()
     }
 
-    /// Where a singleton runs now.
+    /// Returns the process in which a singleton is running.
     pub(crate) fn runs_in(&self, name: &str) -> Option<Boot> {
         self.lock().get(name)?.running.values().next().copied()
     }
 }
 
-/// A run of a singleton; it ends when this is dropped.
+/// A run of a singleton, which ends when this value is dropped.
 pub(crate) struct Run {
     resource: Arc<Resource>,
     name: String,
@@ -95,12 +96,12 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Does something in the outside world.
+    /// Performs an externally visible action.
     pub(crate) fn work(&self) {
         let mut all = self.resource.lock();
         let Some(one) = all.get_mut(&self.name) else { return };
         if !one.running.contains_key(&self.number) {
-            // The process has ended: what it still does is not seen outside.
+            // The process has ended, so its leftover tasks have no external effect.
             return;
         }
         let mine = (self.token, self.boot);
@@ -130,30 +131,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_sees_who_is_not_alone_and_whose_token_is_old() {
+    fn detects_concurrent_runs_and_stale_tokens() {
         let resource = Arc::new(Resource::default());
         let first = resource.begin("a", 3, 1);
         let other = resource.begin("b", 1, 2);
         assert_eq!(resource.violation(), None);
         drop(resource.begin("a", 4, 2));
-        assert!(resource.violation().expect("two run").contains("while it runs in process 1"));
+        assert!(
+            resource.violation().expect("two instances run").contains("while it runs in process 1")
+        );
         first.work();
         assert!(resource.violation().expect("fenced").contains("after process 2 with token 4"));
         drop((first, other));
         let (one, two) = (resource.join("c", 1, 1), resource.join("c", 1, 1));
-        assert_eq!(resource.violation(), None, "both may be in one process");
+        assert_eq!(resource.violation(), None, "joined runs may share a process");
         drop(resource.join("c", 2, 2));
-        assert!(resource.violation().is_some(), "and not in two");
+        assert!(resource.violation().is_some(), "joined runs may not span two processes");
         drop((one, two));
         let first = resource.begin("d", 1, 1);
         drop(resource.begin("d", 2, 1));
         assert!(resource.violation().is_some(), "a singleton runs twice in one process");
         drop(first);
         drop(resource.begin("a", 5, 2));
-        assert_eq!(resource.violation(), None, "it starts again where it ran");
+        assert_eq!(resource.violation(), None, "a singleton may restart in the same process");
         for boot in [2, 3] {
             drop(resource.begin("a", 5, boot));
-            assert!(resource.violation().is_some(), "two runs have one token");
+            assert!(resource.violation().is_some(), "two runs have the same token");
         }
     }
 }

@@ -1,7 +1,13 @@
-//! Scheduled tasks, one occurrence a second, seen from outside: two of a schedule never run at once and their
-//! tokens rise with each run (**W**), none that was begun is left before it came to its end (**A**), none comes again
-//! after a later one, or once it is recorded as done (**L**), and none before its time by the clock that was
-//! ahead of all others. In the end the last one is done, and where no clock was ahead, others follow (**V**).
+//! The schedule workload: one occurrence per second, observed from outside.
+//!
+//! The checks are:
+//!
+//! - **W**: two runs of a schedule never overlap, and their tokens increase.
+//! - **A**: no started occurrence is left unfinished.
+//! - **L**: no occurrence runs again after a later one, or after it is recorded as done.
+//! - No occurrence runs before it is due according to the fastest clock.
+//! - **V**: at the end of the run, the last occurrence completes, and further ones follow if no
+//!   clock was ahead.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +27,8 @@ use tokio::time::{Instant, sleep};
 use super::{records::schedules::*, world::World};
 use crate::simulator::machines::{Boot, Process, Site};
 
-/// Invariant V: so long it may take until the last occurrence is done, and another one. The pauses between
-/// starts of a singleton that failed add up to some of it, and clocks of new disks are behind.
+/// Invariant V: time limit for the last occurrence and one more to complete. It allows for the
+/// restart backoff of a failed singleton, and for the lagging clocks of machines with new disks.
 const SETTLES_WITHIN: Duration = Duration::from_secs(40);
 
 fn name(n: usize) -> String {
@@ -58,11 +64,11 @@ async fn run(
     boot: Boot,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     if world.place_of(boot).is_none() {
-        // It has ended, and does not know it yet.
+        // The process has ended, but this task has not been stopped yet.
         return Ok(());
     }
     let (name, at, token) = (occurrence.name(), occurrence.at().0, occurrence.token());
-    world.say(21 ^ at << 8, || format!("{name} is run for {at} in process {boot}: {token}"));
+    world.say(21 ^ at << 8, || format!("{name} runs for {at} in process {boot}: {token}"));
     world.count("occurrences");
     let mut rng = world.extra_rng();
     let run = world.resource.begin(name, token, boot);
@@ -76,15 +82,15 @@ async fn run(
         let process = world.processes().into_iter().find(|process| process.boot == boot);
         let Some(process) = process else { return Ok(()) };
         if is_recorded(&process, "done", name, at).await {
-            world.violated(format!("L: {name} is done for {at} on record, and is run again"));
+            world.violated(format!("L: {name} is recorded as done for {at}, but ran again"));
         }
     }
     for _ in 0..rng.below(6) {
         let most = 1 << rng.below(9);
         tokio::select! {
             biased;
-            // Not done, and not given up: the next owner runs it again.
-            () = occurrence.singleton().ending() => return Err("the node shuts down".into()),
+            // Neither done nor abandoned: the next owner runs it again.
+            () = occurrence.singleton().ending() => return Err("the node is shutting down".into()),
             () = sleep(Duration::from_millis(1 + rng.below(most))) => run.work(),
         }
     }
@@ -92,10 +98,11 @@ async fn run(
     if world.place_of(boot).is_some() {
         world.schedules.end(name, at, well);
     }
-    if well { Ok(()) } else { Err("it fails sometimes".into()) }
+    if well { Ok(()) } else { Err("simulated random failure".into()) }
 }
 
-/// Whether a schedule's record has this event of an occurrence, as the process has it that is to run it.
+/// Returns whether the schedule's entity has this event for an occurrence, according to the
+/// process's own replica.
 async fn is_recorded(process: &Process, event: &str, name: &str, at: u64) -> bool {
     let record = EntityId::new("duractor.schedule", name).ok();
     let (Some(cluster), Some(record)) = (process.up().cluster, record) else { return false };
@@ -105,7 +112,8 @@ async fn is_recorded(process: &Process, event: &str, name: &str, at: u64) -> boo
     found.any(|record| postcard::from_bytes(&record.event.payload) == Ok(at))
 }
 
-/// Whether the last occurrence failed and was given up: by a clock that was ahead, the next one was due.
+/// Returns whether the last occurrence failed and was abandoned, because a fast clock made the next
+/// one due.
 async fn is_given_up(world: &World, name: &str) -> bool {
     let Some(at) = world.schedules.failed(name) else { return false };
     for process in world.processes() {
@@ -116,10 +124,11 @@ async fn is_given_up(world: &World, name: &str) -> bool {
     false
 }
 
-/// Waits until what was begun is done, and until there was an occurrence since `healed`, by the wall clock.
+/// Waits until every started occurrence has completed and one has run after `healed`, by the wall
+/// clock.
 pub(crate) async fn settled(world: &Arc<World>, healed: u64) {
     let until = Instant::now() + SETTLES_WITHIN;
-    // What a clock that was ahead has run holds up others until then.
+    // An occurrence run early by a fast clock delays the following ones until its due time.
     let ahead = world.schedules.ahead_ms.load(Ordering::Relaxed) > 0;
     for n in 0..world.plan.extra.schedules {
         while let Some(open) = world.schedules.open(&name(n), (!ahead).then_some(healed)) {
@@ -139,24 +148,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_violation_is_found() {
+    fn detects_each_violation() {
         let schedules = Schedules::default();
         let begin = |at| schedules.begin("a", at, 9);
         assert_eq!(begin(3), Ok(false));
-        assert_eq!(begin(3), Ok(false), "it was interrupted, and is run again");
-        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never done")));
+        assert_eq!(begin(3), Ok(false), "an interrupted occurrence runs again");
+        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never completed")));
         schedules.end("a", 3, false);
-        assert!(schedules.open("a", Some(2)).is_some_and(|open| open.contains("never done")));
-        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never done")));
-        assert_eq!(schedules.failed("a"), Some(3), "it may have been given up");
-        assert_eq!(begin(4), Ok(false), "it was given up");
+        assert!(schedules.open("a", Some(2)).is_some_and(|open| open.contains("never completed")));
+        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never completed")));
+        assert_eq!(schedules.failed("a"), Some(3), "it may have been abandoned");
+        assert_eq!(begin(4), Ok(false), "it was abandoned");
         assert_eq!(schedules.failed("a"), None);
         schedules.end("a", 4, true);
         assert_eq!(schedules.open("a", None), None);
         assert!(schedules.open("a", Some(4)).is_some_and(|open| open.contains("not after 4")));
-        assert_eq!(begin(4), Ok(true), "whether that may be the record says");
-        assert!(begin(5).expect_err("left").contains("half done"));
-        assert!(begin(4).expect_err("back").contains("after it was for 5"));
+        assert_eq!(begin(4), Ok(true), "the schedule's record decides whether this is allowed");
+        assert!(begin(5).expect_err("left").contains("left unfinished"));
+        assert!(begin(4).expect_err("back").contains("after running for 5"));
         assert!(begin(10).expect_err("early").contains("no clock"));
     }
 }

@@ -1,5 +1,5 @@
-//! The end of a run: everything heals, everybody must serve again, and all that nodes hold is read and
-//! compared.
+//! The end of a run: after all faults are healed, every node must serve again, and all stored data
+//! is read and compared.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,17 +17,19 @@ use super::{
 };
 use crate::simulator::{machines::Site, network::Stop};
 
-/// Everybody answers for every account, before and after everybody was restarted.
+/// Restarts every node, and checks that all accounts are available afterwards and sometimes also
+/// before.
 pub(crate) async fn serve_again(world: &Arc<World>) {
     if world.fork_rng().chance(0.5) {
         all_serve(world).await;
     }
     let mut rng = world.fork_rng();
     let ends = world.machines.nodes.keys().map(|id| (*id, rng.below(3))).collect::<Vec<_>>();
-    // First, and all at once: without a quorum it takes as long as a node may take for it.
+    // Graceful shutdowns go first and run concurrently: without a quorum, each takes its full
+    // timeout.
     let orderly = ends.iter().filter(|(_, how)| *how == 2).map(|(id, _)| world.shut_down(*id));
     if timeout(WHOLE_WITHIN, join_all(orderly)).await.is_err() {
-        world.violated("V: a node never shuts down".to_owned());
+        world.violated("V: a node never finished shutting down".to_owned());
     }
     for (id, how) in ends {
         match how {
@@ -42,8 +44,8 @@ pub(crate) async fn serve_again(world: &Arc<World>) {
     all_serve(world).await;
 }
 
-/// Reads everything, at every node, and compares it with what clients saw. Returns how many calls were
-/// checked.
+/// Reads all data through every node and compares it with what clients observed. Returns the number
+/// of calls checked.
 pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
     let mut checked = 0;
     for account in 0..world.plan.accounts {
@@ -51,7 +53,10 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
         for id in world.machines.nodes.keys().copied() {
             let (held, kept) = read(world, id, account).await?;
             if !held.ends_with(&kept) {
-                return Err(format!("C: account {account} at node {id}: {kept:?} of {held:?}"));
+                return Err(format!(
+                    "C: account {account} at node {id}: local events {kept:?} are not a suffix \
+                     of {held:?}"
+                ));
             }
             let first = first.get_or_insert_with(|| held.clone());
             if *first != held {
@@ -64,7 +69,7 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
     Ok(checked)
 }
 
-/// Whether a node votes in an account's group.
+/// Returns whether a node is a voter in an account's group.
 fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
     let Some((process, host)) = world.process(id) else { return false };
     let (Some(cluster), Some(entity)) = (process.up().cluster, find(world, &host, account)) else {
@@ -74,12 +79,12 @@ fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
     voters.contains(&cluster.me())
 }
 
-/// What an account holds, asked at a node, and the events that the node itself keeps of it.
+/// Returns an account's operations as read through a node, and those in the node's own replica.
 async fn read(world: &World, id: NodeId, account: usize) -> Result<(Vec<u64>, Vec<u64>), String> {
     let until = Instant::now() + SERVES_WITHIN;
     loop {
         let why = match world.process(id) {
-            None => "it is not up".to_owned(),
+            None => "the node is not up".to_owned(),
             Some((_, host)) => {
                 let Some(entity) = find(world, &host, account) else {
                     return Ok(Default::default());

@@ -1,7 +1,8 @@
-//! Transfers between purses, as transactions: what is put into one is taken out of others. At every
-//! look at all purses at once, and in the end, nothing was lost or made; each transfer that was
-//! acknowledged is in all of its purses once, and each that was refused in none; and no purse stays
-//! held.
+//! The transfer workload: transactions that move money between purses.
+//!
+//! Every atomic read of all purses, and the final state, must show that no money was lost or
+//! created. Each acknowledged transfer appears once in all of its purses, and each rejected one in
+//! none. No purse stays locked.
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
@@ -17,14 +18,14 @@ use crate::{
     },
 };
 
-/// How often a transfer is tried before its client gives up.
+/// Maximum number of attempts per transfer.
 const TRIES: usize = 20;
-/// So much longer than its own time a transaction may take.
+/// Grace period beyond a transaction's own timeout.
 const LATER: Duration = Duration::from_secs(4);
-/// Invariant V: so long may a purse be held after everything healed.
+/// Invariant V: time limit for a purse to be unlocked after all faults are healed.
 const FREE_WITHIN: Duration = Duration::from_secs(15);
 
-/// A client that transfers, and looks, until the load ends.
+/// A client that makes transfers and reads until the load phase ends.
 pub(crate) struct Teller {
     world: Arc<World>,
     rng: Rng,
@@ -52,12 +53,12 @@ impl Teller {
         self.world.process(id)
     }
 
-    /// Draws a transfer: its number.
+    /// Draws a transfer and returns its number and parts.
     fn begin(&mut self) -> (u64, Parts) {
         self.world.book.begin(self.world.plan.purses, &mut self.rng)
     }
 
-    /// With a request id it is tried until its outcome is known.
+    /// Makes a transfer. With a request id, it is retried until its outcome is known.
     async fn transfer(&mut self, named: bool) {
         let (number, parts) = self.begin();
         for _ in 0..if named { TRIES } else { 1 } {
@@ -69,7 +70,7 @@ impl Teller {
         }
     }
 
-    /// True where its end is known.
+    /// Attempts a transfer and returns whether its outcome is final.
     async fn try_once(
         &mut self,
         number: u64,
@@ -107,7 +108,7 @@ impl Teller {
             }
             None => {
                 if !process.is_dead() {
-                    let what = "a transaction was not answered within its time and 4 s";
+                    let what = "a transaction got no reply within its timeout plus 4 s";
                     world.violated(format!("V: at node {node} {what}"));
                 }
                 world.book.unknown(number);
@@ -126,7 +127,7 @@ impl Teller {
         }
     }
 
-    /// Looks at all purses at once.
+    /// Reads all purses in one transaction.
     async fn look(&mut self) {
         let Some((process, host)) = self.any() else { return };
         let patience = Duration::from_millis(200 + self.rng.below(1_000));
@@ -143,7 +144,9 @@ impl Teller {
                 self.world.count("totals");
                 match changes {
                     Ok(changes) if changes.iter().sum::<i64>() == 0 => {}
-                    changes => self.world.violated(format!("L: a part is seen: {changes:?}")),
+                    changes => self
+                        .world
+                        .violated(format!("L: a read observed a partial transfer: {changes:?}")),
                 }
             }
             Some(Err(error)) => self.failed(&process, &error),
@@ -156,20 +159,20 @@ fn find(world: &World, host: &Node, purse: usize) -> Option<EntityRef<Purse>> {
     match host.entity::<Purse>(&format!("purse-{purse}")) {
         Ok(entity) => Some(entity),
         Err(error) => {
-            world.violated(format!("purse {purse} cannot be asked for: {error}"));
+            world.violated(format!("failed to get a reference to purse {purse}: {error}"));
             None
         }
     }
 }
 
-/// Reads all purses at some node, once nobody holds them, and compares. Returns how many transfers were
-/// checked.
+/// Reads all purses once they are unlocked, and compares them with the recorded transfers. Returns
+/// the number of transfers checked.
 pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
     let mut rng = world.fork_rng();
     let until = Instant::now() + FREE_WITHIN;
     let mut purses = Vec::new();
     for purse in 0..world.plan.purses {
-        let mut last = "nobody is up".to_owned();
+        let mut last = "no node is up".to_owned();
         let found = loop {
             let id = world.any_node(&mut rng);
             if let Some((process, host)) = world.process(id)
@@ -183,7 +186,7 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
                 }
             }
             if Instant::now() > until {
-                return Err(format!("V: purse {purse} does not answer: {last}"));
+                return Err(format!("V: purse {purse} does not reply: {last}"));
             }
             sleep(Duration::from_millis(20)).await;
         };

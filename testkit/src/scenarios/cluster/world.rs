@@ -1,4 +1,4 @@
-//! Everything of one run: its machines, what runs on them, and what is written down.
+//! The state of one run: its machines, the application on them, and the recorded observations.
 
 use std::{
     collections::BTreeMap,
@@ -33,10 +33,10 @@ use crate::{
     },
 };
 
-/// The count of logs that began to rot.
+/// Name of the counter of corrupted logs.
 pub(super) const ROTTED: &str = "logs_rotted";
 
-/// Everything of one run.
+/// The state of one run.
 pub(crate) struct World {
     set_up: SetUp,
     pub(crate) plan: Plan,
@@ -50,21 +50,21 @@ pub(crate) struct World {
     pub(crate) calls: Calls,
     pub(crate) barriers: Barriers,
     notes: Mutex<Notes>,
-    /// All nodes lose power at the next acknowledgement.
+    /// Whether all nodes lose power at the next acknowledgement.
     pub(super) crash_at_ack: AtomicBool,
-    /// Clients and troubles end.
+    /// Whether workloads and fault injection should stop.
     ending: AtomicBool,
-    /// A violation was found.
+    /// Notified when a violation is found.
     pub(crate) over: Notify,
     begun: Instant,
 }
 
-/// What is written down of a run.
+/// The recorded observations of a run.
 pub(crate) struct Notes {
     pub(crate) history: History,
     pub(crate) trace: Trace,
     rng: Rng,
-    /// Of what only some seeds have.
+    /// Generator for the optional workloads.
     extra_rng: Rng,
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
@@ -109,7 +109,7 @@ impl World {
         })
     }
 
-    // ----- notes
+    // ----- recording
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
@@ -123,17 +123,17 @@ impl World {
         self.notes().rng.fork()
     }
 
-    /// As [`fork_rng`](Self::fork_rng), for what only some seeds have.
+    /// Like [`fork_rng`](Self::fork_rng), for the optional workloads.
     pub(crate) fn extra_rng(&self) -> Rng {
         self.notes().extra_rng.fork()
     }
 
-    /// Any of the nodes.
+    /// Picks a random node.
     pub(crate) fn any_node(&self, rng: &mut Rng) -> NodeId {
         NodeId(1 + rng.below(u64::from(self.plan.nodes)) as u32)
     }
 
-    /// What a clock shows that was never set and is as old as the run, in milliseconds.
+    /// Returns the time of an unskewed clock that started with the run, in milliseconds.
     pub(crate) fn clock_ms(&self) -> u64 {
         SIM_START.0 + self.begun.elapsed().as_millis() as u64
     }
@@ -146,7 +146,7 @@ impl World {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    /// Notes what is done: as part of the hash always, as text when asked for.
+    /// Records a trace event: always in the hash, and as text if tracing is enabled.
     pub(crate) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.begun.elapsed();
         let mut notes = self.notes();
@@ -166,7 +166,7 @@ impl World {
         *self.notes().counts.entry(what).or_default() += many;
     }
 
-    /// Ends the run with a violation; the first one counts.
+    /// Ends the run with a violation. Only the first one is reported.
     pub(crate) fn violated(&self, what: impl Into<String>) {
         let what = what.into();
         self.say(1, || format!("VIOLATION {what}"));
@@ -179,17 +179,18 @@ impl World {
         self.over.notify_one();
     }
 
-    // ----- what was made to go wrong
+    // ----- injected faults
 
-    /// Somebody heard that something is done: now all power may fail.
+    /// Records an acknowledgement, which triggers a pending power loss of all nodes.
     pub(super) fn heard(self: &Arc<Self>) {
         if self.crash_at_ack.swap(false, Ordering::Relaxed) && !self.is_ending() {
             faults::crash_at_ack(self, self.fork_rng());
         }
     }
 
-    /// Whether an error passes, or is no more than what was done to disks. A node whose log has stopped is
-    /// restarted in a moment; that events rotted may be heard when the disk is replaced already.
+    /// Returns whether an error is transient or explained by a disk fault. A node whose log has
+    /// stopped is restarted shortly, and corruption may still be reported after the disk was
+    /// replaced.
     pub(super) fn excuses(&self, error: &AskError) -> bool {
         match error {
             AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)) => {
@@ -199,7 +200,7 @@ impl World {
             AskError::NodeFailed { .. } | AskError::Journal(_) => {
                 self.machines.nodes.values().any(|place| place.sim().disk().has_failed())
             }
-            // Any of these, in words.
+            // Any of the above, as text.
             AskError::Remote { .. } => true,
             error => error.may_pass(),
         }
@@ -229,7 +230,7 @@ impl Site for World {
         self.count("starts_failed");
     }
 
-    /// Where its disk is at fault, the process is restarted, as often as need be.
+    /// Restarts the process if a disk fault explains the failure, as often as necessary.
     fn unfit(self: &Arc<Self>, process: &Process, what: String) {
         if process.is_dead() {
             return;
@@ -256,7 +257,7 @@ impl Site for World {
     }
 
     fn rules(&self) -> Option<Rules> {
-        // A run is over in seconds, and asks for little.
+        // A run lasts only seconds and generates little load.
         let rules = Rules { margin_percent: 20, least_per_s: 5, hold_ms: 400, pause_ms: 800 };
         self.plan.extra.balanced.then_some(rules)
     }
@@ -267,17 +268,18 @@ impl Site for World {
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
         let sim = self.place(process.node).sim();
-        // A node that finds its log damaged joins anew, and so hides that it was wrong about that.
+        // A node that considers its log damaged rejoins as a new member, which would hide a false
+        // positive.
         let files = sim.disk().files();
         let aside = files.iter().any(|(path, _)| path.starts_with("/data.damaged-1"));
         if aside && !sim.disk().has_rotted() {
-            World::violated(self, format!("S: node {} set a sound log aside", process.node));
+            World::violated(self, format!("S: node {} set an intact log aside", process.node));
         }
         (self.set_up)(self, builder, process)
     }
 }
 
-/// A node's configuration.
+/// Returns a node's configuration.
 fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
     let (heartbeat, min, max) = world.plan.timing_ms;
     let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
@@ -297,7 +299,7 @@ fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
         ("timing.election_min_ms", min.to_string()),
         ("timing.election_max_ms", max.to_string()),
         ("timing.settle_ms", "300".into()),
-        // A new cluster waits for twice as long until it is sure that there is none.
+        // Bootstrapping waits twice this long to make sure that no cluster exists yet.
         ("timing.peer_timeout_ms", "250".into()),
         ("timing.join_timeout_ms", "5000".into()),
         ("timing.operation_timeout_ms", "5000".into()),

@@ -1,5 +1,5 @@
-//! Clients: they append unique values, try again until they know, read, delete, and do what must be
-//! refused.
+//! The workload: clients that append unique values, retry until the outcome is known, read, delete,
+//! and send writes that must be rejected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +16,13 @@ use super::{
 };
 use crate::simulator::rng::Rng;
 
-/// A client that goes on until the load ends.
+/// A client that runs until the load phase ends.
 pub(crate) struct Client {
     world: Arc<World>,
     rng: Rng,
 }
 
-/// How often a request is tried before its client gives up.
+/// Number of attempts after which a client abandons a request.
 const TRIES: usize = 60;
 
 impl Client {
@@ -35,7 +35,7 @@ impl Client {
         sleep(Duration::from_millis(ms)).await;
     }
 
-    /// A new request, as the history knows it.
+    /// Adds a new request to the history and returns its number.
     pub(crate) fn request(&mut self, entity: usize, lossy: bool) -> usize {
         let events = if self.rng.chance(0.7) { 1 } else { 1 + self.rng.below(4) as u32 };
         let size = self.rng.below(self.world.plan.event_bytes + 1) as usize;
@@ -63,7 +63,7 @@ impl Client {
         notes.history.shard(notes.history.requests[number].entity)
     }
 
-    /// Whoever is thought to lead, or any.
+    /// Returns the process of the presumed leader, or of a random node on every third attempt.
     fn leader(&mut self, shard: ShardId, tries: usize) -> Option<Arc<Process>> {
         let known = self.world.notes().leaders[usize::from(shard.0)];
         let any = NodeId(1 + self.rng.below(u64::from(self.world.plan.nodes)) as u32);
@@ -76,16 +76,16 @@ impl Client {
         history.requests[number].acked.get_or_insert((end, seq, position));
     }
 
-    // ----- through owners
+    // ----- writes through shard owners
 
-    /// Writes to entities that others write to as well.
+    /// Writes to entities that are shared with other clients.
     pub(crate) async fn write(mut self) {
         while !self.world.is_ending() {
             let entity = self.rng.index(self.world.plan.shared_entities);
             match self.rng.below(100) {
                 0..88 => {
                     let ack = if self.rng.chance(0.05) { Ack::All } else { Ack::Quorum };
-                    // Some at once: the owner takes them up without waiting for the first.
+                    // Sometimes send a burst, which the owner pipelines.
                     let burst = if self.rng.chance(0.3) { 1 + self.rng.index(5) } else { 1 };
                     let numbers: Vec<_> = (0..burst).map(|_| self.request(entity, false)).collect();
                     let tries = numbers.into_iter().map(|number| {
@@ -102,7 +102,7 @@ impl Client {
         }
     }
 
-    /// Tries a request until its outcome is known.
+    /// Retries a request until its outcome is known.
     pub(crate) async fn append(mut self, number: usize, ack: Ack) {
         let shard = self.shard_of_request(number);
         for tries in 0..TRIES {
@@ -161,9 +161,9 @@ impl Client {
         }
     }
 
-    // ----- what must be refused
+    // ----- writes that must be rejected
 
-    /// Writes under an epoch that is not the newest: it may only fail, once that one was granted.
+    /// Writes with an old epoch. This must fail, because a newer epoch has been granted.
     async fn stale(&mut self, entity: usize) {
         let shard = self.shard_of(entity);
         let old = {
@@ -178,7 +178,7 @@ impl Client {
         self.alone(&process, entity, epoch, 0).await;
     }
 
-    /// Writes after a sequence number that is not the entity's last.
+    /// Writes with a wrong expected sequence number.
     async fn wrong(&mut self, entity: usize) {
         let shard = self.shard_of(entity);
         if let Some((process, epoch)) = self.epoch(shard, 0).await {
@@ -187,7 +187,8 @@ impl Client {
         }
     }
 
-    /// Submits beside the owner, `off` from the entity's head.
+    /// Submits a batch directly, bypassing the owner, with an expected sequence number `off` away
+    /// from the entity's head.
     async fn alone(&mut self, process: &Arc<Process>, entity: usize, epoch: Term, off: i64) {
         let id = self.world.notes().history.entities[entity].clone();
         let head = self.world.call(process, process.subject.journal().head(&id)).await;
@@ -196,15 +197,15 @@ impl Client {
         let number = self.request(entity, false);
         let submitted = owner::submit(&self.world, process, number, (epoch, expected), Ack::Quorum);
         if let Some(Ok(appended)) = self.world.call(process, submitted).await {
-            // The number may have been right after all, for others write meanwhile.
+            // Concurrent writes may have made the sequence number correct after all.
             self.acked(number, appended.last_seq, appended.position);
         }
     }
 
     // ----- single writers
 
-    /// The only one who writes to an entity: it knows the head itself, and tries a batch again as it
-    /// was, wherever the leader is. The journal must answer with the first outcome.
+    /// Writes to an entity as its only writer. The client tracks the head itself and retries each
+    /// batch unchanged at the current leader, so the journal must return the original outcome.
     pub(crate) async fn write_alone(mut self, entity: usize) {
         let mut head = Seq::ZERO;
         while !self.world.is_ending() {
@@ -233,8 +234,9 @@ impl Client {
                     }
                     Some(Err(JournalError::WrongExpectedSeq { actual, .. })) => {
                         self.world.violated(format!(
-                            "L: request {number} after {expected} was refused, the entity being at \
-                             {actual}, and nobody else writes to it: its first outcome is forgotten"
+                            "L: request {number} after {expected} was rejected with the entity \
+                             at {actual}, but it has no other writer: the original outcome was \
+                             forgotten"
                         ));
                         return None;
                     }
@@ -246,7 +248,7 @@ impl Client {
         None
     }
 
-    /// Writes what may be lost.
+    /// Writes with leader-only acknowledgement, so the events may be lost.
     pub(crate) async fn write_lossy(mut self, entity: usize) {
         while !self.world.is_ending() {
             let number = self.request(entity, true);
@@ -264,7 +266,7 @@ impl Client {
 
     // ----- reads
 
-    /// Reads entities at any node, with a barrier or without.
+    /// Reads entities on any node, with or without a barrier.
     pub(crate) async fn read(mut self) {
         while !self.world.is_ending() {
             let entities = self.world.notes().history.entities.len();
@@ -313,14 +315,14 @@ async fn read(
     world.check(observed.map_err(|what| format!("A: node {}: {what}", process.node)));
     let last = records.last().map_or(Seq::ZERO, |record| record.seq).max(head.last_seq);
     let first = records.first().map(|record| record.seq);
-    let kind = if linearizable { "reads" } else { "reads, stale," };
+    let kind = if linearizable { "reads" } else { "reads (stale)" };
     world.say(40 ^ last.0 << 8, || {
         format!("node {} {kind} {id}: {} records to {last}", process.node, records.len())
     });
     Ok(Read { entity, start, end: 0, linearizable, reflects, first, last })
 }
 
-/// Whether a request was refused by every try: for the summary.
+/// Returns whether every attempt of a request was rejected, for the summary.
 pub(crate) fn refused(request: &Request) -> bool {
     let refused = |outcome: Option<(Moment, Outcome)>| {
         outcome.is_some_and(|(_, outcome)| outcome == Outcome::Refused)

@@ -1,6 +1,6 @@
 //! The kinds of fault that this scenario injects.
 
-/// A kind of trouble.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Trouble {
     /// One node loses power.
@@ -11,21 +11,21 @@ pub(crate) enum Trouble {
     CrashMany,
     /// All nodes lose power right after an acknowledgement.
     CrashAtAck,
-    /// A node is away for long, so that the others' logs go on without it.
+    /// A node is down for long enough that the others' logs move on without it.
     LongAway,
-    /// A node comes back, and loses power soon after, several times.
+    /// A node repeatedly restarts and loses power soon after.
     CrashLoop,
-    /// A voter loses power right after it promised its vote, and is asked again by another.
+    /// A voter loses power right after granting its vote, and is then asked by another candidate.
     TwoVotes,
-    /// A leader is cut off, and the others lose power for a moment.
+    /// A leader is isolated, and the other nodes briefly lose power.
     LeaderAlone,
-    /// Nodes are cut off, in both directions or in one.
+    /// Links are cut in one or both directions.
     Cut,
-    /// A line is slow.
+    /// A link is slow.
     Slow,
     /// A session breaks.
     Break,
-    /// A node does not move for a while.
+    /// A node is paused for a while.
     Freeze,
     /// A node's clock jumps.
     Skew,
@@ -35,13 +35,13 @@ pub(crate) enum Trouble {
     FailSync,
     /// A node seals and merges its files.
     Maintain,
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer,
     /// A shard moves to other nodes.
     Move,
-    /// A node's disk is lost; an empty one takes its place.
+    /// A node's disk is replaced with an empty one.
     Replace,
-    /// A node's disk rots.
+    /// A node's disk is corrupted.
     Damage,
 }
 
@@ -69,7 +69,7 @@ impl Trouble {
         Trouble::Damage,
     ];
 
-    /// The name in the summary.
+    /// Returns the name used in the summary.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Trouble::Crash => "crash",
@@ -95,7 +95,7 @@ impl Trouble {
         }
     }
 
-    /// Whether it is for whoever changes members: one such thing at a time.
+    /// Returns whether the membership task injects this fault. Such faults run one at a time.
     pub(crate) fn of_members(self) -> bool {
         matches!(self, Trouble::Transfer | Trouble::Move | Trouble::Replace | Trouble::Damage)
     }

@@ -1,4 +1,4 @@
-//! What goes wrong, one thing after the other; several last and overlap.
+//! Fault scheduling. Faults are injected one after another, but some persist and overlap.
 
 use std::{sync::Arc, time::Duration};
 
@@ -58,7 +58,7 @@ impl faults::Nodes for World {
     }
 }
 
-/// Makes trouble until the load ends.
+/// Injects faults until the load phase ends.
 pub(crate) async fn make(world: Arc<World>) {
     let mut rng = world.fork_rng();
     let of = |trouble: &Trouble| !trouble.of_members();
@@ -74,8 +74,8 @@ pub(crate) async fn make(world: Arc<World>) {
     }
 }
 
-/// Invariant A: what a disk has acknowledged stays there, unless it rots. Whoever leads notices where it does
-/// not, and mends it, so that nothing else may show it.
+/// Checks invariant A: a disk keeps what it has acknowledged, unless it is corrupted. The leader
+/// detects and repairs such a loss, so no other check might notice it.
 fn nothing_is_forgotten(world: &World) {
     let is_sound = |member: &Member| {
         let node = world.node(member.node);
@@ -94,7 +94,7 @@ fn nothing_is_forgotten(world: &World) {
 async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng) {
     let node = faults::any(world, rng);
     world.fault(trouble.name());
-    world.say(50 ^ (trouble as u64) << 8, || format!("trouble: {}", trouble.name()));
+    world.say(50 ^ (trouble as u64) << 8, || format!("fault: {}", trouble.name()));
     match trouble {
         Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
         Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
@@ -108,7 +108,9 @@ async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng) {
         Trouble::Slow => {
             let (from, to) = two(world, rng);
             let (delay, ns_per_byte) = (ms(rng.below(80)), rng.below(20_000));
-            world.say(51, || format!("{from} to {to} takes {delay:?} and {ns_per_byte} ns a byte"));
+            world.say(51, || {
+                format!("{from} to {to} takes {delay:?} plus {ns_per_byte} ns per byte")
+            });
             world.net.slow(from, to, delay, ns_per_byte);
         }
         Trouble::Break => {

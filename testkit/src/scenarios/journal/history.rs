@@ -1,7 +1,7 @@
-//! What happened, as the clients saw it: plain data, which the checks take.
+//! The history of a run as the clients observed it: plain data that is the input to the checks.
 //!
-//! Times are numbers that grow with every call and every answer: what ended before something else
-//! began has the smaller one.
+//! Times are logical timestamps that increase with every call and response. If one operation ended
+//! before another began, it has the smaller timestamp.
 
 use std::collections::BTreeMap;
 
@@ -9,118 +9,122 @@ use duractor_journal::{EntityId, EventRecord, Position, Seq, ShardId, Term};
 
 use crate::simulator::rng::{Rng, mix};
 
-/// A moment in the order of all calls and answers.
+/// A logical timestamp in the order of all calls and responses.
 pub type Moment = u64;
 
-/// What an answer said of a write.
+/// The reported outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Committed: the last event has this sequence number and position.
+    /// The write was committed. Holds the sequence number and position of its last event.
     Acked(Seq, Position),
-    /// It has no effect, and never will have.
+    /// The write had no effect and never will.
     Refused,
-    /// It may have taken effect, or may still.
+    /// The write may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One try of a request.
+/// One attempt of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The writer epoch that it was sent under.
+    /// The writer epoch under which it was sent.
     pub epoch: Term,
-    /// The sequence number that it was to follow.
+    /// The expected sequence number.
     pub expected: Seq,
     /// When it was sent.
     pub start: Moment,
-    /// What was answered, and when.
+    /// The time and outcome of the response, if any.
     pub answer: Option<(Moment, Outcome)>,
 }
 
-/// A client's wish to append some events: it is to take effect at most once, however often tried.
+/// A client's request to append events. It must take effect at most once, however often it is
+/// retried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Whose events these are.
+    /// Index of the target entity.
     pub entity: usize,
-    /// How many.
+    /// Number of events.
     pub events: u32,
-    /// Bytes of each event beside its stamp.
+    /// Payload size of each event, excluding its stamp.
     pub size: usize,
-    /// When the client began.
+    /// When the client started the request.
     pub start: Moment,
-    /// When the client heard that it is done, and where.
+    /// When the client received the acknowledgement, and the last event's sequence number and
+    /// position.
     pub acked: Option<(Moment, Seq, Position)>,
-    /// It was acknowledged by the leader alone: it may be lost.
+    /// Whether only the leader acknowledges it, in which case it may be lost.
     pub lossy: bool,
-    /// Its tries, in order.
+    /// Its attempts, in order.
     pub attempts: Vec<Attempt>,
 }
 
 /// A read of a whole entity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {
-    /// Of which.
+    /// Index of the entity.
     pub entity: usize,
-    /// When it was asked for.
+    /// When the read started.
     pub start: Moment,
-    /// When it was answered.
+    /// When the read completed.
     pub end: Moment,
-    /// Whether it waited for a barrier: it must see all that was acknowledged before it began.
+    /// Whether it waited for a barrier. If so, it must see everything acknowledged before it
+    /// started.
     pub linearizable: bool,
-    /// It must reflect everything up to here.
+    /// The position up to which it must reflect all records.
     pub reflects: Position,
     /// The first sequence number that it saw.
     pub first: Option<Seq>,
-    /// The highest sequence number that it knows of.
+    /// The highest sequence number that it saw, in a record or the head.
     pub last: Seq,
 }
 
-/// An epoch that was installed.
+/// A request for a new writer epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// For which shard.
+    /// The claimed shard.
     pub shard: ShardId,
-    /// When it was asked for.
+    /// When the claim was requested.
     pub start: Moment,
-    /// When it was answered, and with what. `None` where it never was: it may be in force or not.
+    /// When the claim was granted, and its epoch. If `None`, the claim may or may not have taken
+    /// effect.
     pub granted: Option<(Moment, Term)>,
 }
 
-/// A wish to delete events.
+/// A request to delete events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deletion {
-    /// Whose.
+    /// Index of the entity.
     pub entity: usize,
-    /// Up to which.
+    /// The last sequence number to delete.
     pub to: Seq,
-    /// When it was asked for.
+    /// When the deletion was requested.
     pub start: Moment,
     /// When it was acknowledged.
     pub acked: Option<Moment>,
-    /// It was refused: nothing may be deleted for it.
+    /// Whether it was rejected, in which case it must not delete anything.
     pub refused: bool,
 }
 
-/// An event as somebody saw it: whoever sees it later must see the same.
+/// An event as a reader observed it. All later readers must observe the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Which request's event it is.
+    /// The request that wrote the event.
     pub request: usize,
-    /// Which of the request's events, from 0.
+    /// The event's zero-based index within the request.
     pub part: u32,
-    /// Its place in the shard.
+    /// Its position in the shard.
     pub position: Position,
     /// The epoch under which it was written.
     pub epoch: Term,
 }
 
-/// All that happened in a run.
+/// All operations of a run.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// How many shards there are.
+    /// Number of shards.
     pub shards: u16,
     /// The entities.
     pub entities: Vec<EntityId>,
-    /// The requests; the number of one is its place here.
+    /// The requests. A request's number is its index here.
     pub requests: Vec<Request>,
     /// The reads.
     pub reads: Vec<Read>,
@@ -128,34 +132,34 @@ pub struct History {
     pub claims: Vec<Claim>,
     /// The deletions.
     pub deletions: Vec<Deletion>,
-    /// What was seen, by entity and sequence number.
+    /// Observed events, by entity and sequence number.
     pub seen: BTreeMap<(usize, Seq), Seen>,
     moment: Moment,
 }
 
-/// The bytes in front of each payload: request, part, and a hash of both with the seed.
+/// Size of the stamp at the start of each payload: the request, the part and a hash of both.
 const STAMP: usize = 16;
 
 impl History {
-    /// Nothing has happened.
+    /// Creates an empty history.
     #[must_use]
     pub fn new(shards: u16, entities: Vec<EntityId>) -> Self {
         Self { shards, entities, ..Self::default() }
     }
 
-    /// The next moment.
+    /// Advances the logical clock and returns the new timestamp.
     pub fn tick(&mut self) -> Moment {
         self.moment += 1;
         self.moment
     }
 
-    /// The shard of an entity.
+    /// Returns an entity's shard.
     #[must_use]
     pub fn shard(&self, entity: usize) -> ShardId {
         self.entities[entity].shard(self.shards)
     }
 
-    /// The payload of a request's event, which says where it belongs.
+    /// Returns the self-describing payload of a request's event.
     #[must_use]
     pub fn payload(&self, request: usize, part: u32) -> Vec<u8> {
         let (number, size) = (request as u32, self.requests[request].size);
@@ -168,10 +172,11 @@ impl History {
         payload
     }
 
-    /// What a record says that it is.
+    /// Identifies a record from its payload, and returns its entity's index and the observation.
     ///
     /// # Errors
-    /// What does not fit: it was never sent, or was changed.
+    ///
+    /// Returns a description if the record was never sent or was changed.
     pub fn recognize(&self, record: &EventRecord) -> Result<(usize, Seen), String> {
         let of = || format!("{} {} at {}", record.entity, record.seq, record.position);
         let payload = &record.event.payload;
@@ -180,14 +185,14 @@ impl History {
             Some(u32::from_le_bytes(*bytes))
         };
         let (Some(request), Some(part)) = (number(0), number(4)) else {
-            return Err(format!("{}: nobody sent this", of()));
+            return Err(format!("{}: this event was never sent", of()));
         };
         let request = request as usize;
         let entity = match self.requests.get(request) {
             Some(sent) if part < sent.events && self.entities[sent.entity] == record.entity => {
                 sent.entity
             }
-            _ => return Err(format!("{}: nobody sent this", of())),
+            _ => return Err(format!("{}: this event was never sent", of())),
         };
         if payload[..] != self.payload(request, part)[..] {
             return Err(format!("{}: the event of request {request} was changed", of()));
@@ -196,11 +201,12 @@ impl History {
         Ok((entity, Seen { request, part, position, epoch }))
     }
 
-    /// Takes note of records that somebody read of one entity: they must follow one another without
-    /// a gap, and be what others saw there.
+    /// Records the result of reading one entity. The records must be consecutive and match all
+    /// earlier observations.
     ///
     /// # Errors
-    /// What does not fit.
+    ///
+    /// Returns a description of the first inconsistency.
     pub fn observe(&mut self, records: &[EventRecord]) -> Result<(), String> {
         let mut last: Option<(Seq, Position)> = None;
         for record in records {
@@ -210,20 +216,20 @@ impl History {
                 && (record.seq != seq.next() || record.position <= position)
             {
                 return Err(format!(
-                    "a read of {id} gave {} at {} after {seq} at {position}",
+                    "a read of {id} returned {} at {} after {seq} at {position}",
                     record.seq, record.position
                 ));
             }
             last = Some((record.seq, record.position));
             let known = self.seen.entry((entity, record.seq)).or_insert_with(|| seen.clone());
             if *known != seen {
-                return Err(format!("{id} {} was {known:?}, and is {seen:?}", record.seq));
+                return Err(format!("{id} {} changed from {known:?} to {seen:?}", record.seq));
             }
         }
         Ok(())
     }
 
-    /// How many writes were acknowledged.
+    /// Returns the number of acknowledged writes.
     #[must_use]
     pub fn acked(&self) -> u64 {
         let requests = self.requests.iter().filter(|request| request.acked.is_some()).count();
@@ -232,13 +238,13 @@ impl History {
     }
 }
 
-/// A shard as one replica has it in the end.
+/// One replica's contents of a shard at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replica {
-    /// Whose it is, for people.
+    /// The replica's name, for messages.
     pub name: String,
-    /// The shard's records in their order, as the tail gives them: entity, sequence number, content.
+    /// The shard's records in commit order: entity, sequence number and content.
     pub records: Vec<(usize, Seq, Seen)>,
-    /// The head of each of the shard's entities: entity, newest event, deleted up to.
+    /// The head of each of the shard's entities: entity, last sequence number and deletion point.
     pub heads: Vec<(usize, Seq, Seq)>,
 }

@@ -1,5 +1,6 @@
-//! Who belongs to the groups: makes them, moves them, replaces nodes whose disk is gone. One change
-//! at a time, each until it is done; so never more than one voter of a group is without its disk.
+//! Group membership: initializes groups, moves them, and replaces nodes that lost their disk.
+//! Changes run one at a time and to completion, so at most one voter per group is ever without its
+//! disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,17 +18,17 @@ use super::{
 };
 use crate::simulator::{faults, network::Stop, rng::Rng};
 
-/// Who belongs to each group, once what is under way is done.
+/// The members of each group, as of the completion of the current change.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Members {
     pub(crate) voters: BTreeMap<ShardId, BTreeSet<Member>>,
     pub(crate) learners: BTreeMap<ShardId, BTreeSet<Member>>,
 }
 
-/// Makes all groups, before anything goes wrong.
+/// Initializes all groups, before any fault is injected.
 pub(crate) async fn initialize(world: &Arc<World>) -> Members {
     let mut members = Members::default();
-    // Links come first: whoever is made a leader without them has nobody to lead.
+    // Wait for the links, without which a leader cannot reach its followers.
     sleep(Duration::from_millis(60)).await;
     for shard in world.shards() {
         let count = world.plan.voters.min(world.plan.nodes);
@@ -37,8 +38,10 @@ pub(crate) async fn initialize(world: &Arc<World>) -> Members {
             let made = process.subject.initialize(shard, voters.clone());
             match world.call(&process, made).await {
                 Some(Ok(())) => {}
-                Some(Err(error)) => world.violated(format!("V: {shard} is not made: {error}")),
-                None => world.violated(format!("V: {shard} is not made")),
+                Some(Err(error)) => {
+                    world.violated(format!("V: failed to initialize {shard}: {error}"))
+                }
+                None => world.violated(format!("V: initializing {shard} did not complete")),
             }
         }
         members.voters.insert(shard, voters);
@@ -47,7 +50,7 @@ pub(crate) async fn initialize(world: &Arc<World>) -> Members {
     members
 }
 
-/// Changes members until the load ends, and ends what is under way then.
+/// Makes membership changes until the load phase ends, then completes the current one.
 pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
     let mut rng = world.fork_rng();
     let of = |trouble: &Trouble| trouble.of_members();
@@ -83,14 +86,14 @@ async fn transfer(world: &Arc<World>, members: &Members, rng: &mut Rng) {
     let (Some(to), Some(process)) = (rng.pick(&voters).copied(), leader(world, shard)) else {
         return;
     };
-    world.say(61, || format!("{shard}: {} hands over to {to}", process.node));
+    world.say(61, || format!("{shard}: {} transfers leadership to {to}", process.node));
     let call = process.subject.transfer_leadership(shard, to);
     if let Some(Err(error)) = world.call(&process, call).await {
         world.failed(&process, &error);
     }
 }
 
-/// Other voters, or a learner more or less.
+/// Changes a random shard's voters and learners.
 async fn move_shard(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
     let shard = ShardId(rng.below(u64::from(world.plan.log.shards)) as u16);
     let mut left: Vec<_> = world.nodes.values().map(|node| node.member()).collect();
@@ -102,7 +105,7 @@ async fn move_shard(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
     settle(world, members, shard, voters, learners).await;
 }
 
-/// Makes every node a voter of every shard, where a shard could not do without this node.
+/// If any shard would not survive the loss of `node`, makes every node a voter of every shard.
 async fn spare(world: &Arc<World>, members: &mut Members, node: NodeId) {
     let alone =
         |voters: &BTreeSet<Member>| voters.len() < 3 && voters.iter().any(|m| m.node == node);
@@ -114,15 +117,15 @@ async fn spare(world: &Arc<World>, members: &mut Members, node: NodeId) {
     }
 }
 
-/// The node's disk is gone; a new one joins in its place.
+/// Wipes a node's disk and replaces the node with its next incarnation.
 pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: NodeId) {
-    // Whoever is the only voter takes its shard's events with it.
+    // Losing a sole voter would lose its shard's events.
     spare(world, members, node).await;
     let old = world.node(node).member();
     world.stop(node, Stop::Crashed);
     world.replace_disk(node);
     let new = world.node(node).member();
-    world.say(62, || format!("the disk of {old} is gone, {new} takes its place"));
+    world.say(62, || format!("the disk of {old} is lost; {new} replaces it"));
     world.start(node).await;
     if world.planted == Some(Planted::WipedDisk) {
         return;
@@ -138,9 +141,9 @@ pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: Nod
     }
 }
 
-/// The node's log rots, and then its disk is replaced.
+/// Corrupts a node's log and then replaces its disk.
 async fn damage(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &mut Rng) {
-    // The node may not open any more, and then nobody could do without it.
+    // The node's log may fail to open afterwards, so no shard may depend on it.
     spare(world, members, node).await;
     if faults::rot(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
         replace(world, members, node).await;
@@ -154,7 +157,7 @@ fn leader(world: &World, shard: ShardId) -> Option<Arc<Process>> {
     leaders.pop()
 }
 
-/// Asks whoever leads until the group has these members. Repairs what must be for it to go on.
+/// Retries the membership change on the current leader until the group has these members.
 async fn settle(
     world: &Arc<World>,
     members: &mut Members,
@@ -171,7 +174,7 @@ async fn settle(
             match world.call(&process, change).await {
                 Some(Ok(())) => break,
                 Some(Err(error)) => {
-                    world.say(65, || format!("{shard}: not changed: {error}"));
+                    world.say(65, || format!("{shard}: membership change failed: {error}"));
                     world.failed(&process, &error);
                     if matches!(error, JournalError::OutcomeUnknown { .. }) {
                         sleep(Duration::from_millis(50)).await;
@@ -182,7 +185,7 @@ async fn settle(
         }
         sleep(Duration::from_millis(40)).await;
     }
-    world.say(66, || format!("{shard}: has its members"));
+    world.say(66, || format!("{shard}: membership change complete"));
     members.voters.insert(shard, voters);
     members.learners.insert(shard, learners);
 }

@@ -1,26 +1,27 @@
-//! Journal groups on several nodes, all of them simulated in one process from one seed: networks
-//! that lose and delay, disks that lose power, clocks that jump, members that change.
+//! Deterministic simulation of journal groups on several nodes, in one process and from one seed,
+//! with lossy and slow networks, power failures, clock jumps and membership changes.
 //!
-//! A run has a load phase, in which clients write and read while things go wrong, and an end: faults
-//! heal, every node is restarted, every shard must serve again within ten seconds of virtual time
-//! (invariant **V**), and then the history of all calls and the contents of all replicas are checked
-//! (**A**, **W**, **L**, **C**; **S** throughout: no panic, and no error but those that fit).
+//! A run starts with a load phase, in which clients write and read while faults are injected. Then
+//! all faults are healed, every node is restarted, and every shard must be available again within
+//! ten seconds of virtual time (invariant **V**). Finally, the history of all calls and the
+//! contents of all replicas are checked (**A**, **W**, **L** and **C**). Invariant **S** is checked
+//! throughout: there must be no panic and no unexpected error.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`network`] | the `Transport` port, simulated |
-//! | [`history`] | what clients saw, as plain data |
-//! | [`checks`] | whether a history and the replicas keep the invariants |
-//! | `harm` | what goes wrong with nodes, of this kind and whole ones |
-//! | `plan` | what a seed is about |
-//! | `planted` | bugs that must be found |
-//! | `subject` | the journal that is tested |
-//! | `world`, `owner` | the nodes; who writes to shards at a node |
-//! | `clients` | the load |
-//! | `trouble`, `members` | when it goes wrong; changes of members |
-//! | `settle` | the end of a run |
+//! | [`network`](crate::simulator::network) | a simulated `Transport` |
+//! | [`history`] | the clients' observations, as plain data |
+//! | [`checks`] | invariant checks on a history and the replicas |
+//! | `faults` | fault injection, for journal-only nodes and complete ones |
+//! | `plan` | a seed's configuration and faults |
+//! | `planted` | bugs that the simulation must find |
+//! | `subject` | the journal under test |
+//! | `world`, `owner` | the nodes; the shard writers on each node |
+//! | `clients` | the workload |
+//! | `faults`, `members` | fault scheduling; membership changes |
+//! | `settle` | the final phase of a run |
 
 pub mod checks;
 mod clients;
@@ -62,7 +63,7 @@ use crate::{
 pub use crate::simulator::network;
 pub use planted::Planted;
 
-/// Runs one seed. `trace` prints what happens to standard error.
+/// Runs one seed. If `trace` is set, prints every step to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     let _watched = watch_seed("journal", seed, planted.map(Planted::name), trace);
@@ -88,12 +89,12 @@ fn run_with(open: &Open, seed: u64, planted: Option<Planted>, trace: bool) -> Re
     report
 }
 
-/// The entities: those of the load, and one of each shard to see whether it serves.
+/// Returns the workload's entities, followed by one probe entity per shard for availability checks.
 fn entities(plan: &Plan, rng: &mut Rng) -> Vec<EntityId> {
     let count = plan.shared_entities + plan.single_entities + 1;
     let load = (0..count).filter_map(|n| EntityId::new("account", &n.to_string()).ok());
     let mut ids: Vec<_> = load.collect();
-    // Which of them are hot differs from seed to seed.
+    // Vary which entities are hot from seed to seed.
     ids.rotate_left(rng.index(count));
     for shard in 0..plan.log.shards {
         let mut probes = (0..).filter_map(|n| EntityId::new("probe", &n.to_string()).ok());
@@ -102,14 +103,15 @@ fn entities(plan: &Plan, rng: &mut Rng) -> Vec<EntityId> {
     ids
 }
 
-/// The whole run; how many records were compared in the end.
+/// Performs the whole run and returns the number of records compared at the end.
 async fn all(world: &Arc<World>) -> u64 {
     world.say(90, || format!("{:?}", world.plan));
     for id in world.nodes.keys().copied() {
         world.start(id).await;
     }
     let mut members = members::initialize(world).await;
-    // A group whose first entry is on one disk alone would be gone with that.
+    // Wait before injecting faults: a group whose first entry is on only one disk would be lost
+    // with it.
     settle::all_serve(world).await;
     let mut tasks = JoinSet::new();
     load(world, &mut tasks);
@@ -125,11 +127,11 @@ async fn all(world: &Arc<World>) -> u64 {
     }
     world.ending.store(true, std::sync::atomic::Ordering::Relaxed);
     settle::heal(world);
-    // What is under way ends by itself, as nobody begins anything new.
+    // Operations in flight finish on their own, because no new ones are started.
     let changed = timeout(Duration::from_secs(30), changed);
     match changed.await {
         Ok(Ok(changed)) => members = changed,
-        _ => world.violated("V: a change of members never ended"),
+        _ => world.violated("V: a membership change never completed"),
     }
     sleep(Duration::from_millis(5)).await;
     for step in 0..3 {
@@ -141,14 +143,14 @@ async fn all(world: &Arc<World>) -> u64 {
             1 => {
                 let repaired = settle::repair(world, &mut members);
                 if timeout(Duration::from_secs(30), repaired).await.is_err() {
-                    world.violated("V: a lost disk is never replaced");
+                    world.violated("V: a lost disk was never replaced");
                 }
             }
             _ => {
                 let compared = settle::compare(world, &members);
                 match timeout(Duration::from_secs(60), compared).await {
                     Ok(compared) => return compared,
-                    Err(_) => world.violated("V: the replicas never become equal"),
+                    Err(_) => world.violated("V: the replicas never converged"),
                 }
             }
         }

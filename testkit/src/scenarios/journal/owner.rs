@@ -1,10 +1,10 @@
-//! Who writes to a shard at a node: a model of what the framework does with entities.
+//! The shard writer on a node: a model of what the framework does for entities.
 //!
-//! An owner claims its shard when it hears that its node leads, reads an entity before it writes to
-//! it, and then submits batches one after the other without waiting for the commits. It answers a
-//! request that it finds in the entity's events with the first outcome. When a batch fails, it reads
-//! the entity again; when it is not known whether one was committed, it claims the shard again first:
-//! after that nothing older can be committed any more.
+//! An owner claims its shard when its node becomes the leader, reads an entity before writing to
+//! it, and then pipelines batches without waiting for commits. If it finds a request in the
+//! entity's events, it returns the original outcome. If a batch fails, it rereads the entity. If a
+//! batch's outcome is unknown, it first claims the shard again, after which no older batch can
+//! commit.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -25,8 +25,8 @@ use super::{
     world::{Process, World},
 };
 
-/// Follows who owns the shards, for as long as the process lives; and ends it with its log, as a node
-/// does.
+/// Watches shard ownership for the lifetime of the process, and stops the process if its log stops,
+/// as a node does.
 pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
     let stopped = process.subject.journal().stopped();
     let (to, of) = (Arc::downgrade(world), Arc::downgrade(process));
@@ -37,7 +37,7 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
         }
     });
     let mut ownerships = process.subject.journal().ownerships();
-    // A dead process must not live on in here, waiting for the next change.
+    // Use weak references, so that this task does not keep a dead process alive.
     let (world, process) = (Arc::downgrade(world), Arc::downgrade(process));
     tokio::spawn(async move {
         while let Some((shard, ownership)) = ownerships.next().await {
@@ -63,7 +63,7 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
     });
 }
 
-/// Claims a shard, as often as need be while the ownership lasts.
+/// Claims a shard, retrying for as long as the ownership lasts.
 async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change: u64) {
     let slot = process.owners.slot(shard);
     while slot.changes.load(Ordering::Relaxed) == change && !process.is_dead() {
@@ -95,16 +95,16 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
     }
 }
 
-/// What became of a try.
+/// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tried {
     Done(Seq, Position),
-    /// It has no effect; try elsewhere or later.
+    /// The attempt had no effect and can be retried elsewhere or later.
     Refused,
     Unknown,
 }
 
-/// Asks a process to make a request take effect.
+/// Asks a process to execute a request.
 pub(crate) async fn append(
     world: &Arc<World>,
     process: &Arc<Process>,
@@ -145,7 +145,7 @@ async fn try_append(world: &Arc<World>, process: &Arc<Process>, number: usize, a
     let generation = hot.generation;
     let submitted = submit(world, process, number, (epoch, expected), ack);
     drop(owner);
-    // Beside the caller, who may give up before the answer comes.
+    // Use a separate task, because the caller may time out before the result arrives.
     let (world, process) = (world.clone(), process.clone());
     let place = (shard, entity, epoch, generation);
     let finished = tokio::spawn(async move {
@@ -155,7 +155,7 @@ async fn try_append(world: &Arc<World>, process: &Arc<Process>, number: usize, a
     finished.await.unwrap_or(Tried::Unknown)
 }
 
-/// Takes note of what became of a batch.
+/// Records the outcome of a batch.
 async fn finish(
     world: &Arc<World>,
     process: &Arc<Process>,
@@ -186,7 +186,7 @@ async fn finish(
     }
 }
 
-/// Reads an entity as a new owner does.
+/// Loads an entity as a new owner does.
 async fn load(world: &World, process: &Process, entity: usize) -> Result<Hot, JournalError> {
     let id = world.notes().history.entities[entity].clone();
     let journal = process.subject.journal();
@@ -211,7 +211,7 @@ async fn load(world: &World, process: &Process, entity: usize) -> Result<Hot, Jo
     Ok(Hot { head: head.last_seq.max(last), done, flying: BTreeSet::new(), generation })
 }
 
-/// Submits a batch at once, and notes the try and its answer.
+/// Submits a batch immediately, and records the attempt and its outcome.
 pub(crate) fn submit(
     world: &Arc<World>,
     process: &Arc<Process>,
@@ -240,11 +240,13 @@ pub(crate) fn submit(
         drop(tx.send(result));
     };
     process.subject.journal().submit_with(batch, ack, Box::new(done));
-    let gone = || JournalError::FailedUnderWay { cause: "the journal forgot a batch".into() };
+    let gone =
+        || JournalError::FailedUnderWay { cause: "the journal dropped a batch's callback".into() };
     async move { rx.await.unwrap_or_else(|_| Err(gone())) }
 }
 
-/// Within the journal's call: what a dead process says does not count, and all power may fail now.
+/// Records a response, from within the journal's callback. Ignores dead processes, and may cut
+/// power to all nodes.
 fn answered(
     world: &Arc<World>,
     process: &Arc<Process>,

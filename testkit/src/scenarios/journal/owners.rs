@@ -8,13 +8,13 @@ use std::{
 use duractor_journal::{Position, Seq, ShardId, Term};
 use tokio::sync::Mutex;
 
-/// The owners of all shards at one process.
+/// The owners of all shards in one process.
 pub(crate) struct Owners {
     pub(crate) shards: Vec<Slot>,
 }
 
 pub(crate) struct Slot {
-    /// Grows whenever the ownership changes.
+    /// Incremented on every ownership change.
     pub(crate) changes: AtomicU64,
     pub(crate) owner: Mutex<Owner>,
 }
@@ -25,14 +25,14 @@ pub(crate) struct Owner {
     pub(crate) entities: BTreeMap<usize, Hot>,
 }
 
-/// An entity that is written to.
+/// An entity that the owner is writing to.
 pub(crate) struct Hot {
-    /// Its newest event, submitted ones counted in.
+    /// Its last sequence number, including submitted events.
     pub(crate) head: Seq,
     /// Requests that took effect.
     pub(crate) done: BTreeMap<usize, (Seq, Position)>,
     pub(crate) flying: BTreeSet<usize>,
-    /// Tells this reading of the entity from a later one.
+    /// Distinguishes this load of the entity from later ones.
     pub(crate) generation: u64,
 }
 
@@ -46,7 +46,7 @@ impl Owners {
         &self.shards[usize::from(shard.0)]
     }
 
-    /// The epoch under which this process writes, if it may.
+    /// Returns this process's writer epoch, if it owns the shard.
     pub(crate) async fn epoch(&self, shard: ShardId) -> Option<Term> {
         self.slot(shard).owner.lock().await.epoch
     }

@@ -1,39 +1,40 @@
-//! What a seed is about: how many nodes, how the log and the network are, which faults strike.
-//! Each seed has some kinds of faults and not others, so that each gets its room.
+//! A seed's configuration: the number of nodes, the log and network settings, and the faults to
+//! inject. Each seed enables only some kinds of fault, so that no kind is crowded out by the
+//! others.
 
 use duractor_journal::{LogConfig, Timing};
 
 use super::{Planted, fault_kind::Trouble};
 use crate::simulator::{disk::DiskFaults, faults::LOG, network::NetConfig, rng::Rng};
 
-/// What a seed is about.
+/// A seed's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) nodes: u32,
-    /// Of each shard.
+    /// Voters per shard.
     pub(crate) voters: u32,
     pub(crate) log: LogConfig,
     pub(crate) timing: Timing,
     pub(crate) net: NetConfig,
     pub(crate) disk: DiskFaults,
     pub(crate) troubles: Vec<Trouble>,
-    /// Between two troubles, on average.
+    /// Mean time between faults.
     pub(crate) trouble_ms: u64,
-    /// How long the load goes on.
+    /// Duration of the load phase.
     pub(crate) load_ms: u64,
-    /// Entities that all clients write to, and entities with one writer each.
+    /// Number of entities that all clients write to. `single_entities` have one writer each.
     pub(crate) shared_entities: usize,
     pub(crate) single_entities: usize,
     pub(crate) clients: usize,
     pub(crate) readers: usize,
-    /// Between two calls of a client, at most.
+    /// Maximum pause between a client's calls.
     pub(crate) pause_ms: u64,
-    /// Bytes of an event beside its stamp, at most.
+    /// Maximum payload size of an event, excluding its stamp.
     pub(crate) event_bytes: u64,
 }
 
 impl Plan {
-    /// The plan of a seed; of a bug that must be found, with what finds it.
+    /// Generates a seed's plan. With a planted bug, includes the faults that expose it.
     pub(crate) fn draw(rng: &mut Rng, planted: Option<Planted>) -> Self {
         let nodes = [3, 3, 3, 3, 4, 5][rng.index(6)];
         let mut troubles: Vec<_> = Trouble::ALL.into_iter().filter(|_| rng.chance(0.3)).collect();

@@ -1,39 +1,40 @@
-//! Bugs that the simulation must find: some are made by the world itself (what it does to disks and
-//! members), the others are inside of the journal, by its feature `planted`.
+//! Planted bugs that the simulation must find. Some are in the simulation's handling of disks and
+//! members; the others are inside the journal, behind its `planted` feature.
 
 use super::fault_kind::Trouble;
 
-/// A bug of a replicated journal.
+/// A bug in a replicated journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Planted {
-    /// Writes are acknowledged first and fsynced later, before the next write.
+    /// Writes are acknowledged before they are fsynced. The fsync happens before the next write.
     AckBeforeFsync,
-    /// A promise to vote is given before it is on disk.
+    /// A vote is granted before it is durable.
     VoteNotSynced,
-    /// A replica that was restarted votes at once, though a leader may count on its silence.
+    /// A restarted replica votes immediately, although a leader's lease may depend on it not
+    /// voting.
     PromiseForgotten,
-    /// A barrier at whoever takes itself for the leader asks nobody.
+    /// A node that believes it is the leader passes a barrier without confirming with a quorum.
     StaleLeaderRead,
-    /// Batches of an earlier epoch are applied.
+    /// Batches from an earlier epoch are applied.
     SkipEpochCheck,
-    /// Batches are applied whatever sequence number they were to follow.
+    /// Batches are applied regardless of their expected sequence number.
     SkipSeqCheck,
-    /// A node whose disk was emptied comes back as who it was.
+    /// A node whose disk was wiped rejoins as the same incarnation.
     WipedDisk,
-    /// What does not verify is cut off as a torn tail, whatever stands after it.
+    /// A frame that fails verification is truncated as a torn tail, regardless of what follows it.
     CutAtDamage,
-    /// A leader that restarts leads on without an election.
+    /// A restarted leader resumes leadership without an election.
     LeaderRestore,
-    /// A checkpoint counts as whole after its first piece.
+    /// A checkpoint is considered complete after its first chunk.
     HalfCheckpoint,
-    /// A repeat of a request is not recognised.
+    /// Duplicate requests are not recognized.
     ForgetRequests,
-    /// What Raft has released is taken for deleted when its segment is sealed.
+    /// Entries that Raft has purged are treated as deleted events when their segment is sealed.
     PurgeRetained,
 }
 
 impl Planted {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Planted; 12] = [
         Planted::AckBeforeFsync,
         Planted::VoteNotSynced,
@@ -49,7 +50,7 @@ impl Planted {
         Planted::PurgeRetained,
     ];
 
-    /// The name on the command line.
+    /// Returns the command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -68,19 +69,20 @@ impl Planted {
         }
     }
 
-    /// The bug of that name.
+    /// Returns the bug with the given name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Planted> {
         Planted::ALL.into_iter().find(|planted| planted.name() == name)
     }
 
-    /// Whether this build can plant it: bugs inside of the journal need the feature `planted`.
+    /// Returns whether this build can plant the bug. Bugs inside the journal require the `planted`
+    /// feature.
     #[must_use]
     pub fn available(self) -> bool {
         cfg!(feature = "planted") || matches!(self, Planted::AckBeforeFsync | Planted::WipedDisk)
     }
 
-    /// The troubles that bring it out. Other random ones come with them.
+    /// Returns the faults that expose the bug. Other random faults are injected as well.
     pub(super) fn needs(self) -> &'static [Trouble] {
         use Trouble::{
             Crash, CrashAtAck, CrashLoop, Cut, Damage, Freeze, Kill, LeaderAlone, LongAway,
@@ -101,18 +103,18 @@ impl Planted {
         }
     }
 
-    /// Whether it shows only to who reads at one leader, right after a write at another.
+    /// Returns whether the bug only shows in a read on one leader right after a write on another.
     pub(super) fn needs_reads(self) -> bool {
         matches!(self, Planted::PromiseForgotten | Planted::StaleLeaderRead)
     }
 
-    /// Whether it shows only once logs are cut.
+    /// Returns whether the bug only shows once logs have been truncated.
     pub(super) fn needs_bytes(self) -> bool {
         matches!(self, Planted::HalfCheckpoint | Planted::PurgeRetained | Planted::CutAtDamage)
     }
 }
 
-/// Plants a bug of the journal on this thread, or takes it away.
+/// Plants a journal bug on this thread, or removes it.
 #[cfg(feature = "planted")]
 pub(super) fn plant(bug: Option<Planted>) {
     use duractor_journal::planted::{Planted as Inside, plant};

@@ -1,5 +1,5 @@
-//! The end of a run: everything heals, everybody is restarted, every shard must serve again, and
-//! all replicas are read and compared.
+//! The final phase of a run: heals all faults, restarts every node, checks that every shard is
+//! available again, and compares all replicas.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,12 +19,12 @@ use super::{
 };
 use crate::simulator::network::Stop;
 
-/// Invariant V: so long may a shard take until it serves again.
+/// Invariant V: the time within which a shard must be available again.
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
 
-/// Heals the world.
+/// Heals all faults.
 pub(crate) fn heal(world: &World) {
-    world.say(70, || "everything heals".into());
+    world.say(70, || "healing all faults".into());
     world.net.heal();
     world.notes().crash_at_ack = false;
     for node in world.nodes.values() {
@@ -34,8 +34,8 @@ pub(crate) fn heal(world: &World) {
     }
 }
 
-/// Waits until every shard serves: in half of the runs before anybody is restarted, and in all of
-/// them after everybody was.
+/// Restarts every node and waits until every shard is available. Half of the runs also wait for
+/// availability before the restart.
 pub(crate) async fn serve_again(world: &Arc<World>) {
     if world.fork_rng().chance(0.5) {
         for id in world.nodes.keys().copied() {
@@ -60,12 +60,13 @@ pub(crate) async fn all_serve(world: &Arc<World>) {
         if timeout(SERVES_WITHIN, serves(world, shard)).await.is_err() {
             let states: Vec<_> =
                 world.processes().iter().map(|p| format!("{:?}", p.subject.group(shard))).collect();
-            world.violated(format!("V: {shard} does not serve: {}", states.join("; ")));
+            world.violated(format!("V: {shard} is unavailable: {}", states.join("; ")));
         }
     }
 }
 
-/// Replaces what is ruined; the load has ended, so no other change is under way.
+/// Replaces corrupted disks. The load phase has ended, so no other membership change is in
+/// progress.
 pub(crate) async fn repair(world: &Arc<World>, members: &mut Members) {
     for id in world.nodes.keys().copied() {
         if world.node(id).is_ruined() {
@@ -75,13 +76,13 @@ pub(crate) async fn repair(world: &Arc<World>, members: &mut Members) {
 }
 
 async fn serves(world: &Arc<World>, shard: ShardId) {
-    // The last entities are those that nobody else writes to, one of each shard.
+    // The last entities are the probes, one per shard, which no other client writes to.
     let entities = world.notes().history.entities.len();
     let entity = entities - usize::from(world.plan.log.shards) + usize::from(shard.0);
     let number = Client::new(world).request(entity, false);
     loop {
         for process in world.processes() {
-            // Only who leads takes it; whoever else is asked refuses at once.
+            // Only the leader accepts the write; the other nodes reject it immediately.
             if let Tried::Done(seq, position) =
                 owner::append(world, &process, number, Ack::Quorum).await
             {
@@ -95,7 +96,7 @@ async fn serves(world: &Arc<World>, shard: ShardId) {
     }
 }
 
-/// Reads every replica of every shard, and checks the whole run.
+/// Reads every replica of every shard and checks the whole run.
 pub(crate) async fn compare(world: &Arc<World>, members: &Members) -> u64 {
     let mut checked = 0;
     for shard in world.shards() {
@@ -121,7 +122,7 @@ fn drop_with(world: &World, what: String, checked: u64) -> u64 {
     checked
 }
 
-/// The position that every replica must reach: a leader's own, read with a barrier.
+/// Returns the position that every replica must reach: the leader's, obtained with a barrier.
 async fn barrier(world: &Arc<World>, shard: ShardId) -> Option<Position> {
     let until = Instant::now() + SERVES_WITHIN;
     while Instant::now() < until {
@@ -135,7 +136,7 @@ async fn barrier(world: &Arc<World>, shard: ShardId) -> Option<Position> {
         }
         sleep(Duration::from_millis(25)).await;
     }
-    world.violated(format!("V: no barrier of {shard} is passed"));
+    world.violated(format!("V: no barrier on {shard} succeeded"));
     None
 }
 
@@ -153,7 +154,7 @@ async fn replica(
             Some(process) if process.subject.group(shard).applied >= upto => break process,
             process if Instant::now() >= until => {
                 let status = process.map(|process| process.subject.group(shard));
-                return Err(format!("V: {member} does not reach {upto} of {shard}: {status:?}"));
+                return Err(format!("V: {member} did not reach {upto} of {shard}: {status:?}"));
             }
             _ => sleep(Duration::from_millis(20)).await,
         }
@@ -162,7 +163,7 @@ async fn replica(
     match timeout(Duration::from_secs(5), read).await {
         Ok(Ok((records, heads))) => Ok(Replica { name: name(&process), records, heads }),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(format!("S: reading {} never ended", name(&process))),
+        Err(_) => Err(format!("S: reading {} timed out", name(&process))),
     }
 }
 
@@ -197,7 +198,7 @@ async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Conten
     let deleted = |entity: usize| heads.iter().find(|(e, ..)| *e == entity).map(|(.., to)| *to);
     let mut tailed = Vec::new();
     let mut tail = journal.tail(shard, Position::ZERO);
-    // What is there is given at once; the tail of a shard never ends.
+    // A tail never ends, but it returns existing records immediately.
     while let Ok(Some(chunk)) = timeout(Duration::from_millis(2), tail.next()).await {
         for record in chunk.map_err(failed)? {
             let (entity, seen) = recognized(world, node, &record)?;
@@ -208,7 +209,8 @@ async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Conten
     }
     if replayed != tailed {
         return Err(format!(
-            "A: node {node} replays {} records of {shard} and tails {}: {:?}",
+            "A: on node {node}, replay returns {} records of {shard} and the tail returns {}: \
+             {:?}",
             replayed.len(),
             tailed.len(),
             replayed.iter().zip(&tailed).find(|(a, b)| a != b)

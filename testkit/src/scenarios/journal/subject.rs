@@ -1,5 +1,5 @@
-//! What is tested: a replicated journal on each node. The real one, or another for tests of the
-//! tests.
+//! The system under test: a replicated journal on each node. This is the real journal, or a
+//! substitute when testing the simulation itself.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,12 +8,12 @@ use duractor_journal::{
 };
 use futures_util::future::BoxFuture;
 
-/// The end of a call.
+/// The future returned by a call.
 pub(crate) type Called<T = ()> = BoxFuture<'static, Result<T, JournalError>>;
 
 /// A replicated journal, open on one node.
 pub(crate) trait Subject: Send + Sync {
-    /// Its port.
+    /// Returns its `Journal` interface.
     fn journal(&self) -> &dyn Journal;
     /// See [`LogJournal::initialize`].
     fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> Called;
@@ -32,11 +32,11 @@ pub(crate) trait Subject: Send + Sync {
     fn maintain(&self) -> Called;
 }
 
-/// Opens the journal of a node.
+/// A function that opens a node's journal.
 pub(crate) type Open =
     Arc<dyn Fn(LogConfig, Env, Replication) -> Called<Arc<dyn Subject>> + Send + Sync>;
 
-/// The real one.
+/// Returns an opener for the real journal.
 pub(crate) fn real() -> Open {
     Arc::new(|config, env, replication| {
         Box::pin(async move {

@@ -1,9 +1,9 @@
-//! The simulation itself: what is drawn, and that a seed is a run.
+//! Tests of the simulation's plan generation.
 
 use super::{fault_kind::Trouble, *};
 
 #[test]
-fn every_trouble_is_drawn_and_every_bug_gets_what_brings_it_out() {
+fn plans_cover_all_faults_and_expose_planted_bugs() {
     let mut drawn = std::collections::BTreeSet::new();
     for seed in 0..200 {
         drawn.extend(Plan::draw(&mut Rng::new(seed), None).troubles);

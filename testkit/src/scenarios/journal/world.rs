@@ -1,4 +1,4 @@
-//! The nodes of a run, and what is done to them: start, crash, freeze, another disk.
+//! The nodes of a run and the operations on them: start, crash, freeze and disk replacement.
 
 use std::{
     collections::BTreeMap,
@@ -33,10 +33,10 @@ use crate::{
     },
 };
 
-/// A call that is not answered after this time is given up: its outcome is unknown.
+/// Timeout after which a call is abandoned with an unknown outcome.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Everything of one run.
+/// The state of one run.
 pub(crate) struct World {
     /// Called when a process has opened its journal.
     on_start: fn(&Arc<World>, &Arc<Process>),
@@ -46,27 +46,27 @@ pub(crate) struct World {
     open: Open,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     notes: Mutex<Notes>,
-    /// Clients and troubles end.
+    /// Set when clients and fault injection must stop.
     pub(crate) ending: AtomicBool,
-    /// A violation was found, or everything is over.
+    /// Notified when a violation is found.
     pub(crate) over: Notify,
     begun: tokio::time::Instant,
 }
 
-/// What is written down of a run.
+/// The records of a run.
 pub(crate) struct Notes {
     pub(crate) history: History,
     pub(crate) trace: Trace,
     pub(crate) rng: Rng,
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) violation: Option<String>,
-    /// Who led each shard when somebody last knew.
+    /// The last known leader of each shard.
     pub(crate) leaders: Vec<NodeId>,
-    /// All nodes lose power at the next acknowledgement.
+    /// Whether all nodes lose power at the next acknowledgement.
     pub(crate) crash_at_ack: bool,
 }
 
-/// A node: a disk, and perhaps a process.
+/// A node: a disk and possibly a running process.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     state: Mutex<NodeState>,
@@ -78,15 +78,15 @@ struct NodeState {
     sim: Arc<SimEnv>,
     incarnation: u32,
     disks: u64,
-    /// Grows with every start and every end of a process.
+    /// Incremented whenever a process starts or stops.
     boot: u64,
     process: Option<Arc<Process>>,
     opening: bool,
-    /// The process refused the disk, or was refused by it.
+    /// Whether the process found the disk corrupted.
     ruined: bool,
 }
 
-/// A process, while it lives.
+/// A running process.
 pub(crate) struct Process {
     pub(crate) node: NodeId,
     pub(crate) member: Member,
@@ -140,7 +140,7 @@ impl World {
         })
     }
 
-    // ----- notes
+    // ----- recording
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
@@ -158,7 +158,8 @@ impl World {
         self.ending.load(Ordering::Relaxed)
     }
 
-    /// Notes what is done: as part of the hash always, as text when asked for.
+    /// Records a step. It always goes into the trace hash, and its text is printed only when
+    /// tracing.
     pub(crate) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.begun.elapsed();
         let mut notes = self.notes();
@@ -170,7 +171,7 @@ impl World {
         *self.notes().faults.entry(kind).or_default() += 1;
     }
 
-    /// Ends the run with a violation; the first one counts.
+    /// Ends the run with a violation. Only the first one is kept.
     pub(crate) fn violated(&self, what: impl Into<String>) {
         let what = what.into();
         self.say(1, || format!("VIOLATION {what}"));
@@ -202,7 +203,7 @@ impl World {
         (0..self.plan.log.shards).map(ShardId)
     }
 
-    /// Starts a node's process, unless it runs.
+    /// Starts a node's process unless it is running.
     pub(crate) async fn start(self: &Arc<Self>, id: NodeId) {
         let node = self.node(id);
         let (boot, sim, member) = {
@@ -242,7 +243,7 @@ impl World {
         }
         match opened {
             Ok(Err(error)) => self.not_opened(id, &error),
-            _ => self.violated(format!("S: node {id} never opened its log")),
+            _ => self.violated(format!("S: node {id} timed out opening its log")),
         }
     }
 
@@ -255,7 +256,7 @@ impl World {
     }
 
     fn not_opened(self: &Arc<Self>, id: NodeId, error: &JournalError) {
-        self.say(3, || format!("node {id} does not open: {error}"));
+        self.say(3, || format!("node {id} failed to open its log: {error}"));
         let (failing, damaged) = self.node(id).spoilt();
         match error {
             JournalError::Corrupt(_) if damaged => self.ruin(id),
@@ -265,17 +266,17 @@ impl World {
                 self.stop(id, Stop::Killed);
                 self.restart_after(id, 20);
             }
-            _ => self.violated(format!("S: node {id} does not open: {error}")),
+            _ => self.violated(format!("S: node {id} failed to open its log: {error}")),
         }
     }
 
-    /// The node's process refuses its disk: it stays down until it has another.
+    /// Stops a node whose disk is corrupted. It stays down until the disk is replaced.
     fn ruin(&self, id: NodeId) {
         self.stop(id, Stop::Killed);
         self.node(id).lock().ruined = true;
     }
 
-    /// Ends a node's process, if there is one. Safe to be called from anywhere.
+    /// Stops a node's process if it is running. Safe to call from any context.
     pub(crate) fn stop(&self, id: NodeId, how: Stop) {
         let node = self.node(id);
         let (process, sim) = {
@@ -295,7 +296,7 @@ impl World {
         node.frozen.store(false, Ordering::Relaxed);
         node.changed.notify_waiters();
         self.say(4, || format!("node {id}: {how:?}"));
-        // Whoever stops it may be within a call of the journal: it is dropped from elsewhere.
+        // The caller may be inside a journal callback, so drop the process on another task.
         if process.is_some() {
             tokio::spawn(async move { drop(process) });
         }
@@ -326,13 +327,13 @@ impl World {
     pub(crate) fn thaw(&self, id: NodeId) {
         let node = self.node(id);
         if node.frozen.swap(false, Ordering::Relaxed) {
-            self.say(6, || format!("node {id} goes on"));
+            self.say(6, || format!("node {id} resumes"));
             self.net.thaw(id);
             node.changed.notify_waiters();
         }
     }
 
-    /// Takes a node's disk away and gives it an empty one. Its process must have ended.
+    /// Replaces a node's disk with an empty one. Its process must have stopped.
     pub(crate) fn replace_disk(&self, id: NodeId) {
         let mut state = self.node(id).lock();
         state.disks += 1;
@@ -346,8 +347,8 @@ impl World {
 
     // ----- calls
 
-    /// Makes a call at a process. `None` where the process ended before it answered, or did not
-    /// answer for [`PATIENCE`].
+    /// Makes a call on a process. Returns `None` if the process stopped before responding or did
+    /// not respond within [`PATIENCE`].
     pub(crate) async fn call<T>(
         &self,
         process: &Process,
@@ -367,12 +368,13 @@ impl World {
                 answer = &mut call => break answer.ok()?,
             }
         };
-        // The answer of a frozen process reaches nobody until it goes on.
+        // A frozen process's response is not delivered until it resumes.
         node.thawed().await;
         (!process.is_dead()).then_some(answer)
     }
 
-    /// Looks at an error that a living process gave: whether it may be, and what follows.
+    /// Handles an error from a live process: checks that the injected faults explain it, and stops
+    /// or restarts the node if needed.
     pub(crate) fn failed(self: &Arc<Self>, process: &Process, error: &JournalError) {
         use JournalError as E;
         if process.is_dead() {
@@ -389,7 +391,7 @@ impl World {
             | E::Membership { .. }
             | E::Busy { .. } => {}
             E::Corrupt(_) if damaged => {
-                self.say(7, || format!("node {id} is ruined: {error}"));
+                self.say(7, || format!("node {id} has a corrupted disk: {error}"));
                 self.ruin(id);
             }
             E::Failed { .. } | E::FailedUnderWay { .. } | E::Io { .. } | E::Read { .. }
@@ -399,7 +401,7 @@ impl World {
                 self.stop(id, Stop::Killed);
                 self.restart_after(id, 20);
             }
-            _ => self.violated(format!("S: node {id} answered: {error}")),
+            _ => self.violated(format!("S: node {id} returned an unexpected error: {error}")),
         }
     }
 }
@@ -439,7 +441,8 @@ impl Node {
         self.lock().process.is_some()
     }
 
-    /// Whether its disk failed to sync, and whether bits flipped on it: then its process may say so.
+    /// Returns whether the disk has failed a sync and whether it has flipped bits. Either allows
+    /// the process to report the matching errors.
     fn spoilt(&self) -> (bool, bool) {
         let sim = self.sim();
         (sim.disk().has_failed(), sim.disk().has_rotted())

@@ -1,5 +1,5 @@
-//! Checkpoints of shards from one log to another: what arrives, what an interruption, a crash at any
-//! step and damage in what is replaced do to it.
+//! Tests of checkpoint transfer between two logs: the transferred contents, interruptions, a crash
+//! at any step, and corruption in the replaced data.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ async fn open(sim: &SimEnv, dir: &str) -> Result<Probe, JournalError> {
     config.segment_bytes = 16 << 10;
     let log = Probe::open(config, sim.env()).await?;
     for n in 0..SHARDS {
-        // The only voter: what is durable is committed.
+        // This node is the only voter, so durable entries are committed.
         log.apply_all(ShardId(n)).await?;
     }
     Ok(log)
@@ -46,7 +46,7 @@ fn batch(rng: &mut Rng, entity: &EntityId, epoch: Term, expected_seq: Seq) -> Ap
     AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events }
 }
 
-/// Random writes, deletions, claims and maintenance.
+/// Performs random writes, deletions, claims and maintenance.
 async fn live(log: &Probe, rng: &mut Rng, steps: u64, maintain: bool, deletions: bool) {
     for _ in 0..steps {
         let entity = entity(rng.below(ENTITIES));
@@ -67,7 +67,8 @@ async fn live(log: &Probe, rng: &mut Rng, steps: u64, maintain: bool, deletions:
     }
 }
 
-/// Brings the source's log of a shard so far that the target can get a checkpoint of it.
+/// Advances a shard on the source until it is ahead of the target, so that the target can install
+/// its checkpoint.
 async fn ahead(source: &Probe, target: &Probe, shard: ShardId, rng: &mut Rng) -> ProbeCut {
     let index = |log: &Probe| log.applied(shard).map_or(0, |cut| cut.index);
     while index(source) <= index(target) {
@@ -80,7 +81,7 @@ fn epoch(log: &Probe, shard: ShardId) -> Term {
     log.applied(shard).map_or(Term(0), |cut| cut.epoch)
 }
 
-/// What readers see of a shard.
+/// A shard's contents as seen by readers.
 #[derive(Debug, Clone, PartialEq)]
 struct Seen {
     streams: Vec<(EntityId, Head, Vec<EventRecord>)>,
@@ -94,14 +95,14 @@ async fn see(log: &Probe, shard: ShardId) -> Result<Seen, JournalError> {
         let events = log.replay(&entity).await?;
         streams.push((entity, head, events));
     }
-    // Deleted events are in the tail until their file is rewritten.
+    // Deleted events remain in the tail until their file is rewritten.
     let mut tail = log.tail(shard)?;
     tail.retain(|r| streams.iter().all(|(id, head, _)| *id != r.entity || r.seq > head.deleted_to));
     Ok(Seen { streams, tail })
 }
 
 impl Seen {
-    /// The same with what was deleted meanwhile.
+    /// Applies the deletions of a later observation.
     fn with_deletions_of(mut self, later: &Seen) -> Seen {
         for ((entity, head, events), (_, newer, _)) in self.streams.iter_mut().zip(&later.streams) {
             head.deleted_to = newer.deleted_to.min(head.last_seq);
@@ -112,7 +113,8 @@ impl Seen {
     }
 }
 
-/// Sends an image, with interruptions and with chunks that do not belong there.
+/// Transfers a checkpoint, with interruptions and with corrupted, duplicate and out-of-order
+/// chunks.
 async fn send(
     from: &Probe,
     to: &Probe,
@@ -128,17 +130,20 @@ async fn send(
         let mut damaged = chunk.to_vec();
         let bit = rng.index(damaged.len() * 8);
         damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(matches!(intake.take(&damaged), Err(JournalError::Corrupt(_))), "a bit flipped");
+        assert!(
+            matches!(intake.take(&damaged), Err(JournalError::Corrupt(_))),
+            "a corrupted chunk was accepted"
+        );
         if rng.chance(0.1) {
-            // The link is lost, and this chunk with it.
+            // Simulate losing the link and this chunk.
             image = from.image(shard, cut).await?;
             image.seek(&intake.cursor())?;
             continue;
         }
         intake.take(&chunk)?;
-        assert!(intake.take(&chunk).is_err(), "once more");
+        assert!(intake.take(&chunk).is_err(), "a duplicate chunk was accepted");
         if let Some(last) = last.replace(chunk) {
-            assert!(intake.take(&last).is_err(), "out of order");
+            assert!(intake.take(&last).is_err(), "an out-of-order chunk was accepted");
         }
         if rng.chance(0.1) {
             image.seek(&intake.cursor())?;
@@ -160,7 +165,7 @@ async fn reopen(log: Probe, sim: &SimEnv, dir: &str, orderly: bool) -> Probe {
 }
 
 #[test]
-fn a_checkpoint_brings_what_was_there_at_the_cut() {
+fn checkpoint_transfers_the_state_at_its_cut() {
     let (mut hidden, mut runs) = (0, 0);
     for seed in 0..60 {
         let done = run_sim(seed, async |sim| {
@@ -175,7 +180,7 @@ fn a_checkpoint_brings_what_was_there_at_the_cut() {
             live(&target, &mut rng, steps, true, true).await;
             let cut = ahead(&source, &target, shard, &mut rng).await;
             let at_cut = see(&source, shard).await.unwrap();
-            // The shard goes on while it is sent.
+            // The shard keeps changing during the transfer.
             let (steps, maintain) = (rng.below(120), rng.chance(0.5));
             live(&source, &mut rng, steps, maintain, seed % 3 > 0).await;
             let later = see(&source, shard).await.unwrap();
@@ -192,7 +197,7 @@ fn a_checkpoint_brings_what_was_there_at_the_cut() {
             assert_eq!(see(&target, other).await.unwrap(), untouched);
             assert_eq!(target.applied(shard), Some(cut));
             let target = reopen(target, &sim, "/data/target", seed % 2 == 0).await;
-            assert_eq!(see(&target, shard).await.unwrap(), expected, "seed {seed}, opened again");
+            assert_eq!(see(&target, shard).await.unwrap(), expected, "seed {seed}, reopened");
             assert_eq!(see(&target, other).await.unwrap(), untouched);
             assert_eq!(target.applied(shard), Some(cut));
             assert_eq!(target.membership(shard).as_deref(), Some(MEMBERS));
@@ -205,7 +210,7 @@ fn a_checkpoint_brings_what_was_there_at_the_cut() {
     assert!(hidden * 3 < runs, "{hidden} of {runs} cuts were too old");
 }
 
-/// After a checkpoint the log is written, sealed, merged and opened again as any other.
+/// Checks that the log can be written, sealed, merged and reopened normally after a checkpoint.
 async fn go_on(target: Probe, sim: &SimEnv, rng: &mut Rng, shard: ShardId) {
     live(&target, rng, 60, false, true).await;
     let before = see(&target, shard).await.unwrap();
@@ -214,12 +219,12 @@ async fn go_on(target: Probe, sim: &SimEnv, rng: &mut Rng, shard: ShardId) {
     assert_eq!(see(&target, shard).await.unwrap(), before, "merged");
     target.verify().await.unwrap();
     let target = reopen(target, sim, "/data/target", true).await;
-    assert_eq!(see(&target, shard).await.unwrap(), before, "merged and opened again");
+    assert_eq!(see(&target, shard).await.unwrap(), before, "merged and reopened");
     live(&target, rng, 30, true, true).await;
     target.verify().await.unwrap();
 }
 
-/// A source and a target whose shard 0 differ, and what both look like.
+/// Creates a source and a target that differ in shard 0, and returns them with the source's cut.
 async fn two(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeCut) {
     let source = open(sim, "/data/source").await.unwrap();
     let target = open(sim, "/data/target").await.unwrap();
@@ -231,7 +236,7 @@ async fn two(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeCut) {
 }
 
 #[test]
-fn a_crash_at_any_step_installs_all_or_nothing() {
+fn installation_is_atomic_under_crashes() {
     let (mut old, mut new) = (0, 0);
     for seed in 0..40 {
         for step in 1.. {
@@ -267,7 +272,10 @@ fn a_crash_at_any_step_installs_all_or_nothing() {
                     assert_eq!(target.membership(ShardId(0)).as_deref(), Some(MEMBERS));
                     new += 1;
                 } else {
-                    assert!(installed.is_err(), "seed {seed}, step {step}: it was acknowledged");
+                    assert!(
+                        installed.is_err(),
+                        "seed {seed}, step {step}: an acknowledged installation was lost"
+                    );
                     assert_eq!(now, before[0], "seed {seed}, step {step}");
                     old += 1;
                 }
@@ -280,7 +288,7 @@ fn a_crash_at_any_step_installs_all_or_nothing() {
                 went_through
             });
             if went_through {
-                assert!(step > 5, "an installation of {step} steps");
+                assert!(step > 5, "the installation took only {step} steps");
                 break;
             }
         }
@@ -289,7 +297,7 @@ fn a_crash_at_any_step_installs_all_or_nothing() {
 }
 
 #[test]
-fn entries_after_the_cut_stay_where_they_are_to() {
+fn entries_after_the_cut_are_kept() {
     for seed in 0..10 {
         for step in 1.. {
             let went_through = run_sim(seed, async |sim| {
@@ -299,7 +307,8 @@ fn entries_after_the_cut_stay_where_they_are_to() {
                 target.claim(shard).await.unwrap();
                 live(&target, &mut rng, 80, true, true).await;
                 let cut = target.applied(shard).unwrap();
-                // Durable here, acknowledged to a leader, and not applied yet.
+                // Append entries that are durable and acknowledged to a leader, but not yet
+                // applied.
                 let id = entities(shard)[0].clone();
                 let mut seq = target.head(&id).await.unwrap().last_seq;
                 for _ in 0..12 {
@@ -328,7 +337,7 @@ fn entries_after_the_cut_stay_where_they_are_to() {
                     sim.disk().crash_keeping(Keep::Random);
                     open(&sim, "/data/target").await.unwrap()
                 };
-                assert_eq!(target.last(shard), last, "seed {seed}, step {step}: none is lost");
+                assert_eq!(target.last(shard), last, "seed {seed}, step {step}: entries were lost");
                 target.apply_all(shard).await.unwrap();
                 assert_eq!(target.head(&id).await.unwrap().last_seq, seq, "step {step}");
                 let seen = see(&target, shard).await.unwrap();
@@ -367,7 +376,7 @@ fn spoil(sim: &SimEnv, shard: ShardId) -> usize {
 }
 
 #[test]
-fn damage_in_what_is_replaced_does_not_hurt() {
+fn corruption_in_replaced_data_is_harmless() {
     let mut seen_damaged = 0;
     for seed in 0..20 {
         run_sim(seed, async |sim| {
@@ -379,7 +388,10 @@ fn damage_in_what_is_replaced_does_not_hurt() {
             if spoil(&sim, ShardId(0)) == 0 {
                 return;
             }
-            assert!(target.verify().await.is_err(), "seed {seed}: the damage is real");
+            assert!(
+                target.verify().await.is_err(),
+                "seed {seed}: the corruption should be detectable"
+            );
             seen_damaged += u32::from(see(&target, ShardId(0)).await.is_err());
             let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
             target.install(staged).await.unwrap();
@@ -396,7 +408,7 @@ fn damage_in_what_is_replaced_does_not_hurt() {
 }
 
 #[test]
-fn a_full_disk_refuses_a_checkpoint_and_changes_nothing() {
+fn full_disk_rejects_checkpoint_without_changes() {
     run_sim(1, async |sim| {
         let mut rng = Rng::new(1);
         let (source, target, cut) = two(&sim, &mut rng).await;
@@ -405,7 +417,7 @@ fn a_full_disk_refuses_a_checkpoint_and_changes_nothing() {
         sim.disk().set_capacity(Some(sim.disk().used_bytes() + 1_000));
         let full = send(&source, &target, ShardId(0), cut, &mut rng).await.err();
         assert!(matches!(full, Some(JournalError::DiskFull { .. })), "{full:?}");
-        assert_eq!(sim.disk().files().len(), files, "nothing is left behind");
+        assert_eq!(sim.disk().files().len(), files, "no files should be left behind");
         sim.disk().set_capacity(None);
         assert_eq!(see(&target, ShardId(0)).await.unwrap(), before);
         let file = sim.disk().mount();

@@ -1,5 +1,5 @@
-//! Random batches whose records say where they belong: a payload begins with the number of its
-//! batch and its place in it.
+//! Random batches with self-describing records: each payload starts with its batch number and its
+//! index in the batch.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use crate::simulator::rng::Rng;
 
 pub(super) const STAMP: usize = 10;
 
-/// The batch that a record says that it is of, and its place there.
+/// Returns the batch number and index stamped on a payload.
 pub(super) fn stamp_of(payload: &[u8]) -> Option<(usize, usize)> {
     let number = u64::from_le_bytes(payload.first_chunk::<8>().copied()?);
     let at = u16::from_le_bytes([*payload.get(8)?, *payload.get(9)?]);
     Some((usize::try_from(number).ok()?, usize::from(at)))
 }
 
-/// A batch with this number. Few different sizes, so that frames of different lives end at the
-/// same places.
+/// Generates a batch with the given number. Uses few distinct sizes, so that frames from different
+/// process lifetimes end at the same offsets.
 pub(super) fn batch(
     rng: &mut Rng,
     number: usize,
@@ -47,7 +47,7 @@ pub(super) fn batch(
     AppendBatch { entity: entity.clone(), epoch, expected_seq, timestamp, request, events }
 }
 
-/// The same batch again under another number: its frame is as long as the first one's.
+/// Copies a batch under another number, keeping its frame length.
 pub(super) fn again(batch: &AppendBatch, number: usize, epoch: Term) -> AppendBatch {
     let mut again = AppendBatch { epoch, request: None, ..batch.clone() };
     for event in &mut again.events {
@@ -58,7 +58,7 @@ pub(super) fn again(batch: &AppendBatch, number: usize, epoch: Term) -> AppendBa
     again
 }
 
-/// An event whose payload says where it belongs.
+/// Generates an event with a stamped payload.
 pub(super) fn event(rng: &mut Rng, number: usize, at: usize, size: usize) -> NewEvent {
     let mut payload = vec![0; STAMP + size];
     payload[..8].copy_from_slice(&(number as u64).to_le_bytes());

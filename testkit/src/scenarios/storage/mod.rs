@@ -1,26 +1,26 @@
-//! Crash-consistency of the log and of the snapshot store on the simulated disk.
+//! Crash-consistency tests of the log and the snapshot store on the simulated disk.
 //!
-//! One seed is one history: a configuration, a load, and several lives of a process, each of which
-//! ends by a crash at some disk operation, by a kill, or in good order. After each life everything
-//! is read and compared with a model of what the store has acknowledged. Invariants **A** (an
-//! acknowledged event is never lost, reordered, changed or duplicated) and **S** (nothing is
-//! silently wrong) of the design are what is checked.
+//! Each seed is one history: a configuration, a workload and several process lifetimes, each ending
+//! in a crash at some disk operation, a kill or a graceful shutdown. After each lifetime,
+//! everything is read back and compared with a model of what the store has acknowledged. This
+//! checks invariants **A** (an acknowledged event is never lost, reordered, changed or duplicated)
+//! and **S** (nothing is silently wrong) from `docs/ARCHITECTURE.md`.
 //!
-//! Start here, then read downwards; each module uses only those above it:
+//! Each module uses only those listed above it:
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `report` | what a seed gave: counts, faults, the violation |
-//! | `planted` | bugs that the tests must find, most of them wrapped around the disk |
-//! | `plan` | what a life meets: faults, the place of the crash, how it ends |
-//! | `content` | random batches whose records say where they belong |
-//! | `model` | what the log may hold, from what it answered |
-//! | `read` | reads everything and asks the model |
-//! | [`log`] | the lives of a log |
-//! | [`snapshot`] | the lives of a snapshot store |
-//! | [`flips`] | bits that rot in files that were closed in good order |
+//! | `report` | a seed's result: counts, faults and any violation |
+//! | `planted` | bugs that the tests must find, in a disk wrapper or inside the crates |
+//! | `plan` | one lifetime's faults, crash point and ending |
+//! | `content` | random batches with self-describing records |
+//! | `model` | the log's allowed contents, derived from its responses |
+//! | `read` | reads everything and checks it against the model |
+//! | [`log`] | the scenario for the log |
+//! | [`snapshot`] | the scenario for the snapshot store |
+//! | [`flips`] | bit flips in files that were closed gracefully |
 //!
-//! The binary `sim` runs them over many seeds.
+//! The `sim` binary runs these scenarios over many seeds.
 
 #[cfg(test)]
 mod checkpoint;
@@ -33,27 +33,26 @@ mod planted;
 mod read;
 pub mod snapshot;
 
-pub(crate) use crate::simulator::frames;
 pub use crate::simulator::report::{Report, Violation};
 pub use planted::Planted;
 pub(crate) use planted::wrap;
 
-/// What is run over many seeds.
+/// A scenario that is run over many seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scenario {
-    /// Lives of a log, see [`log`].
+    /// Crashes and faults of the log; see [`log`].
     Log,
-    /// Lives of a snapshot store, see [`snapshot`].
+    /// Crashes and faults of the snapshot store; see [`snapshot`].
     Snapshot,
-    /// Rot in the files of both, see [`flips`].
+    /// Bit flips in the files of both; see [`flips`].
     Flips,
 }
 
 impl Scenario {
-    /// All of them.
+    /// All scenarios.
     pub const ALL: [Scenario; 3] = [Scenario::Log, Scenario::Snapshot, Scenario::Flips];
 
-    /// The name on the command line.
+    /// Returns the command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -63,7 +62,7 @@ impl Scenario {
         }
     }
 
-    /// Runs one seed. `trace` prints every step to standard error.
+    /// Runs one seed. If `trace` is set, prints every step to standard error.
     #[must_use]
     pub fn run(self, seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         match self {

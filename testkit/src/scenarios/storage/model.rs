@@ -1,9 +1,9 @@
-//! What the log may hold, from what it answered and from what was read.
+//! A model of the log's allowed contents, derived from its responses and from what was read.
 //!
-//! A batch is *flying* until it is answered. Acknowledged, or seen by a reader, it is *kept* for
-//! ever. Refused with [`Effect::None`] it must never be seen. One whose answer is unknown (or that
-//! flew when the process ended) is there whole or not at all; reading everything after a restart
-//! decides that for ever.
+//! A batch is *in flight* until it gets a response. Once it is acknowledged or seen by a reader, it
+//! is *committed* permanently. If it is rejected with [`Effect::None`], it must never be seen. If
+//! its outcome is unknown, or it was in flight when the process stopped, it must be present
+//! completely or not at all; reading everything after a restart settles that permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ use duractor_journal::{
 use super::content::stamp_of;
 use crate::simulator::report::{Checked, violated};
 
-/// What is known of a batch.
+/// The known state of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Flying,
     Unknown,
-    /// Acknowledged or seen, with the position of its last event.
+    /// Acknowledged or seen by a reader. Holds the position of its last event.
     Kept(Position),
     Refused,
-    /// Not there after a restart.
+    /// Not present after a restart.
     Absent,
 }
 
@@ -39,32 +39,32 @@ impl Sent {
     }
 }
 
-/// One entity, as the journal answered.
+/// The model of one entity.
 pub(super) struct Entity {
     pub(super) id: EntityId,
     pub(super) shard: ShardId,
-    /// Up to here deletion is certain.
+    /// The confirmed deletion point.
     pub(super) deleted_to: Seq,
-    /// Deletions whose answer is not known.
+    /// Deletions with an unknown outcome.
     pub(super) deletions: Vec<Seq>,
     /// The last sequence number that a reader saw.
     seen_to: Seq,
-    /// By first sequence number, all batches that are kept or may be.
+    /// All batches that are or may be committed, by first sequence number.
     batches: BTreeMap<Seq, Vec<usize>>,
 }
 
-/// What a reader saw of an entity, all at one time.
+/// A consistent read of an entity.
 pub(super) struct Seen {
     pub(super) head: Head,
     pub(super) records: Vec<EventRecord>,
 }
 
-/// What a log may hold.
+/// The allowed contents of a log.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) sent: Vec<Sent>,
     pub(super) entities: Vec<Entity>,
-    /// Each shard's newest epoch that was acknowledged.
+    /// Each shard's latest acknowledged epoch.
     pub(super) epochs: Vec<Term>,
     /// Each shard's last acknowledged position.
     last: Vec<Position>,
@@ -90,7 +90,7 @@ impl Model {
         }
     }
 
-    /// Notes that a batch is handed to the journal.
+    /// Records that a batch was submitted to the journal.
     pub(super) fn send(&mut self, entity: usize, batch: AppendBatch) {
         let number = self.sent.len();
         let at = self.entities[entity].batches.entry(batch.expected_seq.next()).or_default();
@@ -98,14 +98,14 @@ impl Model {
         self.sent.push(Sent { entity, batch, state: State::Flying });
     }
 
-    /// The last sequence number of an entity that is certain.
+    /// Returns an entity's last confirmed sequence number.
     pub(super) fn kept_to(&self, entity: usize) -> Seq {
         let batches = self.entities[entity].batches.values().flatten();
         let kept = batches.map(|n| &self.sent[*n]).filter(|s| matches!(s.state, State::Kept(_)));
         kept.map(Sent::last).max().unwrap_or_default()
     }
 
-    /// Notes an answer.
+    /// Records the response to a batch.
     pub(super) fn answered(
         &mut self,
         number: usize,
@@ -116,12 +116,18 @@ impl Model {
             (Ok(appended), State::Flying | State::Kept(_)) => {
                 if appended.last_seq != sent.last() {
                     let told = appended.last_seq;
-                    return violated(format!("batch #{number} was told to end at {told}"));
+                    return violated(format!(
+                        "batch #{number} was acknowledged with the wrong last sequence number \
+                         {told}"
+                    ));
                 }
                 if let State::Kept(seen) = sent.state
                     && seen != appended.position
                 {
-                    return violated(format!("batch #{number} was read at another position"));
+                    return violated(format!(
+                        "batch #{number} was acknowledged at a different position than it was \
+                         read at"
+                    ));
                 }
                 sent.state = State::Kept(appended.position);
                 self.acked += 1;
@@ -140,12 +146,16 @@ impl Model {
             (Err(error), State::Kept(_)) => {
                 return violated(format!("batch #{number} was read before it failed: {error}"));
             }
-            (_, state) => return violated(format!("batch #{number} answered twice, {state:?}")),
+            (_, state) => {
+                return violated(format!(
+                    "batch #{number} got a second response in state {state:?}"
+                ));
+            }
         }
         Ok(())
     }
 
-    /// Notes that a deletion was answered. `to` is what it comes to.
+    /// Records the response to a deletion. `to` is its effective deletion point.
     pub(super) fn deleted(&mut self, entity: usize, to: Seq, answer: &Result<(), JournalError>) {
         let entity = &mut self.entities[entity];
         let at = entity.deletions.iter().position(|pending| *pending == to);
@@ -160,37 +170,40 @@ impl Model {
         at.map(|at| entity.deletions.swap_remove(at));
     }
 
-    /// The process has ended: what flew is unknown.
+    /// Records that the process stopped, which makes the outcome of all batches in flight unknown.
     pub(super) fn ended(&mut self) {
         let flying = self.sent.iter_mut().filter(|sent| sent.state == State::Flying);
         flying.for_each(|sent| sent.state = State::Unknown);
     }
 
-    /// The first batch of those with a number from `from` on that is not there and may be sent
-    /// again.
+    /// Returns the first batch numbered `from` or higher that is absent and may be resent.
     pub(super) fn absent_from(&self, from: usize) -> Option<usize> {
         let absent = |sent: &Sent| sent.state == State::Absent && sent.batch.request.is_none();
         self.sent[from..].iter().position(absent).map(|at| from + at)
     }
 
-    /// The batches that were never answered.
+    /// Returns the first batch that has not received a response.
     pub(super) fn flying(&self) -> Option<usize> {
         self.sent.iter().position(|sent| sent.state == State::Flying)
     }
 
-    /// Checks one record, wherever it was read, and notes that it is there. Returns its batch.
+    /// Checks a record from any read and marks its batch as committed. Returns the batch number.
     pub(super) fn record(&mut self, record: &EventRecord) -> Checked<usize> {
         self.checked += 1;
         let name = format!("event {} of {}", record.seq, record.entity);
         let Some((number, at)) = stamp_of(&record.event.payload) else {
-            return violated(format!("{name} is made up"));
+            return violated(format!("{name} was never written"));
         };
         let Some(sent) = self.sent.get_mut(number) else {
-            return violated(format!("{name} is made up: it says batch #{number}"));
+            return violated(format!(
+                "{name} was never written: it claims to be from batch #{number}"
+            ));
         };
         let count = sent.batch.events.len();
         if at >= count || record.seq != sent.batch.expected_seq.plus(1 + at as u64) {
-            return violated(format!("{name} belongs to another place: batch #{number}, {at}"));
+            return violated(format!(
+                "{name} is misplaced: it is from batch #{number}, index {at}"
+            ));
         }
         let request = sent.batch.request.clone().filter(|_| at + 1 == count);
         let same = record.entity == sent.batch.entity
@@ -199,7 +212,7 @@ impl Model {
             && record.request == request
             && record.event == sent.batch.events[at];
         if !same {
-            return violated(format!("{name} is changed: batch #{number}"));
+            return violated(format!("{name} differs from what batch #{number} wrote"));
         }
         let rest = (count - 1 - at) as u64;
         let position = Position::from_u64(record.position.to_u64() + rest);
@@ -210,17 +223,19 @@ impl Model {
                 return violated(format!("{name} moved from {known} to {position}"));
             }
             State::Refused => {
-                return violated(format!("{name} is there, and batch #{number} was refused"));
+                return violated(format!("{name} is present, but batch #{number} was rejected"));
             }
             State::Absent => {
-                return violated(format!("{name} came back: batch #{number} was absent"));
+                return violated(format!(
+                    "{name} reappeared after batch #{number} was found absent"
+                ));
             }
         }
         Ok(number)
     }
 
-    /// Checks all that was read of an entity. With `decide`, whatever may be there and is not, is
-    /// absent from now on.
+    /// Checks a complete read of an entity. If `decide` is set, missing batches with an unknown
+    /// outcome are marked as permanently absent.
     pub(super) fn entity(&mut self, index: usize, seen: &Seen, decide: bool) -> Checked {
         let name = self.entities[index].id.clone();
         let Head { last_seq, deleted_to } = seen.head;
@@ -235,11 +250,11 @@ impl Model {
             next = next.next();
         }
         if next.0 != last_seq.max(deleted_to).0 + 1 {
-            return violated(format!("{name} ends before {next}, and its head is {last_seq}"));
+            return violated(format!("{name} ends before {next}, but its head is {last_seq}"));
         }
         let kept = self.kept_to(index).max(self.entities[index].seen_to);
         if last_seq < kept {
-            return violated(format!("{name} ends at {last_seq}, and {kept} was kept"));
+            return violated(format!("{name} ends at {last_seq}, but {kept} was committed"));
         }
         self.entities[index].seen_to = last_seq;
         self.deletion(index, deleted_to, decide)?;
@@ -247,14 +262,14 @@ impl Model {
             let sent = &mut self.sent[n];
             let inside = batches.contains(&n);
             if inside && sent.last() > last_seq {
-                return violated(format!("{name}: batch #{n} is there in part"));
+                return violated(format!("{name}: batch #{n} is only partially present"));
             }
             let deleted = sent.last() <= deleted_to;
             match sent.state {
                 State::Kept(_) if !inside && !deleted => {
                     return violated(format!("{name}: batch #{n} is lost"));
                 }
-                // Of a batch that is deleted nobody can say whether it was there.
+                // If the batch's range is deleted, its presence cannot be determined.
                 State::Unknown if decide && !inside && !deleted => sent.state = State::Absent,
                 _ => {}
             }
@@ -267,7 +282,9 @@ impl Model {
         let known = to == entity.deleted_to || entity.deletions.contains(&to);
         if to < entity.deleted_to || !known {
             let (id, had) = (&entity.id, entity.deleted_to);
-            return violated(format!("{id} is deleted to {to}, and it was to {had}"));
+            return violated(format!(
+                "{id} is unexpectedly deleted up to {to}; it was deleted up to {had}"
+            ));
         }
         entity.deleted_to = to;
         if decide {
@@ -276,7 +293,7 @@ impl Model {
         Ok(())
     }
 
-    /// Checks a shard's commit order against what was read of its entities.
+    /// Checks a shard's commit order against the reads of its entities.
     pub(super) fn order(
         &mut self,
         shard: ShardId,
@@ -308,7 +325,9 @@ impl Model {
         };
         for (id, seqs) in at {
             if let Some((seq, _)) = seqs.last_key_value().filter(|(seq, _)| **seq > deleted(id)) {
-                return violated(format!("{shard}: the tail has {id} {seq}, replay has not"));
+                return violated(format!(
+                    "{shard}: {id} {seq} is in the tail but not in the replay"
+                ));
             }
         }
         Ok(())

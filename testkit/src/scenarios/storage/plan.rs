@@ -1,4 +1,4 @@
-//! What a life meets: faults, the place of the crash, how it ends.
+//! The plan for one process lifetime: its faults, its crash point and how it ends.
 
 use crate::simulator::{
     disk::{Fault, Op, Rule, SimDisk},
@@ -11,23 +11,23 @@ use crate::simulator::{
 pub(super) enum End {
     /// The power fails.
     Crash,
-    /// The process alone dies: what it wrote is in the page cache.
+    /// Only the process dies, so its writes remain in the page cache.
     Kill,
-    /// In good order; then the power fails.
+    /// A graceful shutdown followed by a power failure.
     ShutdownThenCrash,
-    /// In good order.
+    /// A graceful shutdown.
     Shutdown,
 }
 
-/// What one life meets.
+/// The plan for one process lifetime.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) rules: Vec<Rule>,
-    /// The power fails in this operation that changes the disk, counted from 1.
+    /// The one-based index of the mutating disk operation during which the power fails.
     pub(super) crash_at: Option<u64>,
-    /// Counted from before the store is opened, rather than from after.
+    /// Whether `crash_at` counts from before the store is opened rather than after.
     pub(super) early: bool,
-    /// Bytes that are free when the life begins; more are when it heals.
+    /// Free disk space at the start of the lifetime, in bytes. The limit is lifted later.
     pub(super) room: Option<u64>,
     pub(super) steps: u64,
     pub(super) end: End,
@@ -51,18 +51,18 @@ impl Plan {
         }
     }
 
-    /// A life without faults, in which everything must work.
+    /// Returns a plan without faults, under which every operation must succeed.
     pub(super) fn calm() -> Self {
         let end = End::Shutdown;
         Self { rules: Vec::new(), crash_at: None, early: false, room: None, steps: 5, end }
     }
 
-    /// Whether single operations of the disk fail.
+    /// Returns whether individual disk operations can fail.
     pub(super) fn failing(&self) -> bool {
         !self.rules.is_empty()
     }
 
-    /// Brings the faults to the disk. To be called before the store is opened.
+    /// Applies the faults to the disk. Call this before opening the store.
     pub(super) fn begin(&self, disk: &SimDisk) {
         disk.heal();
         disk.set_capacity(self.room.map(|room| disk.used_bytes() + room));
@@ -72,7 +72,7 @@ impl Plan {
         }
     }
 
-    /// To be called when the store is open.
+    /// Schedules a late crash. Call this once the store is open.
     pub(super) fn opened(&self, disk: &SimDisk) {
         if let (Some(n), false) = (self.crash_at, self.early) {
             disk.crash_at(n);
@@ -80,7 +80,7 @@ impl Plan {
     }
 }
 
-/// Ends the process without good order: a crash where the power is off already.
+/// Stops the process abruptly. This is a crash if the power has already failed.
 pub(super) fn finish(sim: &SimEnv, end: End) {
     match end {
         End::Kill | End::Shutdown if !sim.disk().is_down() => sim.kill(),
@@ -103,7 +103,7 @@ fn rules(rng: &mut Rng) -> Vec<Rule> {
     }
 }
 
-/// From 0 to `end` - 1, small numbers as likely as large ones.
+/// Returns a number in `0..end`, log-distributed so that all magnitudes are equally likely.
 fn log_below(rng: &mut Rng, end: u64) -> u64 {
     let bits = u64::from(u64::BITS - end.leading_zeros());
     let bits = rng.below(bits + 1);

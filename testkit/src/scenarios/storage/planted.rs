@@ -1,6 +1,6 @@
-//! Bugs that the tests must find. Most are wrapped around the disk: the code under test then is the
-//! real one, and only what it asks of the disk is not done. The others are planted in the crates
-//! themselves, by their feature `planted`.
+//! Planted bugs that the tests must find. Some are in a disk wrapper, which runs the real code but
+//! skips some of its disk operations. The others are inside the crates, behind their `planted`
+//! feature.
 
 use std::{
     io,
@@ -16,27 +16,27 @@ use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 use super::Scenario;
 use crate::simulator::report::{Checked, Report, watched};
 
-/// A bug.
+/// A bug in the storage layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Planted {
-    /// Writes are acknowledged first and fsynced later, before the next write.
+    /// Writes are acknowledged before they are fsynced. The fsync happens before the next write.
     AckBeforeFsync,
-    /// A bad frame with durable frames after it is cut off as if it were a torn tail.
+    /// A corrupted frame followed by durable frames is truncated as if it were a torn tail.
     CutAtDamage,
-    /// A snapshot's value is taken without a look at its checksum.
+    /// A snapshot is loaded without verifying its checksum.
     UncheckedSnapshot,
-    /// Frames verify in another file and at another place.
+    /// Frames also pass verification in a different file or at a different offset.
     UnboundFrames,
-    /// What a torn tail left behind is not zeroed.
+    /// The remains of a torn tail are not zeroed.
     LeftoverTail,
-    /// The last group commit is fsynced on open and not written again.
+    /// On open, the last group commit is fsynced but not rewritten.
     NoRewrite,
-    /// Folders are not synced.
+    /// Directories are not synced.
     NoDirSync,
 }
 
 impl Planted {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Planted; 7] = [
         Planted::AckBeforeFsync,
         Planted::CutAtDamage,
@@ -47,7 +47,7 @@ impl Planted {
         Planted::NoDirSync,
     ];
 
-    /// The name on the command line.
+    /// Returns the command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -61,13 +61,13 @@ impl Planted {
         }
     }
 
-    /// The bug of that name.
+    /// Returns the bug with the given name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Planted> {
         Planted::ALL.into_iter().find(|planted| planted.name() == name)
     }
 
-    /// The scenarios that find it.
+    /// Returns the scenarios that can find the bug.
     #[must_use]
     pub fn found_by(self) -> &'static [Scenario] {
         match self {
@@ -79,7 +79,8 @@ impl Planted {
         }
     }
 
-    /// Whether this build can plant it: bugs inside of the crates need the feature `planted`.
+    /// Returns whether this build can plant the bug. Bugs inside the crates require the `planted`
+    /// feature.
     #[must_use]
     pub fn available(self) -> bool {
         cfg!(feature = "planted") || self.on_disk()
@@ -91,7 +92,7 @@ impl Planted {
     }
 }
 
-/// Plants a bug of the crates on this thread, or takes it away.
+/// Plants a bug inside the crates on this thread, or removes it.
 #[cfg(feature = "planted")]
 pub(super) fn plant(bug: Option<Planted>) {
     use duractor_journal::planted::Planted as InLog;
@@ -108,7 +109,7 @@ pub(super) fn plant(bug: Option<Planted>) {
 #[cfg(not(feature = "planted"))]
 pub(super) fn plant(_bug: Option<Planted>) {}
 
-/// The disk, with a bug around it if it is one of the disk's.
+/// Wraps the disk if `bug` is a disk-level bug.
 pub(crate) fn wrap(disk: Arc<dyn Disk>, bug: Option<Planted>) -> Arc<dyn Disk> {
     match bug {
         Some(bug) if bug.on_disk() => Arc::new(Wrapped { disk, bug }),
@@ -165,9 +166,9 @@ impl Disk for Wrapped {
 struct WrappedFile {
     file: Arc<dyn DiskFile>,
     bug: Planted,
-    /// A sync that was reported and not made yet.
+    /// Whether a sync was reported but not yet performed.
     late: AtomicBool,
-    /// The file was just made: its first sync belongs to that.
+    /// Whether the file was just created. Its first sync is part of its creation.
     making: AtomicBool,
 }
 

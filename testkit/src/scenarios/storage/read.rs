@@ -1,4 +1,4 @@
-//! Reads everything that a log gives, and asks the model.
+//! Reads everything from a log and checks it against the model.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::model::{Model, Seen};
 use crate::simulator::report::{Checked, violated};
 
-/// Head and events of an entity at one time: they are read again until no write came in between.
-/// Nothing waits after the last look at the head, so it is also the newest.
+/// Reads an entity's head and events consistently, retrying until no write intervenes. Nothing
+/// yields after the last read of the head, so the result is also current.
 pub(super) async fn entity(
     journal: &dyn Journal,
     id: &EntityId,
@@ -34,8 +34,8 @@ pub(super) async fn entity(
     .await
 }
 
-/// A shard's records up to now: the stream then waits, and time passes only when nobody has
-/// anything left to do.
+/// Returns a shard's existing records. The timeout fires only once the stream is idle, because
+/// virtual time advances only when all tasks are waiting.
 pub(super) async fn tail(mut stream: RecordChunks) -> Result<Vec<EventRecord>, JournalError> {
     let mut records = Vec::new();
     let wait = Duration::from_millis(1);
@@ -45,17 +45,17 @@ pub(super) async fn tail(mut stream: RecordChunks) -> Result<Vec<EventRecord>, J
     Ok(records)
 }
 
-/// What may fail while reading.
+/// Which failures are allowed while reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
-    /// Nothing.
+    /// All reads must succeed.
     Work,
-    /// Single reads of the disk.
+    /// Individual disk reads may fail.
     MayFail,
 }
 
 impl Reads {
-    /// A read that failed: nothing is known then.
+    /// Checks that a read error is allowed. A failed read gives no information about the contents.
     pub(super) fn failed(self, error: &JournalError) -> Checked {
         match error {
             JournalError::Read { .. } | JournalError::Io { .. } if self == Reads::MayFail => Ok(()),
@@ -64,8 +64,8 @@ impl Reads {
     }
 }
 
-/// Reads every entity and every shard. What may be there and is not, is absent from now on.
-/// Returns the entities that were read.
+/// Reads every entity and shard, and marks missing batches with an unknown outcome as permanently
+/// absent. Returns the entities that were read.
 pub(super) async fn everything(
     journal: &dyn Journal,
     model: &mut Model,
@@ -103,7 +103,8 @@ pub(super) async fn everything(
     Ok(read)
 }
 
-/// A tail from the middle gives the rest. (Deleted events may go at any time.)
+/// Checks that a tail started from the middle returns the remaining records. Deleted events are
+/// ignored, because they may be removed at any time.
 async fn suffix(
     journal: &dyn Journal,
     shard: ShardId,

@@ -1,4 +1,5 @@
-//! What is said of answers that do not fit a journal, on journals of a few events.
+//! Tests of the messages for replies that are inconsistent with a journal, using journals of a few
+//! events.
 
 use std::time::Duration;
 
@@ -46,14 +47,14 @@ impl Handle<Pages> for Desk {
 }
 
 fn id() -> EntityId {
-    EntityId::new(Desk::KIND, "one").expect("an entity's id")
+    EntityId::new(Desk::KIND, "one").expect("the entity id is valid")
 }
 
-/// An event that was written for a request.
+/// Returns an event written for a request.
 fn record(seq: u64, at: u64, request: &str) -> EventRecord {
     let event = Noted { page: seq };
     let (schema, payload) = (event.schema(), event.encode().expect("it encodes"));
-    let id = RequestId::new(request).expect("a request id");
+    let id = RequestId::new(request).expect("the request id is valid");
     EventRecord {
         entity: self::id(),
         seq: Seq(seq),
@@ -65,7 +66,8 @@ fn record(seq: u64, at: u64, request: &str) -> EventRecord {
     }
 }
 
-/// What is said to be wrong where the first command, `sim-0`, was answered so and this is the journal.
+/// Returns the violation reported if the first command, `sim-0`, got `reply` and the entity has
+/// this journal.
 fn wrong<C: Command>(
     command: C,
     reply: C::Reply,
@@ -86,35 +88,36 @@ where
     checked.err().map(|wrong| wrong.what)
 }
 
-/// Cause: only events were looked for. Consequence: a reminder or a delivery that was acknowledged and lost
-/// was not missed.
+/// Cause: the check looked only for the entity's own events. Consequence: the loss of an
+/// acknowledged reminder or delivery went undetected.
 #[test]
-fn a_reminder_that_is_lost_is_missed() {
-    let what = wrong(Remember, (), &[], &EntitySettings::default()).expect("it is lost");
-    assert!(what.contains("what it should have written is not there"), "{what}");
+fn lost_reminder_is_detected() {
+    let what = wrong(Remember, (), &[], &EntitySettings::default()).expect("the loss is detected");
+    assert!(what.contains("its events are missing from the journal"), "{what}");
 }
 
-/// Cause: a list that is made of a `HashMap` has another order each time. Consequence: an application was
-/// said to answer what was never so. Fix: the text has both answers, and what to do.
+/// Cause: a list built from a `HashMap` has a different order each time. Consequence: the
+/// application was reported as giving an impossible reply. Fix: the message shows both replies and
+/// the remedy.
 #[test]
-fn an_answer_in_another_order_is_told() {
+fn reply_in_different_order_is_explained() {
     let settings = EntitySettings::default();
     assert_eq!(wrong(Pages, vec![1, 2], &[], &settings), None);
-    let what = wrong(Pages, vec![2, 1], &[], &settings).expect("it is another order");
+    let what = wrong(Pages, vec![2, 1], &[], &settings).expect("the order differs");
     assert!(what.contains("answered [2, 1], decided [1, 2]\nThe elements are the same"), "{what}");
 }
 
-/// Cause: a request was to be in the journal once, whatever the entity remembers. Consequence: where a caller
-/// tried for longer, the entity was said to be wrong.
+/// Cause: the check required each request to be in the journal once, regardless of the
+/// deduplication window. Consequence: retries beyond that window were reported as violations.
 #[test]
-fn a_request_that_was_forgotten_may_be_there_twice() {
+fn evicted_request_may_appear_twice() {
     let journal = |at| [record(1, 100, "sim-0"), record(2, 105, "r"), record(3, at, "sim-0")];
     let is_wrong = |at, count| {
         let settings = EntitySettings::default().dedup_age(Duration::from_millis(10));
         wrong(Remember, (), &journal(at), &settings.dedup_count(count)).is_some()
     };
     assert!(is_wrong(110, 2));
-    assert!(!is_wrong(111, 2), "it was too old");
-    assert!(!is_wrong(110, 1), "too many others had come");
-    assert!(is_wrong(110, 0), "nobody sends it again");
+    assert!(!is_wrong(111, 2), "it was evicted by age");
+    assert!(!is_wrong(110, 1), "it was evicted by other requests");
+    assert!(is_wrong(110, 0), "without deduplication it is never resent");
 }

@@ -1,27 +1,27 @@
-//! What every [`Disk`] promises, as a suite that each implementation runs.
+//! Contract test suite that every [`Disk`] implementation must pass.
 //!
-//! Every check gets the disk and a folder that exists and is empty. [`disk_contract!`] makes a test
-//! of each.
+//! Each check receives the disk and an existing, empty directory. [`disk_contract!`] generates a
+//! test for each check.
 //!
 //! [`disk_contract!`]: crate::disk_contract
 
-#![allow(clippy::unwrap_used, reason = "a suite of tests")]
+#![allow(clippy::unwrap_used, reason = "this module is a test suite")]
 
 use std::{any::Any, io::ErrorKind, path::PathBuf, sync::Arc};
 
 use duractor_journal::disk::Disk;
 
-/// A disk to check, and a folder on it.
+/// A disk under test and a directory on it.
 pub struct Subject {
     /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// A folder that exists and is empty.
+    /// An existing, empty directory.
     pub dir: PathBuf,
-    /// What has to live as long as the check does, as the guard of a temporary folder.
+    /// A value that must outlive the check, such as the guard of a temporary directory.
     pub keep: Box<dyn Any>,
 }
 
-/// Makes a `#[test]` of every check. Takes a function `fn() -> Subject`.
+/// Generates a `#[test]` for every check. Takes a function `fn() -> Subject`.
 #[macro_export]
 macro_rules! disk_contract {
     ($factory:expr) => {
@@ -40,7 +40,7 @@ macro_rules! disk_contract {
     };
 }
 
-/// A file is made once, and opened thereafter.
+/// Checks that a file can be created only once, and opened afterwards.
 pub fn creates_and_opens(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let path = dir.join("a");
@@ -55,7 +55,7 @@ pub fn creates_and_opens(subject: &Subject) {
     assert_eq!(&read, b"hello");
 }
 
-/// What is not there is an error of its own kind.
+/// Checks that operations on missing paths fail with `NotFound`.
 pub fn refuses_what_is_not_there(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let (absent, below) = (dir.join("absent"), dir.join("absent/file"));
@@ -70,7 +70,7 @@ pub fn refuses_what_is_not_there(subject: &Subject) {
     assert_eq!(disk.list(dir).unwrap(), ["a"]);
 }
 
-/// A listing has the files of the folder itself, by name.
+/// Checks that a listing contains only the directory's own files, sorted by name.
 pub fn lists_sorted(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     assert!(disk.list(dir).unwrap().is_empty());
@@ -82,7 +82,8 @@ pub fn lists_sorted(subject: &Subject) {
     assert_eq!(disk.list(&dir.join("folder")).unwrap(), ["c"]);
 }
 
-/// Folders are made with those above them; one that is there already is no error.
+/// Checks that directories are created with their parents, and that an existing one is not an
+/// error.
 pub fn makes_folders(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let deep = dir.join("a/b/c");
@@ -94,7 +95,7 @@ pub fn makes_folders(subject: &Subject) {
     assert!(disk.create_dir_all(&deep.join("file/d")).is_err());
 }
 
-/// A read ends where the file does.
+/// Checks that a read stops at the end of the file.
 pub fn reads_to_the_end(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let file = disk.create(&dir.join("a")).unwrap();
@@ -108,7 +109,8 @@ pub fn reads_to_the_end(subject: &Subject) {
     assert_eq!(file.read_exact_at(6, &mut buf).unwrap_err().kind(), ErrorKind::UnexpectedEof);
 }
 
-/// A write beyond the end leaves zeros in between, one inside leaves the rest.
+/// Checks that a write past the end fills the gap with zeros, and that a write inside the file
+/// leaves the rest unchanged.
 pub fn writes_extend_with_zeros(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let file = disk.create(&dir.join("a")).unwrap();
@@ -123,7 +125,7 @@ pub fn writes_extend_with_zeros(subject: &Subject) {
     assert_eq!(&all[600..], b"end");
 }
 
-/// A file is cut for good: what comes after is zeros.
+/// Checks that truncated data is discarded: extending the file again yields zeros.
 pub fn sets_the_length(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let file = disk.create(&dir.join("a")).unwrap();
@@ -138,7 +140,7 @@ pub fn sets_the_length(subject: &Subject) {
     assert!(all[700..].iter().all(|&byte| byte == 0));
 }
 
-/// A rename moves the file over another; open handles keep the file that they opened.
+/// Checks that a rename replaces the target, and that open handles keep the file they opened.
 pub fn renames_replace(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let (new, old) = (dir.join("new"), dir.join("old"));
@@ -163,7 +165,7 @@ pub fn renames_replace(subject: &Subject) {
     assert_eq!(disk.list(dir).unwrap(), ["old"]);
 }
 
-/// A removed file serves those who have it open; its name is free at once.
+/// Checks that a removed file stays usable through open handles while its name is free for reuse.
 pub fn removed_files_stay_readable(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let path = dir.join("a");
@@ -179,7 +181,7 @@ pub fn removed_files_stay_readable(subject: &Subject) {
     removed.sync_data().unwrap();
 }
 
-/// One holds a lock, until it is dropped.
+/// Checks that a lock is exclusive until it is dropped.
 pub fn locks_exclude(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let path = dir.join("lock");
@@ -193,7 +195,7 @@ pub fn locks_exclude(subject: &Subject) {
     assert_eq!(disk.list(dir).unwrap(), ["lock", "other"]);
 }
 
-/// What one handle writes, every other one reads at once.
+/// Checks that a write through one handle is immediately visible through all others.
 pub fn handles_share_a_file(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let path = dir.join("a");
@@ -207,7 +209,7 @@ pub fn handles_share_a_file(subject: &Subject) {
     assert_eq!(&read, b"seen");
 }
 
-/// A folder that is not there cannot be synced.
+/// Checks that syncing a missing directory fails.
 pub fn syncs_need_a_folder(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     disk.sync_dir(dir).unwrap();

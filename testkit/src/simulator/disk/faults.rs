@@ -1,10 +1,10 @@
-//! Which faults strike, and when.
+//! Fault injection rules for the simulated disk.
 
 use std::{collections::BTreeMap, io, path::Path};
 
 use crate::simulator::rng::Rng;
 
-/// An operation of the disk seam.
+/// A disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
     /// [`Disk::create_dir_all`](duractor_journal::disk::Disk::create_dir_all).
@@ -36,38 +36,38 @@ pub enum Op {
 }
 
 impl Op {
-    /// Whether the operation changes the disk, or what is durable of it. A crash between two others
-    /// leaves nothing new to find.
+    /// Returns whether the operation changes the disk or what is durable on it. A crash between two
+    /// non-mutating operations produces no new state to test.
     #[must_use]
     pub fn changes(self) -> bool {
         !matches!(self, Self::List | Self::Open | Self::Lock | Self::Read | Self::Len)
     }
 }
 
-/// What goes wrong.
+/// A disk fault that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
-    /// The operation fails with EIO. Of a write some first sectors land; a sync fails as by
-    /// `DropPages` or `MarkClean`, drawn; any other has no effect.
+    /// The operation fails with EIO. A write may still store some leading sectors. A sync fails as
+    /// with `DropPages` or `MarkClean`, chosen at random. Any other operation has no effect.
     Eio,
-    /// The operation fails with ENOSPC ([`io::ErrorKind::StorageFull`]), otherwise as `Eio`. For
-    /// operations that take space: create, write, set length, sync.
+    /// Like `Eio`, but the error is ENOSPC ([`io::ErrorKind::StorageFull`]). Applies to operations
+    /// that need space: create, write, set length and sync.
     Full,
-    /// A file's sync fails with EIO. Some sectors are durable, the others revert to what the disk
-    /// holds.
+    /// A file sync fails with EIO. Some sectors become durable; the others revert to their contents
+    /// on disk.
     DropPages,
-    /// A file's sync fails with EIO. Some sectors are durable; the others read as written, yet no
-    /// later sync writes them, and the next crash loses them.
+    /// A file sync fails with EIO. Some sectors become durable. The others read back as written,
+    /// but no later sync writes them and the next crash loses them.
     MarkClean,
-    /// A sync of a file or folder reports success and makes nothing durable. No storage engine
-    /// survives this: it is for showing that a test would notice.
+    /// A file or directory sync reports success but makes nothing durable. No storage engine
+    /// survives this; it exists to show that a test would notice.
     Lie,
-    /// A write reports success and lands at another sector of this or another file.
+    /// A write reports success but lands in another sector of this or another file.
     Misdirect,
-    /// A write reports success, but one of its sectors is zeros on the disk.
+    /// A write reports success, but one of its sectors is zeroed on disk.
     ZeroSector,
-    /// The power fails during the operation, which may be kept, lost or torn. Everything fails
-    /// until [`SimDisk::restart`](super::SimDisk::restart).
+    /// The power fails during the operation, which may be kept, lost or torn. Every operation then
+    /// fails until [`SimDisk::restart`](super::SimDisk::restart).
     Crash,
 }
 
@@ -82,7 +82,7 @@ impl Fault {
         }
     }
 
-    /// The error that the operation returns.
+    /// Returns the error that the faulty operation reports.
     pub(super) fn error(self) -> io::Error {
         match self {
             Self::Full => io::Error::from_raw_os_error(ENOSPC),
@@ -95,9 +95,9 @@ impl Fault {
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// The error of everything that a crashed process still tries.
+/// Returns the error for any operation attempted by a crashed process.
 pub(super) fn crashed() -> io::Error {
-    io::Error::other("simulated crash: this handle's process is gone")
+    io::Error::other("simulated crash: the process that owns this handle has ended")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -107,7 +107,8 @@ enum When {
     Chance(f64),
 }
 
-/// One fault, and the operations that it strikes. Counting starts when the disk gets the rule.
+/// A fault and the operations into which it is injected. Operations are counted from the moment the
+/// rule is added to the disk.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
     op: Option<Op>,
@@ -118,57 +119,58 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Strikes every operation of this kind.
+    /// Creates a rule that injects `fault` into every operation of kind `op`.
     ///
     /// # Panics
-    /// If the fault cannot strike such an operation.
+    ///
+    /// Panics if the fault does not apply to that kind of operation.
     #[must_use]
     pub fn on(op: Op, fault: Fault) -> Self {
-        assert!(fault.strikes(op), "{fault:?} cannot strike {op:?}");
+        assert!(fault.strikes(op), "{fault:?} does not apply to {op:?}");
         Self { op: Some(op), file: None, when: When::From(1), fault, seen: 0 }
     }
 
-    /// Strikes every operation that changes the disk and that the fault can strike.
+    /// Creates a rule that injects `fault` into every mutating operation to which it applies.
     #[must_use]
     pub fn on_changes(fault: Fault) -> Self {
         Self { op: None, file: None, when: When::From(1), fault, seen: 0 }
     }
 
-    /// The power fails in the `n`-th operation that changes the disk, counted from 1.
+    /// Creates a rule that cuts the power during the `n`-th mutating operation, counting from 1.
     #[must_use]
     pub fn crash(n: u64) -> Self {
         Self::on_changes(Fault::Crash).nth(n)
     }
 
-    /// Only the `n`-th of them, counted from 1.
+    /// Restricts the rule to the `n`-th matching operation, counting from 1.
     #[must_use]
     pub fn nth(mut self, n: u64) -> Self {
         self.when = When::Nth(n);
         self
     }
 
-    /// The `n`-th of them, counted from 1, and all after it.
+    /// Restricts the rule to the `n`-th matching operation, counting from 1, and all later ones.
     #[must_use]
     pub fn from(mut self, n: u64) -> Self {
         self.when = When::From(n);
         self
     }
 
-    /// Each of them with this probability, from 0.0 to 1.0.
+    /// Applies the rule to each matching operation with this probability, from 0.0 to 1.0.
     #[must_use]
     pub fn chance(mut self, probability: f64) -> Self {
         self.when = When::Chance(probability);
         self
     }
 
-    /// Only on files or folders whose present path contains `part`.
+    /// Restricts the rule to files or directories whose current path contains `part`.
     #[must_use]
     pub fn file(mut self, part: impl Into<String>) -> Self {
         self.file = Some(part.into());
         self
     }
 
-    /// Whether it is this one, whatever either has counted.
+    /// Compares two rules, ignoring their operation counters.
     pub(super) fn is(&self, other: &Rule) -> bool {
         Self { seen: other.seen, ..self.clone() } == *other
     }
@@ -189,18 +191,17 @@ impl Rule {
     }
 }
 
-/// How a simulated disk behaves. The default has no faults but what a crash does.
+/// Configuration of a simulated disk. The default injects no faults beyond the effects of a crash.
 #[derive(Debug, Clone)]
 pub struct DiskFaults {
-    /// What the disk writes as a whole or not at all, in bytes: 512, or 4 096 for a disk that
-    /// promises whole pages.
+    /// Unit of atomic writes in bytes: 512, or 4,096 for a disk that writes whole pages atomically.
     pub sector_bytes: usize,
-    /// How many bytes all files together may have. More is refused with ENOSPC.
+    /// Maximum total size of all files in bytes. Exceeding it fails with ENOSPC.
     pub capacity_bytes: Option<u64>,
-    /// Whether unsynced changes of names may be kept in any combination. If not, a crash keeps the
-    /// first ones in the order they were made, as a journaling file system does.
+    /// Whether a crash may keep any subset of the unsynced directory changes. If `false`, it keeps
+    /// a prefix of them, as a journaling file system does.
     pub unordered_names: bool,
-    /// What goes wrong. Of several rules that strike an operation the first decides.
+    /// Fault rules. If several rules match an operation, the first one wins.
     pub rules: Vec<Rule>,
 }
 
@@ -211,7 +212,8 @@ impl Default for DiskFaults {
 }
 
 impl DiskFaults {
-    /// The disk of a simulated run: its sectors, and whether names become durable in order.
+    /// Picks a random disk type for a simulated run: its sector size, and whether directory changes
+    /// become durable in order.
     pub(crate) fn draw_kind(rng: &mut Rng) -> Self {
         Self {
             sector_bytes: if rng.chance(0.2) { 4096 } else { 512 },
@@ -220,28 +222,29 @@ impl DiskFaults {
         }
     }
 
-    /// With one more rule.
+    /// Adds a fault rule.
     #[must_use]
     pub fn rule(mut self, rule: Rule) -> Self {
         self.rules.push(rule);
         self
     }
 
-    /// With room for this many bytes in all files together.
+    /// Limits the total size of all files to `bytes`.
     #[must_use]
     pub fn capacity(mut self, bytes: u64) -> Self {
         self.capacity_bytes = Some(bytes);
         self
     }
 
-    /// With names that become durable in any order.
+    /// Lets directory changes become durable in any order.
     #[must_use]
     pub fn unordered(mut self) -> Self {
         self.unordered_names = true;
         self
     }
 
-    /// The fault that strikes this operation. Every rule counts it, also where another decides.
+    /// Returns the fault to inject into this operation. Every matching rule counts the operation,
+    /// even if an earlier rule wins.
     pub(super) fn draw(&mut self, op: Op, path: &Path, rng: &mut Rng) -> Option<Fault> {
         let mut struck = None;
         for rule in &mut self.rules {
@@ -253,7 +256,7 @@ impl DiskFaults {
     }
 }
 
-/// How often each operation was asked for, and each fault struck.
+/// Counts of requested operations and injected faults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiskCounts {
     pub(super) ops: BTreeMap<Op, u64>,
@@ -262,25 +265,25 @@ pub struct DiskCounts {
 }
 
 impl DiskCounts {
-    /// How often this operation was asked for, failed ones included.
+    /// Returns how often this operation was requested, including failed attempts.
     #[must_use]
     pub fn ops(&self, op: Op) -> u64 {
         self.ops.get(&op).copied().unwrap_or(0)
     }
 
-    /// How many operations changed the disk: the places where [`Rule::crash`] can strike.
+    /// Returns the number of mutating operations, which are the crash points for [`Rule::crash`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.ops.iter().filter(|(op, _)| op.changes()).map(|(_, count)| count).sum()
     }
 
-    /// How often this fault struck, a full disk included.
+    /// Returns how often this fault occurred. Exceeding the capacity counts as [`Fault::Full`].
     #[must_use]
     pub fn faults(&self, fault: Fault) -> u64 {
         self.faults.get(&fault).copied().unwrap_or(0)
     }
 
-    /// How many bits were flipped.
+    /// Returns the number of flipped bits.
     #[must_use]
     pub fn flipped(&self) -> u64 {
         self.flipped

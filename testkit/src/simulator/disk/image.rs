@@ -1,27 +1,27 @@
-//! The bytes of one file: what reads see, what a crash leaves, and the writes in between.
+//! Contents of one simulated file: volatile bytes, durable bytes and unsynced writes.
 
 use std::ops::Range;
 
 use crate::simulator::rng::Rng;
 
-/// What a crash keeps of that which was written and not yet synced.
+/// Which unsynced changes survive a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Keep {
-    /// Nothing: every file and folder is as at its last sync.
+    /// None: every file and directory reverts to its last sync.
     None,
-    /// Everything, as when the process alone dies.
+    /// All, as if only the process had died.
     All,
-    /// Each sector on its own holds any one of the contents it had since the last sync, and the
-    /// file any one of its lengths.
+    /// Each sector independently holds any one of the contents it has had since the last sync, and
+    /// the file has any one of its lengths since then.
     Sectors,
-    /// The first writes in order; the last of them only up to a sector's border.
+    /// A prefix of the writes, the last of which is cut at a sector boundary.
     Torn,
-    /// One of the above, drawn for every file and for the folders.
+    /// One of the above, chosen at random for each file and for the directories.
     Random,
 }
 
 impl Keep {
-    /// Draws where the choice was left open.
+    /// Resolves `Random` to a concrete choice.
     pub(super) fn drawn(self, rng: &mut Rng) -> Self {
         match self {
             Self::Random => [Self::None, Self::All, Self::Sectors, Self::Torn][rng.index(4)],
@@ -30,7 +30,7 @@ impl Keep {
     }
 }
 
-/// A change of a file that no sync has made durable yet.
+/// An unsynced change to a file.
 #[derive(Debug, Clone)]
 enum Change {
     Write { offset: usize, data: Vec<u8> },
@@ -38,7 +38,7 @@ enum Change {
 }
 
 impl Change {
-    /// The file's length after this change.
+    /// Returns the file's length after this change.
     fn len_after(&self, len: usize) -> usize {
         match self {
             Self::Write { offset, data } => len.max(offset + data.len()),
@@ -46,7 +46,7 @@ impl Change {
         }
     }
 
-    /// The bytes whose content this change decides in a file of this length.
+    /// Returns the bytes that this change affects in a file of length `len`.
     fn range(&self, len: usize) -> Range<usize> {
         match self {
             Self::Write { offset, data } => *offset..offset + data.len(),
@@ -72,14 +72,14 @@ impl Change {
     }
 }
 
-/// One file's contents. `volatile` is `durable` with `pending` applied, but for bytes that a failed
-/// sync marked clean.
+/// One file's contents. `volatile` equals `durable` with `pending` applied, except for bytes that a
+/// failed sync marked clean.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Image {
     volatile: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
-    /// Whether bytes are readable that were neither synced nor are going to be.
+    /// Whether some readable bytes are neither synced nor pending.
     marked_clean: bool,
 }
 
@@ -111,16 +111,16 @@ impl Image {
         self.pending.push(change);
     }
 
-    /// A good sync: everything pending is durable.
+    /// Simulates a successful sync: all pending changes become durable.
     pub(super) fn sync(&mut self) {
         for change in self.pending.drain(..) {
             change.apply(&mut self.durable);
         }
     }
 
-    /// A failed sync: some sectors reached the disk, the others never will. Their pages are
-    /// dropped, so that reads return what the disk holds, or are marked clean, so that reads go on
-    /// returning what was written until the next crash.
+    /// Simulates a failed sync: some sectors reach the disk and the others never will. Their pages
+    /// are either dropped, so that reads return the contents on disk, or marked clean, so that
+    /// reads return the written data until the next crash.
     pub(super) fn fail_sync(&mut self, drop_pages: bool, sector: usize, rng: &mut Rng) {
         if self.pending.is_empty() {
             return;
@@ -132,7 +132,7 @@ impl Image {
         }
     }
 
-    /// Loses power: durable becomes what is left, and reads see no more than that.
+    /// Simulates a power loss: reads afterwards see only what survived on disk.
     pub(super) fn crash(&mut self, keep: Keep, sector: usize, rng: &mut Rng) {
         if self.pending.is_empty() && !self.marked_clean {
             return;
@@ -160,7 +160,7 @@ impl Image {
                     data.truncate(torn_len(offset, data.len(), sector, rng));
                     Change::Write { offset, data }.apply(&mut self.durable);
                 }
-                // A length changes whole or not at all.
+                // A length change is atomic.
                 Change::SetLen(_) => {}
             }
         }
@@ -176,7 +176,7 @@ impl Image {
         }
         let longest = lens.iter().copied().max().unwrap_or(before);
 
-        // How many of the changes that touch a sector it keeps: always the first ones, since a
+        // Number of changes that each sector keeps. It always keeps a prefix of them, because a
         // sector reaches the disk as it is in memory at that moment.
         let mut kept = vec![0_u32; longest.div_ceil(sector)];
         for (change, &len) in self.pending.iter().zip(&lens) {
@@ -201,8 +201,8 @@ impl Image {
         self.pending.clear();
     }
 
-    /// Spoils bytes wherever they are kept: rot, as opposed to a write. `f` gets the byte's place
-    /// in the range and its value.
+    /// Corrupts a range in the volatile, durable and pending data, unlike a write. `f` receives
+    /// each byte's offset in the range and its value.
     pub(super) fn spoil(&mut self, range: Range<usize>, f: impl Fn(usize, u8) -> u8) {
         spoil_in(&mut self.volatile, 0, &range, &f);
         spoil_in(&mut self.durable, 0, &range, &f);
@@ -214,7 +214,7 @@ impl Image {
     }
 }
 
-/// How much of a write of `len` bytes lands when it is cut at a sector's border.
+/// Returns how many bytes of a `len`-byte write land if it is cut at a random sector boundary.
 pub(super) fn torn_len(offset: usize, len: usize, sector: usize, rng: &mut Rng) -> usize {
     let borders = (offset + len).div_ceil(sector) - offset / sector;
     let border = (offset / sector + rng.index(borders.max(1))) * sector;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_sector_keeps_one_of_the_contents_it_had() {
+    fn crash_keeps_one_version_of_each_sector() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let mut image = image(1_024);
@@ -259,7 +259,7 @@ mod tests {
                 (image.durable()[0], image.durable()[256]),
                 (image.durable()[512], image.durable()[1_023]),
             );
-            // Never the second write to a sector without the first.
+            // A sector never keeps the second write without the first.
             assert!([(1, 1), (2, 2), (2, 3)].contains(&sectors.0), "{sectors:?}");
             assert!([(1, 1), (2, 2)].contains(&sectors.1), "{sectors:?}");
             assert_eq!(image.volatile(), image.durable());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn any_length_since_the_last_sync_may_remain() {
+    fn crash_keeps_any_length_since_last_sync() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let mut image = image(600);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_ends_at_a_sectors_border() {
+    fn torn_write_ends_at_sector_boundary() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let mut image = image(100);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_marked_clean_are_read_until_the_crash() {
+    fn pages_marked_clean_are_readable_until_crash() {
         for seed in 0..50 {
             let mut image = image(512);
             image.write(0, &[2; 512]);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_and_extended_again_is_old_or_zeros() {
+    fn truncated_and_extended_range_is_old_data_or_zeros() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let mut image = image(512);

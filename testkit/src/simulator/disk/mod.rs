@@ -1,47 +1,51 @@
-//! A simulated disk: it loses, tears and spoils what real disks do, and all of it follows from a
-//! seed.
+//! A deterministic simulated disk that loses, tears and corrupts data as real disks do. All of its
+//! behavior is derived from a seed.
 //!
-//! # What can happen to bytes
+//! # Durability model
 //!
-//! A byte that was written is *volatile* until a sync of its file returned success; then it is
-//! *durable*. A name (of a file or folder that was made, renamed or removed) is volatile until its
-//! folder was synced. Reads see what is volatile. A process that dies alone ([`SimDisk::kill`])
-//! loses nothing of it; a loss of power ([`SimDisk::crash`]) does, see [`Keep`]:
+//! A written byte is *volatile* until a sync of its file succeeds, and *durable* afterwards. A
+//! directory entry (a file or directory that was created, renamed or removed) is volatile until its
+//! directory is synced. Reads see volatile data. Killing only the process ([`SimDisk::kill`]) loses
+//! none of it, but a power loss ([`SimDisk::crash`]) can; see [`Keep`]:
 //!
-//! - A **sector** (512 bytes) is written as a whole or not at all. Without a sync, sectors reach the
-//!   disk in any order and at any time: after a crash each holds any one of the contents it had
-//!   since the last sync, independently of the others.
-//! - A file's **length** is, after a crash, any one of those it had since the last sync. What was
-//!   not written below it reads as zeros.
-//! - **Names** changed without a sync of the folder are kept as the first so many changes of the
-//!   whole disk, as a journaling file system would; with [`DiskFaults::unordered`] in any
-//!   combination. A rename is atomic. A file's sync does not make its name durable, nor does a
-//!   folder's sync make the contents of its files so. A folder is a name in the folder above.
-//! - Handles and locks of the crashed process are gone. Whatever it left behind can neither read nor
-//!   write: each of its operations fails.
+//! - A **sector** (512 bytes) is written atomically. Without a sync, sectors reach the disk in any
+//!   order and at any time. After a crash, each sector independently holds any one of the contents
+//!   it has had since the last sync.
+//! - After a crash, a file's **length** is any one of the lengths it has had since the last sync.
+//!   Unwritten bytes below that length read as zeros.
+//! - Of the unsynced changes to **directory entries**, a crash keeps a prefix, ordered across the
+//!   whole disk, as a journaling file system would. With [`DiskFaults::unordered`] it keeps any
+//!   subset. A rename is atomic. Syncing a file does not make its name durable, and syncing a
+//!   directory does not make the contents of its files durable. A directory is itself an entry in
+//!   its parent.
+//! - The crashed process loses its handles and locks. Any task that it left running can neither
+//!   read nor write: all of its operations fail.
 //!
-//! # Faults, and what a storage engine must keep under each
+//! # Faults and the required guarantees
 //!
-//! Invariants are those of the design: **A**, no acknowledged event is lost, reordered, changed or
-//! duplicated; **S**, nothing is silently wrong.
+//! The invariants are those of `docs/ARCHITECTURE.md`: **A**, no acknowledged event is lost,
+//! reordered, changed or duplicated; and **S**, nothing is silently wrong.
 //!
-//! | fault | the operation | must keep |
+//! | fault | effect on the operation | a storage engine must preserve |
 //! |---|---|---|
-//! | crash, at any operation | is kept, lost or torn | A and S, also for a crash during recovery |
-//! | [`Fault::Eio`] on a write | fails; some first sectors landed | A and S: the write was not acknowledged, and is whole or absent later |
-//! | [`Fault::Eio`] on a read | fails | S: a typed error; nothing is taken for absent or for the end of the log |
-//! | [`Fault::Eio`] on a name | fails without effect | A and S |
-//! | [`Fault::Full`], capacity | fails; a write's first bytes that fit landed | A and S; reads go on, writes resume when there is room |
-//! | [`Fault::DropPages`] | sync fails; unsynced sectors revert | A and S: nothing that waited for it is acknowledged, not even after a second sync that succeeds |
-//! | [`Fault::MarkClean`] | sync fails; unsynced sectors read well until the crash | as above: what reads well is not therefore durable |
-//! | bit flip, [`Fault::ZeroSector`], [`Fault::Misdirect`] | succeeds, or none was made | S: refused or repaired, never returned as data, never cut off as a torn tail |
-//! | [`Fault::Lie`] | sync succeeds, nothing is durable | nothing can be kept; a test that does not notice it tests nothing |
+//! | crash, at any operation | kept, lost or torn | A and S, even for a crash during recovery |
+//! | [`Fault::Eio`] on a write | fails; some leading sectors are written | A and S: the write is not acknowledged, and is later complete or absent |
+//! | [`Fault::Eio`] on a read | fails | S: a typed error, never treated as absent data or the end of the log |
+//! | [`Fault::Eio`] on a directory entry | fails without effect | A and S |
+//! | [`Fault::Full`], capacity | fails; the leading bytes that fit are written | A and S; reads continue, and writes resume when there is space |
+//! | [`Fault::DropPages`] | sync fails; unsynced sectors revert | A and S: no write waiting for the sync is acknowledged, even if a second sync succeeds |
+//! | [`Fault::MarkClean`] | sync fails; unsynced sectors stay readable until the crash | as above: readable data is not necessarily durable |
+//! | bit flip, [`Fault::ZeroSector`], [`Fault::Misdirect`] | succeeds, or no operation is involved | S: corruption is rejected or repaired, never returned as data or truncated as a torn tail |
+//! | [`Fault::Lie`] | sync succeeds, but nothing is durable | nothing can be preserved; a test that misses this fault is ineffective |
 //!
-//! # How it is built
+//! # Implementation
 //!
-//! Each module uses only those above it: `image` (one file's bytes), `names` (files and folders),
-//! `faults` (what strikes when), `state` (files, names and their end), `operation` (each operation of
-//! the seam), `mount` (the seam itself), this one (what a test does to it).
+//! Each module uses only those listed before it: `image` (one file's bytes), `names` (files and
+//! directories), `faults` (fault injection rules), `state` (files, names and crashes), `operation`
+//! (the individual disk operations), `mount` (the [`Disk`] implementation), and this module (the
+//! controls for tests).
+//!
+//! # Examples
 //!
 //! ```
 //! use duractor_journal::disk::{Disk, DiskFile};
@@ -84,22 +88,24 @@ pub use image::Keep;
 use mount::{Mount, Shared, lock};
 use state::State;
 
-/// A simulated disk, and what a test does to it. As a [`Disk`] it serves whichever process runs;
-/// [`SimDisk::mount`] serves the present one only.
+/// A simulated disk with controls for crashes and fault injection.
+///
+/// Used directly as a [`Disk`], it serves whichever process is running. The disk returned by
+/// [`SimDisk::mount`] serves only the current process.
 pub struct SimDisk {
     shared: Shared,
 }
 
 impl SimDisk {
-    /// An empty disk. Whatever it draws follows from the seed. Every path begins at `/`, which is
-    /// there from the start.
+    /// Creates an empty disk whose random choices are derived from `seed`. All paths start at `/`,
+    /// which always exists.
     #[must_use]
     pub fn new(seed: u64, faults: DiskFaults) -> Arc<Self> {
         Arc::new(Self { shared: Arc::new(Mutex::new(State::new(seed, faults))) })
     }
 
-    /// The disk for the process that runs now. Once that crashed, or was killed, everything fails
-    /// that goes through it: leftover tasks cannot touch the files of their successor.
+    /// Returns the disk as seen by the current process. Once that process crashes or is killed,
+    /// every operation through it fails, so leftover tasks cannot touch the next process's files.
     #[must_use]
     pub fn mount(&self) -> Arc<dyn Disk> {
         Arc::new(self.now())
@@ -113,8 +119,8 @@ impl SimDisk {
         lock(&self.shared)
     }
 
-    /// A copy with another seed for what is drawn from here on, so that one history can be crashed
-    /// in many ways. Handles, locks and mounts are the original's alone.
+    /// Returns a copy that uses `seed` for all further random choices, so that one history can be
+    /// crashed in many ways. Handles, locks and mounts stay with the original.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Arc<Self> {
         let mut state = self.state().clone();
@@ -123,21 +129,21 @@ impl SimDisk {
         Arc::new(Self { shared: Arc::new(Mutex::new(state)) })
     }
 
-    // ----- the end of a process
+    // ----- crashes and kills
 
-    /// Loses power and starts again, keeping of unsynced changes what [`Keep::Random`] draws.
+    /// Simulates a power loss and restart. Unsynced changes survive according to [`Keep::Random`].
     pub fn crash(&self) {
         self.crash_keeping(Keep::Random);
     }
 
-    /// Loses power and starts again. Also the way to choose what is kept after a crash point was
-    /// reached.
+    /// Simulates a power loss and restart, keeping unsynced changes according to `keep`. Also use
+    /// it to choose what survives after a crash point was reached.
     pub fn crash_keeping(&self, keep: Keep) {
         self.state().crash(keep);
     }
 
-    /// Ends the process alone, as SIGKILL does: all that was written stays, synced or not; handles
-    /// and locks are gone. Does nothing while the power is off.
+    /// Kills only the process, like SIGKILL. All written data survives, synced or not; handles and
+    /// locks are released. Does nothing while the power is off.
     pub fn kill(&self) {
         let mut state = self.state();
         if !state.down {
@@ -145,31 +151,32 @@ impl SimDisk {
         }
     }
 
-    /// Another one of its kind, empty, and with nothing made to go wrong with it.
+    /// Returns an empty disk of the same kind, with no fault rules or capacity limit.
     pub(crate) fn emptied(&self, seed: u64) -> Arc<Self> {
         let state = self.state();
         let DiskFaults { sector_bytes, unordered_names, .. } = state.faults;
         Self::new(seed, DiskFaults { sector_bytes, unordered_names, ..DiskFaults::default() })
     }
 
-    /// The disk is gone for good, and whatever it held is out of memory, whoever still has a handle.
+    /// Destroys the disk permanently and frees its contents, even if handles are still open.
     pub fn scrap(&self) {
         self.state().scrap();
     }
 
-    /// Turns the power off in the `n`-th operation from now that changes the disk, counted from 1.
+    /// Cuts the power during the `n`-th mutating operation from now, counting from 1.
     pub fn crash_at(&self, n: u64) {
         self.inject(Rule::crash(n));
     }
 
-    /// Whether a crash point was reached: everything fails until [`SimDisk::restart`].
+    /// Returns whether a crash point was reached. If so, every operation fails until
+    /// [`SimDisk::restart`].
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.state().down
     }
 
-    /// Turns the power on again after a crash point was reached; what is left is drawn. Returns
-    /// whether it was off; if not, nothing happens.
+    /// Restores power after a crash point was reached; what survives is chosen at random. Returns
+    /// whether the power was off, and does nothing if it was not.
     pub fn restart(&self) -> bool {
         let down = self.is_down();
         if down {
@@ -180,12 +187,12 @@ impl SimDisk {
 
     // ----- faults
 
-    /// Adds a rule. It counts operations from now.
+    /// Adds a fault rule, which counts operations from now on.
     pub fn inject(&self, rule: Rule) {
         self.state().faults.rules.push(rule);
     }
 
-    /// Drops a rule that it was given, if there still is one.
+    /// Removes one rule equal to `rule`, if there is one.
     pub(crate) fn withdraw(&self, rule: &Rule) {
         let mut state = self.state();
         let rules = &mut state.faults.rules;
@@ -194,28 +201,28 @@ impl SimDisk {
         }
     }
 
-    /// Drops all rules. A limited capacity stays.
+    /// Removes all fault rules. A capacity limit stays in force.
     pub fn heal(&self) {
         self.state().faults.rules.clear();
     }
 
-    /// Limits the bytes of all files together; `None` lifts the limit.
+    /// Limits the total size of all files in bytes. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().faults.capacity_bytes = bytes;
     }
 
-    /// Flips a bit (0 to 7) of a byte, wherever it is kept. `false` where the file has no such
-    /// byte.
+    /// Flips a bit (0 to 7) of a byte in both the volatile and the durable data. Returns `false` if
+    /// the file has no such byte.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u32) -> bool {
         usize::try_from(offset).is_ok_and(|at| self.state().flip(path, at, bit))
     }
 
-    /// Flips `n` bits, each bit of all files equally likely, and says which.
+    /// Flips `n` bits, chosen uniformly from all files, and returns them.
     pub fn flip_random_bits(&self, n: usize) -> Vec<Flip> {
         self.flip_random_bits_where(n, |_| true)
     }
 
-    /// As [`SimDisk::flip_random_bits`], in the files that `of` chooses.
+    /// Like [`SimDisk::flip_random_bits`], but only in files for which `of` returns `true`.
     pub fn flip_random_bits_where(&self, n: usize, of: impl Fn(&Path) -> bool) -> Vec<Flip> {
         let mut state = self.state();
         let mut files = state.files();
@@ -239,66 +246,67 @@ impl SimDisk {
         flips
     }
 
-    /// Zeroes the `sector`-th sector of a file, wherever it is kept. `false` where there is no such
-    /// file.
+    /// Zeroes a sector of a file in both the volatile and the durable data. Returns `false` if
+    /// there is no such file.
     pub fn zero_sector(&self, path: &Path, sector: usize) -> bool {
         self.state().zero_sector(path, sector)
     }
 
-    // ----- looking from outside: neither counted nor traced
+    // ----- inspection: neither counted nor traced
 
-    /// What reads see of a file now.
+    /// Returns a file's contents as reads currently see them.
     #[must_use]
     pub fn peek(&self, path: &Path) -> Option<Vec<u8>> {
         self.state().peek(path, false)
     }
 
-    /// What is durable under this name.
+    /// Returns the durable contents under this path.
     #[must_use]
     pub fn peek_durable(&self, path: &Path) -> Option<Vec<u8>> {
         self.state().peek(path, true)
     }
 
-    /// All files by path, and their lengths in bytes.
+    /// Returns all files, sorted by path, with their lengths in bytes.
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         self.state().files()
     }
 
-    /// How many bytes the files take. A removed file takes its own until the last handle is gone.
+    /// Returns the number of bytes used by files. A removed file counts until its last handle is
+    /// closed.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.state().used()
     }
 
-    /// How often each operation was asked for, and each fault struck.
+    /// Returns the counts of requested operations and injected faults.
     #[must_use]
     pub fn counts(&self) -> DiskCounts {
         self.state().counts.clone()
     }
 
-    /// How many syncs of files have failed.
+    /// Returns the number of failed file syncs.
     pub(crate) fn failed_syncs(&self) -> u64 {
         let state = self.state();
         state.counts.faults(Fault::DropPages) + state.counts.faults(Fault::MarkClean)
     }
 
-    /// Whether a sync of a file has failed: then whoever relied on it may say so.
+    /// Returns whether a file sync has failed, in which case the disk's users may report failure.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed_syncs() > 0
     }
 
-    /// Whether there is a limit to what it holds.
+    /// Returns whether the disk has a capacity limit.
     pub(crate) fn is_limited(&self) -> bool {
         self.state().faults.capacity_bytes.is_some()
     }
 
-    /// Whether bits have flipped: then files may not verify.
+    /// Returns whether bits were flipped, in which case files may fail verification.
     pub(crate) fn has_rotted(&self) -> bool {
         self.state().counts.flipped() > 0
     }
 
-    /// A hash of everything that was done to the disk, in order. Two runs of a seed have the same.
+    /// Returns a hash of all operations on the disk, in order. It is equal for two runs of a seed.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.state().trace()
@@ -310,7 +318,7 @@ impl SimDisk {
 pub struct Flip {
     /// The file.
     pub path: PathBuf,
-    /// The byte's place in the file.
+    /// Offset of the byte in the file.
     pub offset: u64,
     /// The bit, 0 to 7.
     pub bit: u32,

@@ -1,4 +1,4 @@
-//! The disk seam over the simulated disk.
+//! The `Disk` implementation for the simulated disk.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use super::{
 pub(super) type Shared = Arc<Mutex<State>>;
 
 pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, State> {
-    // A test that panicked with the disk locked fails by itself; its disk is still worth a look.
+    // A test that panicked while holding the lock fails anyway; keep its disk inspectable.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

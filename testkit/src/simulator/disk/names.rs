@@ -1,5 +1,4 @@
-//! The names of files and folders: as they are now, as a crash would leave them, and the changes in
-//! between.
+//! The simulated directory tree: current entries, durable entries and unsynced changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,10 +8,10 @@ use std::{
 use super::image::Keep;
 use crate::simulator::rng::Rng;
 
-/// A file, whatever its name.
+/// Identifies a file independently of its name.
 pub(super) type FileId = u64;
 
-/// A change of names that no sync of a folder has made durable yet.
+/// An unsynced change to a directory.
 #[derive(Debug, Clone)]
 enum Change {
     MakeDir(PathBuf),
@@ -42,7 +41,7 @@ impl Change {
         self.paths().iter().any(|path| path.parent() == Some(dir))
     }
 
-    /// Whether the outcome depends on which of the two came first.
+    /// Returns whether the outcome depends on the order of the two changes.
     fn meets(&self, other: &Self) -> bool {
         let paths = other.paths();
         (self.id().is_some() && self.id() == other.id())
@@ -61,7 +60,7 @@ impl Tree {
         path.parent().is_none() || path == Path::new("") || self.dirs.contains(path)
     }
 
-    /// A file has one name at most, also where a change that this one builds upon was lost.
+    /// Applies a change. A file keeps at most one name, even if an earlier change was lost.
     fn apply(&mut self, change: &Change) {
         match change {
             Change::MakeDir(path) => {
@@ -78,10 +77,10 @@ impl Tree {
         }
     }
 
-    /// Drops what lies in folders that are gone.
+    /// Removes entries whose parent directory no longer exists.
     fn drop_unreachable(&mut self) {
         let dirs = std::mem::take(&mut self.dirs);
-        // Sorted: a folder comes before those in it.
+        // The set is sorted, so a directory comes before its children.
         for dir in dirs {
             if dir.parent().is_some_and(|parent| self.is_dir(parent)) {
                 self.dirs.insert(dir);
@@ -95,13 +94,13 @@ impl Tree {
     }
 }
 
-/// All names of a disk.
+/// All directory entries of a disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
     now: Tree,
     durable: Tree,
     pending: Vec<Change>,
-    /// Whether changes become durable in any order, instead of in that of their making.
+    /// Whether changes become durable in any order, rather than in the order they were made.
     unordered: bool,
 }
 
@@ -114,7 +113,7 @@ impl Names {
         self.now.is_dir(path)
     }
 
-    /// Whether a file or folder may be made at this path.
+    /// Returns whether the parent directory of `path` exists.
     pub(super) fn has_parent(&self, path: &Path) -> bool {
         path.parent().is_some_and(|parent| self.is_dir(parent))
     }
@@ -127,7 +126,7 @@ impl Names {
         self.durable.files.get(path).copied()
     }
 
-    /// All files, by name.
+    /// Returns all files, sorted by path.
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, FileId)> {
         self.now.files.iter().map(|(path, id)| (path.as_path(), *id))
     }
@@ -166,8 +165,8 @@ impl Names {
         self.pending.push(change);
     }
 
-    /// Makes the changes of one folder durable, and those before them that an ordered file system
-    /// has to take along.
+    /// Makes one directory's changes durable, together with the earlier changes that the file
+    /// system must order before them.
     pub(super) fn sync(&mut self, dir: &Path) {
         let Some(last) = self.pending.iter().rposition(|change| change.is_in(dir)) else { return };
         let pending = std::mem::take(&mut self.pending);
@@ -186,7 +185,7 @@ impl Names {
         }
     }
 
-    /// A failed sync: the first few changes reached the disk, the others wait.
+    /// Simulates a failed sync: a prefix of the changes becomes durable and the rest stay pending.
     pub(super) fn fail_sync(&mut self, rng: &mut Rng) {
         let reached = rng.index(self.pending.len() + 1);
         for change in self.pending.drain(..reached) {
@@ -194,7 +193,7 @@ impl Names {
         }
     }
 
-    /// Loses power.
+    /// Simulates a power loss.
     pub(super) fn crash(&mut self, keep: Keep, rng: &mut Rng) {
         let pending = std::mem::take(&mut self.pending);
         let keep = keep.drawn(rng);
@@ -213,7 +212,7 @@ impl Names {
         self.now = self.durable.clone();
     }
 
-    /// Whether a crash may bring this file back.
+    /// Returns whether a crash may bring this file back.
     pub(super) fn may_return(&self, id: FileId) -> bool {
         self.durable.files.values().any(|file| *file == id)
             || self.pending.iter().any(|change| change.id() == Some(id))

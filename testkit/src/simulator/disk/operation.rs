@@ -1,4 +1,4 @@
-//! What each operation of the disk seam does, fault or not.
+//! The simulated disk's operations, with and without injected faults.
 
 use std::{io, path::Path};
 
@@ -11,11 +11,11 @@ use super::{
     state::{Boot, State, not_found},
 };
 
-/// No file grows beyond this: an offset out of range is a bug, not a reason to fill memory.
+/// Maximum file size. A larger offset indicates a bug and must not exhaust memory.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 impl State {
-    // ----- names
+    // ----- directory entries
 
     pub(super) fn create_dir_all(&mut self, boot: Boot, dir: &Path) -> io::Result<()> {
         let fault = self.begin_whole(boot, Op::CreateDir, dir)?;
@@ -99,7 +99,7 @@ impl State {
 
     pub(super) fn sync_dir(&mut self, boot: Boot, dir: &Path) -> io::Result<()> {
         let fault = self.begin(boot, Op::SyncDir, dir)?;
-        // The operating system opens a folder to sync it, and no folder has an empty name.
+        // The operating system opens a directory to sync it, which fails for an empty path.
         if !self.names.is_dir(dir) || dir == Path::new("") {
             return self.end(fault, Err(not_found(dir)));
         }
@@ -201,7 +201,7 @@ impl State {
         }
     }
 
-    /// Writes what there is room for.
+    /// Writes as many bytes as the capacity allows.
     fn write_now(&mut self, id: FileId, at: usize, data: &[u8]) -> io::Result<()> {
         let len = self.image(id)?.len();
         let room = len.saturating_add(self.free());

@@ -1,4 +1,4 @@
-//! The disk behind its lock: its files, its room, its rot, and what is left after a crash.
+//! Internal state of the simulated disk: files, capacity, corruption and crashes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::simulator::rng::{Rng, STEP, mix};
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inode {
     pub(super) image: Image,
-    /// Where it is now, or was before it was removed.
+    /// Current path, or the last path if the file was removed.
     pub(super) path: PathBuf,
     linked: bool,
     handles: u32,
@@ -30,7 +30,7 @@ impl Inode {
     }
 }
 
-/// Who asks: the boot since which a handle is open.
+/// Identifies the process lifetime in which a handle was opened.
 pub(super) type Boot = u64;
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(seed: u64, faults: DiskFaults) -> Self {
-        assert!(faults.sector_bytes > 0, "a sector has bytes");
+        assert!(faults.sector_bytes > 0, "sector size must be greater than zero");
         Self {
             names: Names::new(faults.unordered_names),
             inodes: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl State {
         }
     }
 
-    /// Everything fails from now on.
+    /// Discards all contents and makes every later operation fail.
     pub(super) fn scrap(&mut self) {
         self.down = true;
         self.names = Names::new(self.faults.unordered_names);
@@ -72,7 +72,7 @@ impl State {
         self.locks.clear();
     }
 
-    // ----- what happens before every operation
+    // ----- steps common to all operations
 
     pub(super) fn note(&mut self, x: u64) {
         self.trace = mix(self.trace ^ x).wrapping_add(STEP);
@@ -82,14 +82,15 @@ impl State {
         self.trace
     }
 
-    /// Refuses those whose process is gone, and draws the fault that strikes the others.
+    /// Rejects the operation if its process has ended; otherwise returns the fault to inject, if
+    /// any.
     pub(super) fn begin(&mut self, boot: Boot, op: Op, path: &Path) -> io::Result<Option<Fault>> {
         self.admit(boot, op, xxh3_64(path.as_os_str().as_encoded_bytes()))?;
         let fault = self.faults.draw(op, path, &mut self.rng);
         Ok(fault.inspect(|fault| self.struck(*fault)))
     }
 
-    /// As `begin`, for an operation on an open file.
+    /// Like `begin`, for an operation on an open file.
     pub(super) fn begin_on(&mut self, boot: Boot, op: Op, id: FileId) -> io::Result<Option<Fault>> {
         self.admit(boot, op, id)?;
         let path = self.inodes.get(&id).map_or(Path::new(""), |inode| &inode.path);
@@ -112,7 +113,8 @@ impl State {
         self.note(!(fault as u64));
     }
 
-    /// Ends an operation. Where the power fails in it, what it did is volatile like the rest.
+    /// Finishes an operation. If the power fails during it, its effect is volatile like any other
+    /// unsynced change.
     pub(super) fn end<T>(&mut self, fault: Option<Fault>, done: io::Result<T>) -> io::Result<T> {
         match fault {
             Some(Fault::Crash) => {
@@ -123,7 +125,7 @@ impl State {
         }
     }
 
-    /// As `begin`, for operations where a fault but a crash means: no effect.
+    /// Like `begin`, for operations that fail without effect on any fault other than a crash.
     pub(super) fn begin_whole(
         &mut self,
         boot: Boot,
@@ -174,7 +176,7 @@ impl State {
         }
     }
 
-    /// Frees a file that nothing can reach any more, not even after a crash.
+    /// Frees a file that is unreachable and cannot reappear after a crash.
     fn forget_if_gone(&mut self, id: FileId) {
         let unused = self.inodes.get(&id).is_some_and(|inode| !inode.takes_space());
         if unused && !self.names.may_return(id) {
@@ -182,7 +184,7 @@ impl State {
         }
     }
 
-    /// As `forget_if_gone`, for all.
+    /// Like `forget_if_gone`, for all files.
     pub(super) fn forget_gone(&mut self) {
         let names = &self.names;
         self.inodes.retain(|id, inode| inode.takes_space() || names.may_return(*id));
@@ -198,7 +200,7 @@ impl State {
         }
     }
 
-    // ----- room
+    // ----- capacity
 
     pub(super) fn sector(&self) -> usize {
         self.faults.sector_bytes
@@ -219,9 +221,9 @@ impl State {
         Fault::Full.error()
     }
 
-    // ----- rot
+    // ----- corruption
 
-    /// The platter takes the bytes at another sector: no later sync undoes it.
+    /// Writes the bytes durably to the wrong sector; no later sync undoes it.
     pub(super) fn misdirect(&mut self, id: FileId, at: usize, data: &[u8]) {
         let sector = self.sector();
         let places: Vec<(FileId, usize)> = self
@@ -234,7 +236,7 @@ impl State {
             .filter(|&(file, place)| file != id || place / sector != at / sector)
             .collect();
         let Some(&(file, place)) = self.rng.pick(&places) else { return };
-        // Bytes keep their place within the sector.
+        // The bytes keep their offset within the sector.
         let start = place + at % sector;
         self.spoil(file, start, data.len(), |i, _| data[i]);
     }
@@ -268,7 +270,7 @@ impl State {
         true
     }
 
-    // ----- looking from outside
+    // ----- inspection
 
     pub(super) fn peek(&self, path: &Path, durable: bool) -> Option<Vec<u8>> {
         let id = if durable { self.names.durable(path) } else { self.names.get(path) }?;
@@ -281,9 +283,9 @@ impl State {
         self.names.files().map(|(path, id)| (path.to_owned(), len(id))).collect()
     }
 
-    // ----- the end of a process
+    // ----- crashes and kills
 
-    /// The power fails and comes back.
+    /// Simulates a power loss and restart.
     pub(super) fn crash(&mut self, keep: Keep) {
         let Self { names, inodes, rng, faults, .. } = self;
         names.crash(keep, rng);
@@ -302,7 +304,7 @@ impl State {
         self.kill();
     }
 
-    /// The process ends, the system lives on.
+    /// Ends the process while the operating system keeps running.
     pub(super) fn kill(&mut self) {
         self.boot += 1;
         self.locks.clear();

@@ -1,13 +1,14 @@
-//! Simulated machines, and the processes on them: each a whole node, with everything that an
-//! application runs but for its seams. They start, form a cluster, crash, freeze and get other disks.
+//! Simulated machines and their processes. Each process is a complete node that runs the same code
+//! as an application, with simulated dependencies injected. Processes can start, form a cluster,
+//! crash, freeze and have their disks replaced.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
 //! | `wires` | a node's links |
-//! | `place` | a machine: a disk, and perhaps a process |
-//! | `site` | what is done to machines |
-//! | `life` | the life of a process |
-//! | `whole` | whether a cluster is as it should be |
+//! | `place` | a machine: a disk and an optional process |
+//! | `site` | operations on machines |
+//! | `life` | process startup |
+//! | `whole` | the check that a cluster is fully replicated |
 
 mod place;
 mod site;
@@ -37,13 +38,13 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// Which start of a process this is, of all of a run.
+/// Identifies one process start within a run.
 pub(crate) type Boot = u64;
 
-/// What is left of machines when their processes have ended: other runs may go on from there.
+/// The state of machines after their processes have ended, from which other runs can continue.
 pub(crate) struct Left {
     disks: BTreeMap<NodeId, Arc<SimDisk>>,
-    /// How long they ran.
+    /// How long the machines ran.
     time: Duration,
 }
 
@@ -55,7 +56,7 @@ pub(crate) struct Machines {
 }
 
 impl Machines {
-    /// So many machines with empty disks of this kind, numbered from 1.
+    /// Creates `nodes` machines, numbered from 1, with empty disks of the given kind.
     pub(crate) fn new(nodes: u32, net: NetConfig, disk: &DiskFaults, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = || SimEnv::with_faults(rng.next_u64(), disk.clone());
@@ -63,7 +64,7 @@ impl Machines {
         Self { net, nodes, boots: AtomicU64::new(0) }
     }
 
-    /// Machines as others were left.
+    /// Restores machines from the state that an earlier run left.
     pub(crate) fn used(left: &Left, net: NetConfig, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = |disk| SimEnv::used(rng.next_u64(), disk, left.time);
@@ -71,7 +72,7 @@ impl Machines {
         Self { net, nodes, boots: AtomicU64::new(0) }
     }
 
-    /// What machines leave that ran for so long. Their processes have ended.
+    /// Captures the state of machines that ran for `time`. Their processes must have ended.
     pub(crate) fn leave(&self, time: Duration) -> Left {
         let copy = |place: &Place| {
             let disk = place.sim().disk().fork(0);
@@ -81,7 +82,7 @@ impl Machines {
         Left { disks: self.nodes.iter().map(|(id, place)| (*id, copy(place))).collect(), time }
     }
 
-    /// Where all nodes listen.
+    /// Returns the listen addresses of all nodes.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.keys().map(|id| SimNetwork::address(*id)).collect()
     }

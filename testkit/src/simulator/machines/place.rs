@@ -1,4 +1,4 @@
-//! A machine: a disk, and perhaps a process.
+//! A simulated machine: a disk and an optional process.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -12,7 +12,7 @@ use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 use super::{Boot, wires::Wires};
 use crate::simulator::env::SimEnv;
 
-/// A machine: a disk, and perhaps a process.
+/// A simulated machine: a disk and an optional process.
 pub(crate) struct Place {
     pub(crate) id: NodeId,
     state: Mutex<PlaceState>,
@@ -22,14 +22,14 @@ pub(crate) struct Place {
 pub(super) struct PlaceState {
     pub(super) sim: Arc<SimEnv>,
     pub(super) disks: u64,
-    /// The process, from when it starts.
+    /// The process, set as soon as it starts.
     pub(super) process: Option<Arc<Process>>,
     pub(super) life: Option<AbortHandle>,
-    /// Until when it stands still, if it does.
+    /// When the current freeze ends, if the process is frozen.
     pub(super) frozen: Option<Instant>,
 }
 
-/// A process, while it lives.
+/// A running process.
 pub(crate) struct Process {
     pub(crate) node: NodeId,
     pub(crate) boot: Boot,
@@ -38,7 +38,7 @@ pub(crate) struct Process {
     pub(super) up: Mutex<Up>,
 }
 
-/// What of a process is up.
+/// The components of a process that have started.
 #[derive(Default, Clone)]
 pub(crate) struct Up {
     pub(crate) cluster: Option<Cluster>,
@@ -82,7 +82,8 @@ impl Place {
         self.lock().frozen.is_some()
     }
 
-    /// Has its process stand still until then. False where there is none, or it does for as long already.
+    /// Freezes the process until `until`. Returns `false` if there is no process, or it is already
+    /// frozen for at least that long.
     pub(super) fn freeze(&self, until: Instant) -> bool {
         let mut state = self.lock();
         let longer = state.frozen.is_none_or(|end| end < until) && state.process.is_some();

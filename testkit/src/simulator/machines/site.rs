@@ -1,4 +1,4 @@
-//! What is done to machines: start, crash, freeze, another disk.
+//! Operations on machines: start, crash, freeze and disk replacement.
 
 use std::{
     future::Future,
@@ -23,71 +23,72 @@ use tokio::{
 use super::{Boot, Machines, Place, Process, wires::Wires};
 use crate::simulator::{env::SimEnv, network::Stop};
 
-/// Longer than any run: whoever waits has a bound of its own.
+/// A timeout longer than any run, for callers that have their own bound.
 const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// How many turns the tasks of a run get to end.
+/// Number of scheduler yields that a run's tasks get to finish.
 const CLOSING_TURNS: usize = 2_000;
 
-/// Where machines stand: who says what they run, and sees what happens to them.
+/// The owner of a set of machines, which defines what they run and observes what happens to them.
 pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn machines(&self) -> &Machines;
 
-    /// Notes what is done: the mark always, the text when asked for.
+    /// Records a trace event: always its mark, and its text if tracing is enabled.
     fn say(&self, mark: u64, text: impl FnOnce() -> String);
 
-    /// Notes that something is that must not be.
+    /// Records an invariant violation.
     fn violated(&self, what: String);
 
-    /// Notes that a process did not come up, and will try again.
+    /// Records that a process failed to start and will retry.
     fn not_up(&self);
 
-    /// Notes that a process cannot work with its disk: that must not be, unless the disk is at fault.
+    /// Records that a process cannot use its disk. This is a violation unless a disk fault explains
+    /// it.
     fn unfit(self: &Arc<Self>, _: &Process, what: String) {
         self.violated(what);
     }
 
-    /// Notes that a process has ended.
+    /// Records that a process has ended.
     fn stopped(&self, boot: Boot);
 
-    /// The seams of a process.
+    /// Returns the injectable dependencies of a process.
     fn env(&self, sim: &SimEnv) -> Env {
         sim.env()
     }
 
-    /// When leaderships move for load, where that is not as configured.
+    /// Returns load-balancing rules that override the configured ones.
     fn rules(&self) -> Option<Rules> {
         None
     }
 
-    /// A node's configuration.
+    /// Returns a node's configuration.
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)>;
 
-    /// What an application does with a node.
+    /// Registers the application with a node.
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder;
 
-    // ----- what is there
+    // ----- accessors
 
     fn place(&self, id: NodeId) -> &Place {
         &self.machines().nodes[&id]
     }
 
-    /// The process on a node whose entities can be asked.
+    /// Returns a machine's process if it can accept commands.
     fn process(&self, id: NodeId) -> Option<(Arc<Process>, Arc<Node>)> {
         let process = self.place(id).lock().process.clone()?;
         let host = process.up().host?;
         Some((process, host))
     }
 
-    /// All processes, whatever of them is up.
+    /// Returns all processes, including those still starting.
     fn processes(&self) -> Vec<Arc<Process>> {
         let places = self.machines().nodes.values();
         places.filter_map(|place| place.lock().process.clone()).collect()
     }
 
-    // ----- what is done
+    // ----- operations
 
-    /// Starts a process on a node where there is none: [`life::live`] is its life.
+    /// Starts a process running [`life::live`], unless the machine already has one.
     fn start(self: &Arc<Self>, id: NodeId, form: bool) {
         let boot = self.machines().next_boot();
         let mut state = self.place(id).lock();
@@ -132,18 +133,18 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         place.changed.notify_waiters();
     }
 
-    /// Shuts a node's process down in good order.
+    /// Shuts a node's process down gracefully.
     fn shut_down(&self, id: NodeId) -> impl Future<Output = ()> + Send {
         async move {
             let Some((process, host)) = self.process(id) else { return };
             self.say(6, || format!("node {id}: process {} shuts down", process.boot));
-            // Nobody waits for a process that was killed meanwhile.
+            // Stop waiting if the process is killed in the meantime.
             if self.call(&process, LONGEST, host.shutdown()).await.is_none() {
                 return;
             }
             let ledger = host.ledger();
             if ledger.open() != 0 && !process.is_dead() {
-                self.violated(format!("the ledger of node {id} does not balance: {ledger:?}"));
+                self.violated(format!("node {id} has pending commands after shutdown: {ledger:?}"));
             }
             if let Some(cluster) = process.up().cluster {
                 self.call(&process, LONGEST, cluster.shutdown()).await;
@@ -162,7 +163,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         });
     }
 
-    /// Has a node stand still for a while. Where it does already, the later end counts.
+    /// Freezes a node for `ms` milliseconds. If it is already frozen, the later deadline applies.
     fn freeze(self: &Arc<Self>, id: NodeId, ms: u64) {
         let until = Instant::now() + Duration::from_millis(ms);
         if !self.place(id).freeze(until) {
@@ -182,13 +183,13 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn thaw(&self, id: NodeId) {
         let place = self.place(id);
         if place.lock().frozen.take().is_some() {
-            self.say(8, || format!("node {id} goes on"));
+            self.say(8, || format!("node {id} resumes"));
             self.machines().net.thaw(id);
             place.changed.notify_waiters();
         }
     }
 
-    /// Takes a node's disk away and gives it an empty one. Its process must have ended.
+    /// Replaces a node's disk with an empty one. Its process must have ended.
     fn replace_disk(&self, id: NodeId) {
         let mut state = self.place(id).lock();
         state.disks += 1;
@@ -199,9 +200,9 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         self.say(9, || format!("node {id} has an empty disk"));
     }
 
-    /// The network and all machines are well again. Nodes that are down stay down.
+    /// Clears all network and machine faults. Nodes that are down stay down.
     fn mend(&self) {
-        self.say(70, || "everything heals".into());
+        self.say(70, || "all faults healed".into());
         self.machines().net.heal();
         self.machines().nodes.values().for_each(|place| self.mend_one(place));
     }
@@ -214,9 +215,9 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         self.thaw(place.id);
     }
 
-    /// Everything is well again, and every node is up.
+    /// Clears all faults and starts every node that is down.
     fn heal(self: &Arc<Self>) {
-        self.say(70, || "everything heals".into());
+        self.say(70, || "all faults healed".into());
         self.machines().net.heal();
         for place in self.machines().nodes.values() {
             self.mend_one(place);
@@ -224,12 +225,12 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         }
     }
 
-    /// The end of a run: ends every process, so that as little as possible of it is left in memory.
+    /// Finishes a run by ending every process, to free as much memory as possible.
     fn close(&self) -> impl Future<Output = ()> + Send {
         async move {
             self.machines().nodes.keys().for_each(|id| self.stop(*id, Stop::Killed));
-            // What is left of the processes ends, as far as that needs no time: a task that a planted bug has
-            // spin would keep time from passing.
+            // Let leftover tasks finish without advancing time. A task that spins because of a
+            // planted bug would keep the clock from advancing.
             for _ in 0..CLOSING_TURNS {
                 tokio::task::yield_now().await;
             }
@@ -237,8 +238,8 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         }
     }
 
-    /// Makes a call at a process. `None` where the process ended before it answered, or did not
-    /// answer for `patience`.
+    /// Makes a call on a process. Returns `None` if the process ends first or does not reply within
+    /// `patience`.
     fn call<T: Send>(
         &self,
         process: &Process,
@@ -260,14 +261,14 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
                     answer = &mut call => break answer.ok()?,
                 }
             };
-            // The answer of a frozen process reaches nobody until it goes on.
+            // A frozen process's reply is not delivered until it resumes.
             place.thawed().await;
             (!process.is_dead()).then_some(answer)
         }
     }
 }
 
-/// Ends what is left in memory of a process that has ended; it reaches neither disk nor network.
+/// Stops the leftover tasks of an ended process. They can reach neither the disk nor the network.
 async fn bury(process: Arc<Process>, life: Option<AbortHandle>) {
     if let Some(life) = life {
         life.abort();
@@ -281,7 +282,7 @@ async fn bury(process: Arc<Process>, life: Option<AbortHandle>) {
     }
 }
 
-/// Until the process is up; it tries again and again.
+/// Retries startup until the process is up.
 async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form: bool) {
     let env = site.env(sim);
     loop {
@@ -290,9 +291,12 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
             Err(error) => error,
         };
         form &= !matches!(error, ClusterError::AlreadyFormed { .. });
-        site.say(3, || format!("node {} does not come up: {error}", process.node));
+        site.say(3, || format!("node {} failed to start: {error}", process.node));
         if let ClusterError::Journal(error) = &error {
-            site.unfit(process, format!("S: node {} does not open: {error}", process.node));
+            site.unfit(
+                process,
+                format!("S: node {} failed to open its journal: {error}", process.node),
+            );
         }
         site.not_up();
         sleep(Duration::from_millis(100)).await;
@@ -323,7 +327,10 @@ async fn come_up<S: Site>(
             process.lock().host = Some(Arc::new(host));
         }
         Err(error) => {
-            site.unfit(process, format!("S: node {} has no entities: {error}", process.node));
+            site.unfit(
+                process,
+                format!("S: node {} failed to start its entity runtime: {error}", process.node),
+            );
         }
     }
     Ok(())

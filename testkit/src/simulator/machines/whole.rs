@@ -1,4 +1,4 @@
-//! Whether a cluster is as it should be.
+//! The check that a cluster is fully replicated.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use duractor_journal::{Member, Role, ShardId};
 
 use super::Site;
 
-/// Whether every node is up, everybody who should be a member is one, and every group has all its
-/// replicas: only then can any disk be lost without anything that was acknowledged.
+/// Returns whether every node is up and has joined, and every group has all of its replicas. Only
+/// then can any one disk be lost without losing acknowledged data.
 pub(crate) fn all_whole<S: Site>(site: &S, shards: u16) -> bool {
     let clusters = site.machines().nodes.keys().map(|id| site.process(*id)?.0.up().cluster);
     let Some(clusters) = clusters.collect::<Option<Vec<_>>>() else { return false };

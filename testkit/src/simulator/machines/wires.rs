@@ -1,4 +1,4 @@
-//! The links of a simulated node: those of the simulated network.
+//! A simulated node's links over the simulated network.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use crate::simulator::network::{SimNetwork, Stop};
 pub(crate) struct Wires {
     net: Arc<SimNetwork>,
     node: NodeId,
-    /// The process has ended: what is left of it must not take its successor's place.
+    /// Whether the process has ended. Its leftover tasks must not replace its successor's links.
     dead: AtomicBool,
 }
 
@@ -24,7 +24,7 @@ impl Wires {
         Arc::new(Self { net: net.clone(), node, dead: AtomicBool::new(false) })
     }
 
-    /// The process ends.
+    /// Closes the links because the process is ending.
     pub(crate) fn stop(&self, how: Stop) {
         if !self.dead.swap(true, Ordering::Relaxed) {
             self.net.stop(self.node, how);

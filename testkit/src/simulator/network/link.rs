@@ -1,4 +1,4 @@
-//! One direction between two nodes: how long frames take, what is under way, what is held up.
+//! One direction of a link: its latency, and the frames in flight or held.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use duractor_journal::{
 
 use crate::simulator::rng::Rng;
 
-/// A frame under way.
+/// A frame in flight.
 #[derive(Debug, Clone)]
 pub(super) struct Sent {
     pub(super) from: Member,
@@ -19,29 +19,29 @@ pub(super) struct Sent {
     pub(super) channel: Channel,
     pub(super) class: Class,
     pub(super) frame: Bytes,
-    /// A second copy, which takes no room of the window.
+    /// Whether this is a duplicate, which does not count against the window.
     pub(super) copy: bool,
 }
 
-/// What the sending end of a direction believes of its session, and how the way is.
+/// One direction of a link: the sender's view of its session, and the link's condition.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// The session that the sending end has with the other, and who that was.
+    /// The sender's current session and the peer that it belongs to.
     pub(super) session: Option<(u64, Member)>,
     pub(super) delay_us: u64,
-    /// The delay where nothing is wrong.
+    /// The delay without faults.
     pub(super) usual_us: u64,
     pub(super) jitter_us: u64,
-    /// Nanoseconds that a byte takes; 0 where the line is as wide as need be.
+    /// Transmission time per byte in nanoseconds. 0 means unlimited bandwidth.
     pub(super) ns_per_byte: u64,
     pub(super) cut: bool,
-    /// Since when nothing of the sending end is heard, not even that it lives.
+    /// The time since which nothing, not even a heartbeat, has been received from the sender.
     pub(super) quiet_since: Option<u64>,
-    /// When the last frame of each class arrives, and everything that ends or begins a session.
+    /// Arrival time of the last frame of each class, or of a later session start or end.
     last_us: [u64; 3],
-    /// Bytes under way: of control and data together, and of bulk.
+    /// Bytes in flight: control and data combined, and bulk.
     in_flight: [usize; 2],
-    /// What arrived while the line was cut.
+    /// Frames that were due while the link was cut.
     pub(super) held: VecDeque<Sent>,
 }
 
@@ -50,7 +50,7 @@ impl Line {
         Self { delay_us, usual_us: delay_us, jitter_us, ..Self::default() }
     }
 
-    /// Whether a frame of this many bytes may be sent. One alone may always be.
+    /// Returns whether a frame of `bytes` fits in the window. A single frame always fits.
     pub(super) fn has_room(&self, class: Class, bytes: usize, window: usize) -> bool {
         let under_way = self.in_flight[lane(class)];
         under_way == 0 || under_way + bytes <= window
@@ -67,14 +67,15 @@ impl Line {
         }
     }
 
-    /// A session begins: nothing of an earlier one counts.
+    /// Starts a session and discards the previous session's state.
     pub(super) fn begin(&mut self, session: u64, peer: Member) {
         self.session = Some((session, peer));
         self.in_flight = [0; 2];
         self.held.clear();
     }
 
-    /// When a frame that is sent now arrives: after every earlier one of its class.
+    /// Returns the arrival time of a frame sent now, which is after all earlier frames of its
+    /// class.
     pub(super) fn arrival_us(
         &mut self,
         now: u64,
@@ -88,7 +89,7 @@ impl Line {
         *last
     }
 
-    /// When something arrives that comes after all frames of all classes.
+    /// Returns an arrival time after all earlier frames of all classes.
     pub(super) fn after_all_us(&mut self, now: u64, rng: &mut Rng) -> u64 {
         let at = now + self.delay_us + rng.below(self.jitter_us + 1);
         let at = self.last_us.iter().copied().fold(at, u64::max);

@@ -1,25 +1,25 @@
-//! A simulated network: the `Transport` port of every node, over tokio's clock.
+//! A simulated network that provides every node's `Transport`, driven by Tokio's clock.
 //!
-//! # What can happen to frames
+//! # Fault model
 //!
-//! Two nodes have at most one *session* at a time. It begins with a handshake and ends when one side
-//! closes it, dies, or has heard nothing of the other for half a second; both hear of it, each at its
-//! own time. Within a session, frames of one class arrive in the order in which they were sent, after
-//! the delay of their direction and a jitter; frames of different classes overtake each other. What
-//! is under way when the session ends may be lost.
+//! Two nodes have at most one *session* at a time. It starts with a handshake and ends when one
+//! side closes it, dies, or receives nothing from the other for half a second. Each side learns of
+//! the end at its own time. Within a session, frames of one class arrive in order, after their
+//! direction's delay plus jitter; frames of different classes can overtake each other. Frames in
+//! flight when the session ends may be lost.
 //!
-//! | fault | what it does |
+//! | fault | effect |
 //! |---|---|
-//! | delay, jitter, slow line | each direction has its own; a slow one takes time for each byte |
-//! | cut, one way or both | what is sent waits, as TCP sends again; after the silence the session ends, and what waited is lost |
-//! | broken session | ends at once; frames under way are lost or arrive before the end |
-//! | [`Stop::Killed`] | the peers hear at once |
-//! | [`Stop::Crashed`] | the peers hear nothing any more |
-//! | freeze | nothing reaches the node and nothing leaves it; then everything at once |
+//! | delay, jitter, slow link | set per direction; a slow link also adds a delay per byte |
+//! | cut, in one or both directions | frames are held, as with TCP retransmission; after the silence timeout, the session ends and they are lost |
+//! | broken session | the session ends immediately; frames in flight are lost or arrive before the end |
+//! | [`Stop::Killed`] | peers are notified immediately |
+//! | [`Stop::Crashed`] | peers just receive nothing more |
+//! | freeze | nothing reaches or leaves the node; on thaw, everything is delivered at once |
 //! | full window | [`SendError::Full`] |
-//! | [`NetConfig::loss`], [`NetConfig::duplicate`] | single frames vanish or arrive twice, and a cut ends no session: *more* than a transport may do, to test what is above it; with [`NetConfig::channel`] that one alone |
+//! | [`NetConfig::loss`], [`NetConfig::duplicate`] | individual frames are dropped or duplicated, and a cut does not end the session. This is *worse* than the transport contract allows, to test the layers above. [`NetConfig::channel`] limits it to one channel |
 //!
-//! Everything that is drawn follows from the seed, and nothing iterates over unordered collections.
+//! All random choices derive from the seed, and no code iterates over unordered collections.
 
 mod link;
 mod state;
@@ -43,30 +43,32 @@ use tokio::{
 use self::state::{Call, State};
 use crate::simulator::rng::Rng;
 
-/// The longest frame: what the port demands at least.
+/// Maximum frame size: the minimum that the transport contract requires.
 const MAX_FRAME_BYTES: usize = 64 << 20;
 
-/// How a network is. Times are in microseconds of the paused clock, which is kept in steps of a
-/// millisecond: finer times decide the order only.
+/// Network settings. Times are in microseconds of the paused clock. That clock advances in whole
+/// milliseconds, so finer values only determine the order of events.
 #[derive(Debug, Clone)]
 pub struct NetConfig {
-    /// The delay of each direction is drawn between these.
+    /// Range from which each direction's delay is drawn.
     pub delay_us: (u64, u64),
-    /// Up to so much is added to each frame's delay.
+    /// Maximum extra delay per frame.
     pub jitter_us: u64,
-    /// Unheard of for so long, a peer is down (and up to a fifth more, drawn).
+    /// Time without traffic after which a peer is considered down, plus up to 20% at random.
     pub silence_us: u64,
-    /// A lost session is taken up again after a millisecond and up to so much.
+    /// Maximum random delay before a lost session is re-established, in addition to one
+    /// millisecond.
     pub backoff_us: u64,
-    /// As many bytes may be under way in a direction, for bulk and for everything else each.
+    /// Maximum bytes in flight per direction, counted separately for bulk frames and for all
+    /// others.
     pub window_bytes: usize,
-    /// This part of the frames vanishes within its session. Above 0 the network keeps less than the
-    /// port promises.
+    /// Fraction of frames that are dropped within a session. Values above 0 violate the transport
+    /// contract.
     pub loss: f64,
-    /// This part of the frames arrives twice. Above 0 the network keeps less than the port promises.
+    /// Fraction of frames that are duplicated. Values above 0 violate the transport contract.
     pub duplicate: f64,
-    /// Whose frames vanish or arrive twice: those of all channels unless set. Where it is set, a cut
-    /// ends sessions all the same, as the other channels count on that.
+    /// The channel whose frames are dropped or duplicated. Defaults to all channels. If set, a cut
+    /// still ends sessions, because the other channels rely on that.
     pub channel: Option<Channel>,
 }
 
@@ -86,34 +88,34 @@ impl Default for NetConfig {
 }
 
 impl NetConfig {
-    /// Whether the network keeps less than the port promises, to whoever uses it.
+    /// Returns whether the network violates the transport contract on all channels.
     #[must_use]
     pub fn raw(&self) -> bool {
         self.channel.is_none() && (self.loss > 0.0 || self.duplicate > 0.0)
     }
 
-    /// Which part of a channel's frames vanishes, and which arrives twice.
+    /// Returns a channel's loss and duplication rates.
     fn spoils(&self, channel: Channel) -> (f64, f64) {
         let spared = self.channel.is_some_and(|only| only != channel);
         if spared { (0.0, 0.0) } else { (self.loss, self.duplicate) }
     }
 
-    /// Such a part, where there is one: up to 8 %.
+    /// Returns a random loss or duplication rate of up to 8%.
     pub(crate) fn draw_part(rng: &mut Rng) -> f64 {
         0.08 * rng.below(100) as f64 / 100.0
     }
 }
 
-/// How a process ends, as its peers see it.
+/// How a process stops, as seen by its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
-    /// The process alone: the operating system closes its connections.
+    /// Only the process dies, and the operating system closes its connections.
     Killed,
-    /// The machine: nobody tells the peers.
+    /// The machine dies, and the peers are not notified.
     Crashed,
 }
 
-/// What happened on a network, counted.
+/// Network statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetCounts {
     /// Frames that were sent.
@@ -122,11 +124,11 @@ pub struct NetCounts {
     pub lost: u64,
     /// Frames that arrived twice.
     pub duplicated: u64,
-    /// Frames that were refused for want of room.
+    /// Frames that were rejected because the window was full.
     pub full: u64,
-    /// Sessions that began.
+    /// Sessions that started.
     pub sessions: u64,
-    /// Ends of sessions, each side counted.
+    /// Sessions that ended, counted once per side.
     pub sessions_lost: u64,
     /// Directions that were cut.
     pub cut: u64,
@@ -134,7 +136,7 @@ pub struct NetCounts {
     pub frozen: u64,
 }
 
-/// A network of simulated nodes. Make it within the runtime that the nodes run in.
+/// A network of simulated nodes. It must be created within the runtime that runs the nodes.
 pub struct SimNetwork {
     shared: Arc<Shared>,
     carrier: AbortHandle,
@@ -142,12 +144,12 @@ pub struct SimNetwork {
 
 struct Shared {
     state: Mutex<State>,
-    /// Something is due earlier than the carrier knows.
+    /// Notified when an event is due before the delivery task would wake up.
     sooner: Notify,
 }
 
 impl SimNetwork {
-    /// A network without nodes. What it draws follows from the seed.
+    /// Creates an empty network whose random choices derive from `seed`.
     #[must_use]
     pub fn new(seed: u64, config: NetConfig) -> Arc<Self> {
         let state = Mutex::new(State::new(seed, config));
@@ -156,35 +158,36 @@ impl SimNetwork {
         Arc::new(Self { shared, carrier })
     }
 
-    /// The address by which a node is [reached](Transport::reach).
+    /// Returns the address to pass to [`reach`](Transport::reach) for a node.
     #[must_use]
     pub fn address(node: NodeId) -> String {
         format!("node-{node}:1")
     }
 
-    /// A process starts on a node: its transport. The one of the process before is dead.
+    /// Starts a process on a node and returns its transport. The previous process's transport stops
+    /// working.
     #[must_use]
     pub fn start(&self, member: Member) -> Arc<dyn Transport> {
         let boot = self.change(|state| state.start(member));
         Arc::new(SimTransport { shared: self.shared.clone(), member, boot })
     }
 
-    /// The process on a node ends.
+    /// Stops the process on a node.
     pub fn stop(&self, node: NodeId, how: Stop) {
         self.change(|state| state.stop(node, how));
     }
 
-    /// Nothing that `from` sends reaches `to` any more.
+    /// Blocks all traffic from `from` to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.change(|state| state.cut(from, to));
     }
 
-    /// What `from` sends reaches `to` again.
+    /// Restores traffic from `from` to `to`.
     pub fn mend(&self, from: NodeId, to: NodeId) {
         self.change(|state| state.mend(from, to));
     }
 
-    /// No line is cut or slow, no node frozen, and nothing vanishes any more.
+    /// Restores all cut and slow links, thaws all nodes, and disables loss and duplication.
     pub fn heal(&self) {
         self.change(|state| {
             let lines: Vec<_> = state.lines.keys().copied().collect();
@@ -202,7 +205,8 @@ impl SimNetwork {
         });
     }
 
-    /// No line is cut or slower than it was made, no node frozen; the network loses and doubles what this says.
+    /// Restores all links to their original delay, thaws all nodes, and applies the loss and
+    /// duplication rates of `config`.
     pub(crate) fn restore(&self, config: &NetConfig) {
         self.heal();
         self.change(|state| {
@@ -211,7 +215,7 @@ impl SimNetwork {
         });
     }
 
-    /// A direction becomes slow: this delay, and this long for each byte.
+    /// Slows one direction by setting its delay and its transmission time per byte.
     pub fn slow(&self, from: NodeId, to: NodeId, delay: Duration, ns_per_byte: u64) {
         self.change(|state| {
             if let Some(line) = state.lines.get_mut(&(from, to)) {
@@ -220,42 +224,42 @@ impl SimNetwork {
         });
     }
 
-    /// The session between two nodes breaks; they take it up again.
+    /// Breaks the session between two nodes, which then reconnect.
     pub fn break_session(&self, at: NodeId, peer: NodeId) {
         let calls = self.change(|state| state.break_session(at, peer));
         tell(calls);
     }
 
-    /// Nothing reaches the node and nothing leaves it, until it is thawed.
+    /// Holds all traffic to and from a node until it is thawed.
     pub fn freeze(&self, node: NodeId) {
         self.change(|state| state.freeze(node));
     }
 
-    /// Everything that waited for a frozen node reaches it, and what it sent leaves.
+    /// Releases all held traffic to and from a frozen node.
     pub fn thaw(&self, node: NodeId) {
         self.change(|state| state.thaw(node));
     }
 
-    /// Whether a node is frozen.
+    /// Returns whether a node is frozen.
     #[must_use]
     pub fn is_frozen(&self, node: NodeId) -> bool {
         self.shared.lock().ends.get(&node).is_some_and(|end| end.frozen)
     }
 
-    /// Calls `then` right after the node has sent its `n`-th frame of [`Class::Control`] for a journal
-    /// group from now, within the call that sent it: the frame is under way, and nothing else has
-    /// happened since.
+    /// Calls `then` when the node sends its `n`th journal frame of [`Class::Control`] from now. The
+    /// callback runs inside the sending call, when the frame is in flight and nothing else has
+    /// happened yet.
     pub fn after_control(&self, node: NodeId, n: u64, then: impl FnOnce() + Send + 'static) {
         self.change(|state| drop(state.after_control.insert(node, (n.max(1), Box::new(then)))));
     }
 
-    /// What happened so far.
+    /// Returns the statistics so far.
     #[must_use]
     pub fn counts(&self) -> NetCounts {
         self.shared.lock().counts.clone()
     }
 
-    /// A hash of every frame that arrived, with its time.
+    /// Returns a hash of every delivered frame and its arrival time.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.shared.lock().hash
@@ -277,8 +281,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state, and wakes the carrier where something is due earlier than before: in an earlier
-    /// millisecond, as the clock knows no others.
+    /// Modifies the state, and wakes the delivery task if an event is now due in an earlier
+    /// millisecond, which is the clock's resolution.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
@@ -291,7 +295,7 @@ impl Shared {
     }
 }
 
-/// Lets everything arrive at its time.
+/// Runs the delivery task, which delivers each event at its due time.
 async fn carry(shared: Weak<Shared>) {
     loop {
         let Some(here) = shared.upgrade() else { return };
@@ -308,7 +312,7 @@ async fn carry(shared: Weak<Shared>) {
     }
 }
 
-/// Delivers what is due, and says when to come again.
+/// Delivers all due events and returns when the next one is due.
 fn deliver(shared: &Shared) -> Option<Instant> {
     loop {
         let mut state = shared.lock();
@@ -338,7 +342,7 @@ struct SimTransport {
 }
 
 impl SimTransport {
-    /// Changes the state unless the process has ended.
+    /// Modifies the state unless the process has stopped.
     fn alive<T>(&self, change: impl FnOnce(&mut State) -> T) -> Option<T> {
         self.shared.change(|state| {
             let end = state.ends.get(&self.member.node)?;
@@ -408,7 +412,7 @@ impl Transport for SimTransport {
         let calls = self.alive(|state| {
             let end = state.ends.get_mut(&self.member.node);
             end.is_some_and(|end| end.reach.remove(&node)).then(|| {
-                // The other side may want the link itself, and takes it up again.
+                // The peer reconnects if it requested the link itself.
                 state.break_session(self.member.node, node)
             })
         });

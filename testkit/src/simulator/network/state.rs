@@ -1,4 +1,4 @@
-//! What the network knows, and what each arrival changes.
+//! The network's state, and how each scheduled event changes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,33 +18,33 @@ use super::{
 };
 use crate::simulator::rng::{Rng, STEP, mix};
 
-/// A process as the network sees it.
+/// A process as seen by the network.
 #[derive(Default)]
 pub(super) struct End {
     pub(super) member: Option<Member>,
     pub(super) up: bool,
-    /// Grows with each start: transports of earlier processes are dead.
+    /// Incremented on each start, which invalidates the transports of earlier processes.
     pub(super) boot: u64,
     pub(super) frozen: bool,
     receivers: BTreeMap<Channel, Arc<dyn Receiver>>,
     pub(super) reach: BTreeSet<NodeId>,
-    /// What arrived while it was frozen.
+    /// Events that arrived while the process was frozen.
     inbox: Vec<Arrival>,
-    /// What it sent while it was frozen: it leaves when the process goes on.
+    /// Frames sent while the process was frozen. They depart when it resumes.
     outbox: Vec<Sent>,
 }
 
-/// What happens at some time.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Arrival {
     Frame(Sent),
-    /// The other end of a new session hears of it.
+    /// The remote end learns of a new session.
     Up {
         at: NodeId,
         peer: Member,
         session: u64,
     },
-    /// One end hears that the other closed the session.
+    /// One end learns that the other closed the session.
     Close {
         at: NodeId,
         peer: NodeId,
@@ -52,7 +52,7 @@ pub(super) enum Arrival {
     },
     /// Two nodes try to connect.
     Attempt(NodeId, NodeId),
-    /// Nothing was heard for too long.
+    /// The silence timeout expires.
     Silence {
         from: NodeId,
         at: NodeId,
@@ -60,10 +60,10 @@ pub(super) enum Arrival {
     },
 }
 
-/// An event and who hears it.
+/// A receiver and the event to deliver to it.
 pub(super) type Call = (Arc<dyn Receiver>, Event);
 
-/// What happens after so many frames.
+/// A callback that runs after a given number of frames.
 type Then = Box<dyn FnOnce() + Send>;
 
 pub(super) struct State {
@@ -77,9 +77,10 @@ pub(super) struct State {
     sessions: u64,
     pub(super) counts: NetCounts,
     pub(super) hash: u64,
-    /// What is next, and not earlier: the carrier sleeps until then.
+    /// The time until which the delivery task sleeps.
     pub(super) sleeps_until: u64,
-    /// Called when this node has sent so many more frames of [`Class::Control`] for a journal group.
+    /// Per node, the number of journal frames of [`Class::Control`] still to be sent before a
+    /// callback runs.
     pub(super) after_control: BTreeMap<NodeId, (u64, Then)>,
 }
 
@@ -118,7 +119,7 @@ impl State {
         self.queue.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// The next arrival that is due.
+    /// Removes and returns the next due event.
     pub(super) fn pop(&mut self, now: u64) -> Option<Arrival> {
         let first = self.queue.first_entry()?;
         (first.key().0 <= now).then(|| first.remove())
@@ -131,7 +132,9 @@ impl State {
             let line = Line::new(delay_us, self.config.jitter_us);
             self.lines.insert((from, to), line);
         }
-        self.lines.get_mut(&(from, to)).unwrap_or_else(|| unreachable!("just made"))
+        self.lines
+            .get_mut(&(from, to))
+            .unwrap_or_else(|| unreachable!("the link was just inserted"))
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -162,17 +165,17 @@ impl State {
         boot
     }
 
-    /// Ends a process. Its peers hear of it at once where the operating system lived on.
+    /// Stops a process. Its peers are notified immediately if the operating system survives.
     pub(super) fn stop(&mut self, node: NodeId, how: Stop) {
-        // Also where the process has no links yet: the hook was for this one.
+        // The hook belongs to this process, so remove it even if the process has no links yet.
         self.after_control.remove(&node);
         let Some(end) = self.ends.get_mut(&node) else { return };
         if !end.up {
             return;
         }
         *end = End { member: end.member, boot: end.boot, ..End::default() };
-        // A handshake that was under way ends with the process: the next one must not take it for its
-        // own, least of all as another member.
+        // Cancel any handshake in flight. The next process must not complete it, especially as a
+        // different member.
         self.queue.retain(|_, next| !matches!(next, Arrival::Up { at, .. } if *at == node));
         let peers: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != node).collect();
         for peer in peers {
@@ -204,7 +207,7 @@ impl State {
         self.requiet_all(node);
     }
 
-    // ----- lines
+    // ----- links
 
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
         let line = self.line(from, to);
@@ -217,7 +220,7 @@ impl State {
     pub(super) fn mend(&mut self, from: NodeId, to: NodeId) {
         let line = self.line(from, to);
         line.cut = false;
-        // What the sender's system sent again and again gets through now.
+        // Frames that the sender's TCP stack kept retransmitting now get through.
         let held = std::mem::take(&mut line.held);
         for sent in held {
             let now = self.now();
@@ -237,7 +240,8 @@ impl State {
         }
     }
 
-    /// Notes since when `to` hears nothing of `from`, or that it hears it again.
+    /// Updates whether `to` receives traffic from `from`, and starts the silence timeout if it does
+    /// not.
     fn requiet(&mut self, from: NodeId, to: NodeId) {
         let now = self.now();
         let quiet = self.line(from, to).cut || !self.is_up(from) || self.is_frozen(from);
@@ -271,7 +275,7 @@ impl State {
         well(a) && well(b) && (reaches(a, b) || reaches(b, a)) && !cut(a, b) && !cut(b, a)
     }
 
-    /// A handshake. What one end still takes for a session is replaced by the new one.
+    /// Performs a handshake. The new session replaces any that one end still considers open.
     fn connect(&mut self, a: NodeId, b: NodeId) -> Vec<Call> {
         let mut calls = Vec::new();
         let sessions = [self.line(a, b).session, self.line(b, a).session];
@@ -302,7 +306,7 @@ impl State {
         calls
     }
 
-    /// One end gives its session up.
+    /// Drops the session at one end.
     fn drop_session(&mut self, at: NodeId, peer: NodeId) -> Vec<Call> {
         let line = self.line(at, peer);
         line.held.clear();
@@ -311,7 +315,7 @@ impl State {
         self.calls(at, &Event::Down { peer: member, session })
     }
 
-    /// One end gives its session up, and tells the other.
+    /// Drops the session at one end and notifies the other.
     pub(super) fn break_session(&mut self, at: NodeId, peer: NodeId) -> Vec<Call> {
         let session = self.line(at, peer).session;
         let calls = self.drop_session(at, peer);
@@ -322,8 +326,8 @@ impl State {
         calls
     }
 
-    /// The word that a session ended goes to the peer: after all frames, or ahead of them as a reset
-    /// does.
+    /// Sends the peer a notice that the session ended, either after all frames or ahead of them
+    /// like a TCP reset.
     fn close(&mut self, from: NodeId, peer: NodeId, session: u64) {
         let now = self.now();
         let reset = self.rng.chance(0.5);
@@ -339,7 +343,7 @@ impl State {
         end.receivers.values().map(|receiver| (receiver.clone(), event.clone())).collect()
     }
 
-    /// Sets a receiver, and gives what it must hear of those that are up.
+    /// Registers a receiver and returns its `Up` events for the existing sessions.
     pub(super) fn listen(
         &mut self,
         node: NodeId,
@@ -407,7 +411,7 @@ impl State {
         }
     }
 
-    /// Lets something arrive. What is to be heard of it must be told outside of the lock.
+    /// Processes a due event. The returned calls must be made outside the lock.
     pub(super) fn arrive(&mut self, arrival: Arrival) -> Vec<Call> {
         let at = match &arrival {
             Arrival::Frame(sent) => Some(sent.to.node),
@@ -424,10 +428,12 @@ impl State {
             Arrival::Frame(sent) => self.frame(sent),
             Arrival::Attempt(a, b) => self.connect(a, b),
             Arrival::Up { at, peer, session } => {
-                // The other may be gone again: then its end is known by silence, or by a close.
+                // The peer may have stopped since. That is then detected by the silence timeout or
+                // a close.
                 let other = self.line(peer.node, at).session.map(|(session, _)| session);
                 if !self.is_up(at) || other != Some(session) {
-                    // A try that came meanwhile may have stood back for this one.
+                    // Retry, because another attempt may have been skipped in favor of this
+                    // handshake.
                     self.attempt(at, peer.node);
                     return Vec::new();
                 }

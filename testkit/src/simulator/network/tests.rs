@@ -1,4 +1,4 @@
-//! What the network promises, and what its faults do.
+//! Tests of the network's guarantees and faults.
 
 use std::sync::Mutex as StdMutex;
 
@@ -67,7 +67,7 @@ const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
 #[test]
-fn a_session_begins_once_and_frames_keep_their_order_in_a_class() {
+fn session_starts_once_and_frames_are_ordered_per_class() {
     run_sim(1, async |_| {
         let (_net, a, b) = pair(NetConfig { jitter_us: 50_000, ..NetConfig::default() }).await;
         assert!(
@@ -86,12 +86,12 @@ fn a_session_begins_once_and_frames_keep_their_order_in_a_class() {
             frames.iter().copied().filter(|n| (*n >= 25) == control).collect::<Vec<_>>()
         };
         assert_eq!((of(false), of(true)), ((0..25).collect(), (25..50).collect()));
-        assert_ne!(frames, (0..50).collect::<Vec<_>>(), "classes overtake each other");
+        assert_ne!(frames, (0..50).collect::<Vec<_>>(), "classes should overtake each other");
     });
 }
 
 #[test]
-fn nobody_else_can_be_sent_to() {
+fn sending_to_unknown_peer_fails() {
     run_sim(1, async |_| {
         let (_net, a, _b) = pair(NetConfig::default()).await;
         assert_eq!(a.send(3, Class::Data, 0), Err(SendError::NotConnected));
@@ -106,7 +106,7 @@ fn nobody_else_can_be_sent_to() {
 }
 
 #[test]
-fn a_short_cut_delays_and_a_long_one_ends_the_session() {
+fn short_cut_delays_frames_and_long_cut_ends_session() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
         b.heard.take();
@@ -122,10 +122,14 @@ fn a_short_cut_delays_and_a_long_one_ends_the_session() {
         a.send(2, Class::Data, 2).unwrap();
         ms(1_000).await;
         assert!(matches!(b.heard.take()[..], [Event::Down { .. }]));
-        assert_eq!(a.send(2, Class::Data, 3), Err(SendError::NotConnected), "the other told it");
+        assert_eq!(
+            a.send(2, Class::Data, 3),
+            Err(SendError::NotConnected),
+            "the peer should have closed the session"
+        );
         net.mend(ONE, TWO);
         ms(100).await;
-        assert!(matches!(b.heard.take()[..], [Event::Up { .. }]), "what waited is lost");
+        assert!(matches!(b.heard.take()[..], [Event::Up { .. }]), "held frames should be lost");
         a.send(2, Class::Data, 4).unwrap();
         ms(10).await;
         assert_eq!(b.heard.frames(), [4]);
@@ -133,7 +137,7 @@ fn a_short_cut_delays_and_a_long_one_ends_the_session() {
 }
 
 #[test]
-fn a_killed_process_is_noticed_at_once_and_a_crashed_machine_by_its_silence() {
+fn kill_is_detected_immediately_and_crash_by_timeout() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
         for (stop, at_once) in [(Stop::Killed, true), (Stop::Crashed, false)] {
@@ -174,7 +178,7 @@ fn a_restarted_process_replaces_its_session() {
 }
 
 #[test]
-fn nothing_reaches_or_leaves_a_frozen_node_until_it_goes_on() {
+fn frozen_node_neither_sends_nor_receives() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
         a.heard.take();
@@ -216,7 +220,7 @@ fn the_window_is_bounded() {
 }
 
 #[test]
-fn a_raw_network_loses_and_doubles_frames_and_keeps_sessions() {
+fn raw_network_drops_and_duplicates_frames_but_keeps_sessions() {
     run_sim(1, async |_| {
         let raw = NetConfig { loss: 0.2, duplicate: 0.2, ..NetConfig::default() };
         let (net, a, b) = pair(raw).await;
@@ -225,7 +229,7 @@ fn a_raw_network_loses_and_doubles_frames_and_keeps_sessions() {
         net.cut(ONE, TWO);
         net.cut(TWO, ONE);
         ms(1_000).await;
-        assert!(b.heard.take().is_empty(), "the cut swallowed them");
+        assert!(b.heard.take().is_empty(), "the cut should drop the frames");
         net.mend(ONE, TWO);
         net.mend(TWO, ONE);
         (0..100).for_each(|n| a.send(2, Class::Data, n).unwrap());
@@ -237,7 +241,7 @@ fn a_raw_network_loses_and_doubles_frames_and_keeps_sessions() {
 }
 
 #[test]
-fn frames_of_one_channel_can_vanish_alone() {
+fn loss_can_be_limited_to_one_channel() {
     run_sim(1, async |_| {
         for (channel, all) in [(Channel::Cluster, true), (Channel::Journal, false)] {
             let config = NetConfig { loss: 0.5, channel: Some(channel), ..NetConfig::default() };
@@ -251,7 +255,7 @@ fn frames_of_one_channel_can_vanish_alone() {
 }
 
 #[test]
-fn a_hook_strikes_right_after_a_control_frame() {
+fn hook_runs_right_after_a_control_frame() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
         b.heard.take();
@@ -271,7 +275,7 @@ fn a_hook_strikes_right_after_a_control_frame() {
 }
 
 #[test]
-fn runs_of_a_seed_are_equal() {
+fn runs_with_same_seed_are_identical() {
     let run = |seed| {
         run_sim(1, async |_| {
             let config = NetConfig { loss: 0.1, duplicate: 0.1, ..NetConfig::default() };

@@ -1,4 +1,4 @@
-//! A server in this process, and a client of raw bytes.
+//! An in-process server and a raw TCP client.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -78,7 +78,7 @@ impl Service {
         .await
     }
 
-    /// Sends a request as it is; it must ask for the connection to be closed.
+    /// Sends a request verbatim. It must ask the server to close the connection.
     pub(crate) async fn raw(&self, request: &str) -> Reply {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -89,7 +89,8 @@ impl Service {
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
         let dated = |line: &&str| !line.starts_with("date:");
         let head: Vec<_> = head.lines().filter(dated).collect();
-        let json = serde_json::from_str(body).unwrap_or_else(|_| panic!("no JSON: {answer}"));
+        let json =
+            serde_json::from_str(body).unwrap_or_else(|_| panic!("the body is not JSON: {answer}"));
         Reply { status, json, head: head.join("\n") }
     }
 }
@@ -101,7 +102,7 @@ impl Reply {
     }
 }
 
-/// Status and code of an error, which must have a message too.
+/// Returns the status and code of an error response, and asserts that it has a message.
 pub(crate) fn code(reply: &Reply) -> (u16, &str) {
     let error = &reply.json["error"];
     assert!(!error["message"].as_str().unwrap().is_empty());

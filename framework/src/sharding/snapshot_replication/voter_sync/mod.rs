@@ -1,13 +1,16 @@
-//! Before a group gets other voters, each of them gets the snapshots that make up for deleted events:
-//! the group's log, which Raft brings them, does not hold what is in those.
+//! Snapshot synchronization before a Raft membership change.
 //!
-//! The node that leads the group asks all who are to vote, itself too. Whoever is asked gets what it
-//! lacks ([`missing`](super::missing)). From before that on, and until the group has its new voters, events
-//! are deleted only where the new ones have the snapshot as well.
+//! Once an entity's old events are deleted, it can only recover from a snapshot. Raft replicates
+//! the log but not these snapshots, so a new voter must fetch them separately.
 //!
-//! Where a shard has very many entities with deleted events, that takes longer than an attempt to change
-//! the group. So whoever is asked goes on, events stay between two attempts as well, and the next one asks
-//! the same question again: whenever that is answered, it is for all that was deleted.
+//! Before changing the voter set, the leader asks every proposed voter, including itself, to fetch
+//! its missing snapshots ([`missing`](super::backfill)). From before that request until the change
+//! completes, events are deleted only if the proposed voters also hold the covering snapshot.
+//!
+//! If a shard has very many entities with deleted events, fetching takes longer than one attempt to
+//! change the group. The proposed voters therefore keep fetching, the restriction on deletion stays
+//! in force between attempts, and the next attempt repeats the same request. Whenever its response
+//! arrives, it covers all deletions.
 
 #[cfg(test)]
 mod tests;
@@ -24,20 +27,23 @@ use tokio::time::{Instant, timeout};
 use super::{Answer, Inner, Replicas, wire::Frame};
 use crate::support::task::until;
 
-/// How long an attempt waits for answers. It must not be long: the group is not handed over meanwhile.
+/// How long an attempt waits for responses. It must be short, because the group's leadership cannot
+/// be transferred in the meantime.
 const ANSWERS: Duration = Duration::from_secs(6);
-/// How long those who are to vote count after an attempt that came to nothing: other groups, whose copies
-/// take their time, may have their turn before the next one. Without a next one events stay for so long.
+/// How long the proposed voters stay registered after a failed attempt, because other groups with
+/// slow copies may take their turn before the next one. If no attempt follows, deletions stay
+/// restricted for this long.
 const BETWEEN: Duration = Duration::from_secs(600);
 
-/// Who is to vote in a group that is led here, without this node, and what they are asked.
+/// The proposed voters of a group that this node leads, excluding this node, and the request sent
+/// to them.
 pub(super) struct Called {
     members: BTreeSet<Member>,
-    /// Under which leadership of this node: others delete events without them.
+    /// This node's leadership term. Other leaders delete events without consulting these members.
     term: Term,
-    /// The number of the question whether they have what they need.
+    /// The id of the request to fetch missing snapshots.
     question: u64,
-    /// How long they count; `None` while an attempt goes on.
+    /// When the registration expires. `None` while an attempt is in progress.
     until: Option<Instant>,
 }
 
@@ -47,7 +53,7 @@ impl Called {
     }
 }
 
-/// A snapshot is being shared, and events below it perhaps deleted, as long as this lives.
+/// A guard held while a snapshot is replicated and the events that it covers may be deleted.
 pub(crate) struct Sharing<'a> {
     replicas: &'a Replicas,
     key: (ShardId, u64),
@@ -60,8 +66,8 @@ impl Drop for Sharing<'_> {
     }
 }
 
-/// Those who are to vote count as long as this lives, and for some time after it where they may still be
-/// looking for what they lack.
+/// A guard that keeps the proposed voters registered. They stay registered for some time after it
+/// is dropped if they may still be fetching snapshots.
 pub(crate) struct Coming {
     replicas: Arc<Replicas>,
     shard: ShardId,
@@ -80,8 +86,8 @@ impl Drop for Coming {
 }
 
 impl Inner {
-    /// Lets those who are to vote count. Returns the number of the question to them: that of the last
-    /// attempt, where they have counted ever since.
+    /// Registers the proposed voters, and returns the id of the request to send them. The previous
+    /// attempt's id is reused if they have been registered continuously since then.
     fn call(&mut self, shard: ShardId, term: Term, members: BTreeSet<Member>) -> u64 {
         let last = self
             .coming
@@ -103,20 +109,21 @@ impl Replicas {
         Sharing { replicas: self, key }
     }
 
-    /// Who is to vote in a group that is led here, without this node.
+    /// Returns the proposed voters of a group that this node leads, excluding this node.
     pub(super) fn coming(&self, shard: ShardId) -> BTreeSet<Member> {
         let inner = self.lock();
         let called = inner.coming.get(&shard).filter(|called| called.counts());
         called.map(|called| called.members.clone()).unwrap_or_default()
     }
 
-    /// Has all who are to vote in a group that is led here, in this term, get what they lack. They must be
-    /// replicas of it already, and `joining` are those who do not vote yet. What this returns is to be
-    /// kept until the group has its voters.
+    /// Makes all proposed voters fetch their missing snapshots, for a group that this node leads in
+    /// `term`. They must already be replicas, and `joining` are those that do not vote yet. Hold
+    /// the returned guard until the membership change completes.
     ///
     /// # Errors
-    /// What stands against the change: nothing is lost, and it is to be tried again, as some may need
-    /// longer than one attempt takes.
+    ///
+    /// Returns the reason why the change cannot proceed. Nothing is lost, and the caller should
+    /// retry, because fetching may take longer than one attempt.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         shard: ShardId,
@@ -133,18 +140,20 @@ impl Replicas {
             (question, of_shard.copied().collect::<BTreeSet<_>>())
         };
         let mut guard = Coming { replicas: self.clone(), shard, is_over: false };
-        // What was begun before may delete events that the new voters were not asked about.
+        // Replications that started earlier may delete events without consulting the new voters.
         until(&self.shared, || self.lock().sharing.is_disjoint(&before).then_some(())).await;
         let complete = self.all_complete(shard, question, voters).await;
         for member in joining {
             match complete.get(member) {
                 Some(None) => {}
                 Some(Some(problem)) => {
-                    // It has stopped looking.
+                    // The member has stopped fetching.
                     guard.is_over = true;
-                    return Err(format!("{member} lacks snapshots: {problem}"));
+                    return Err(format!("{member} is missing snapshots: {problem}"));
                 }
-                None => return Err(format!("{member} does not say whether it has the snapshots")),
+                None => {
+                    return Err(format!("{member} has not confirmed that it has the snapshots"));
+                }
             }
         }
         let good = complete.values().filter(|problem| problem.is_none()).count();
@@ -155,12 +164,13 @@ impl Replicas {
         Ok(guard)
     }
 
-    /// The group keeps its voters after all.
+    /// Deregisters the proposed voters, because the group keeps its current ones.
     pub(crate) fn nobody_comes(&self, shard: ShardId) {
         self.lock().coming.remove(&shard);
     }
 
-    /// Asks those who are reached whether they have everything. Who does not answer is missing.
+    /// Asks the reachable members whether they have all snapshots. Members that do not respond are
+    /// absent from the result.
     async fn all_complete(
         self: &Arc<Self>,
         shard: ShardId,
@@ -185,7 +195,7 @@ impl Replicas {
                 }
             }
         };
-        // Whoever has not answered by then is missing.
+        // Members that have not responded by then are absent from the result.
         let _ = timeout(ANSWERS, hear).await;
         heard
     }

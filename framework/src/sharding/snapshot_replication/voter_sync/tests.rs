@@ -22,7 +22,7 @@ use crate::{
 
 const SHARD: ShardId = ShardId(0);
 
-/// Longer than an attempt waits, by far.
+/// Much longer than an attempt waits.
 const LONG: Duration = Duration::from_secs(15);
 
 struct Nodes {
@@ -35,7 +35,7 @@ struct Nodes {
     tasks: Vec<AbortOnDrop>,
 }
 
-/// A store that counts its loads, each of which takes so long.
+/// A store that counts its loads and delays each by `takes`.
 struct Store {
     memory: MemorySnapshots,
     takes: Duration,
@@ -102,14 +102,14 @@ fn snapshot(seq: u64) -> Snapshot {
     }
 }
 
-/// Two replicas of one journal, of which the first votes and has the only snapshot of an entity
-/// whose first five events are deleted.
+/// Creates two replicas of one journal. The first is the voter, and has the only snapshot of an
+/// entity whose first five events are deleted.
 async fn nodes() -> Nodes {
     nodes_of(1, Duration::ZERO).await
 }
 
-/// As [`nodes`], with one such entity in each of so many shards. On the second node each load of a
-/// snapshot takes so long.
+/// Like [`nodes`], but with one such entity in each of `shards` shards. On the second node, each
+/// snapshot load takes `takes`.
 async fn nodes_of(shards: u16, takes: Duration) -> Nodes {
     let journal = MemoryJournal::new(shards, Limits::default());
     let mut entities = Vec::new();
@@ -145,7 +145,7 @@ async fn nodes_of(shards: u16, takes: Duration) -> Nodes {
         nodes.replicas.push(replicas);
         nodes.tasks.push(task);
     }
-    // The session comes up.
+    // Let the session come up.
     sleep(Duration::from_millis(1)).await;
     for entity in entities {
         let snapshot = Snapshot { entity, ..snapshot(5) };
@@ -178,38 +178,39 @@ impl Nodes {
         self.replicas[0].prepare(SHARD, Term(1), &members(&[1, 2]), &members(&[2])).await
     }
 
-    /// One attempt after the other, as the cluster makes them.
+    /// Retries the preparation, as the cluster does.
     async fn prepare_in_the_end(&self) {
         for _ in 0..5 {
             let Err(refused) = self.prepare().await.map(drop) else { return };
-            assert!(refused.contains("does not say"), "{refused}");
+            assert!(refused.contains("has not confirmed"), "{refused}");
             sleep(Duration::from_secs(1)).await;
         }
-        panic!("no attempt succeeds");
+        panic!("no attempt succeeded");
     }
 
-    /// The first node saves a snapshot; up to where events may be deleted then.
+    /// Replicates a snapshot from the first node, and returns the sequence number up to which
+    /// events may be deleted.
     async fn share(&self, seq: u64) -> Option<Seq> {
         let saved = Saved { oldest: Seq(seq) };
         self.replicas[0].share(SHARD, snapshot(seq), 1, saved).await.map(|(to, _)| to)
     }
 }
 
-/// Cause: a group's new voters got its log, and not the snapshots that make up for events deleted
-/// from it. Consequence: when the old voters had left, the state of an entity was gone. Fix: nobody
-/// votes before it has them.
+/// Cause: a group's new voters received its log, but not the snapshots that cover deleted events.
+/// Consequence: once the old voters had left, an entity's state was lost. Fix: a member cannot vote
+/// until it has them.
 #[tokio::test(start_paused = true)]
-async fn a_new_voter_gets_the_snapshots_that_it_lacks() {
+async fn new_voter_fetches_missing_snapshots() {
     let nodes = nodes().await;
     assert_eq!(nodes.has(2).await, None);
     nodes.prepare().await.map(drop).unwrap();
     assert_eq!(nodes.has(2).await, Some(5));
 }
 
-/// Cause: a snapshot that came later than a recovery waits for it was thrown away. Consequence: a large
-/// one never got to a node that lacked it. Fix: it is saved, and the next try finds it.
+/// Cause: a snapshot that arrived after a recovery's timeout was discarded. Consequence: a large
+/// snapshot never reached a node that needed it. Fix: it is saved, and the next attempt finds it.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_comes_late_is_there_for_the_next_try() {
+async fn late_snapshot_is_saved_for_next_attempt() {
     let nodes = nodes().await;
     nodes.network.hold("2");
     let fetched = nodes.replicas[1].fetch(SHARD, &entity(), Seq(5), 1).await;
@@ -220,24 +221,24 @@ async fn a_snapshot_that_comes_late_is_there_for_the_next_try() {
     let unasked = Frame::Fetched { id: 7, snapshot: Some(snapshot(9)) };
     assert!(nodes.replicas[0].send(Member::new(2, 1), Class::Bulk, &unasked));
     sleep(Duration::from_millis(1)).await;
-    assert_eq!(nodes.has(2).await, Some(5), "nobody asked for the other one");
+    assert_eq!(nodes.has(2).await, Some(5), "the unrequested snapshot is ignored");
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_them_it_does_not_vote() {
+async fn member_without_snapshots_cannot_become_voter() {
     let nodes = nodes().await;
     nodes.network.hold("2");
     let refused = nodes.prepare().await.map(drop).unwrap_err();
-    assert!(refused.contains("does not say"), "{refused}");
+    assert!(refused.contains("has not confirmed"), "{refused}");
     nodes.network.release("2");
     nodes.prepare().await.map(drop).unwrap();
 }
 
-/// Cause: a look for what a new voter lacks went on when that one had been taken out of the group, where there is
-/// nobody to ask. Consequence: it counted as complete, got the vote when the change was tried again, and lacked
-/// snapshots. Fix: who cannot ask does not know.
+/// Cause: a new voter's backfill continued after it was removed from the group, when it had no
+/// voters to ask. Consequence: it counted as complete, and became a voter without its snapshots
+/// when the change was retried. Fix: a fetch without voters has an unknown result.
 #[tokio::test(start_paused = true)]
-async fn one_that_was_taken_out_meanwhile_looks_again() {
+async fn removed_member_repeats_backfill() {
     let nodes = nodes_of(1, LONG).await;
     nodes.prepare().await.map(drop).unwrap_err();
     nodes.voters.lock().unwrap().clear();
@@ -250,41 +251,41 @@ async fn one_that_was_taken_out_meanwhile_looks_again() {
         }
         sleep(Duration::from_secs(1)).await;
     }
-    panic!("no attempt succeeds");
+    panic!("no attempt succeeded");
 }
 
-/// Otherwise the next deletion would take from it what it was just brought.
+/// Otherwise the next deletion would outdate the snapshots that it has just fetched.
 #[tokio::test(start_paused = true)]
-async fn until_it_votes_events_stay_that_it_has_no_snapshot_of() {
+async fn deletion_waits_for_proposed_voter() {
     let nodes = nodes().await;
-    assert_eq!(nodes.share(6).await, Some(Seq(6)), "the only voter has it");
+    assert_eq!(nodes.share(6).await, Some(Seq(6)), "the only voter has the snapshot");
     let coming = nodes.prepare().await.unwrap();
-    assert_eq!(nodes.share(7).await, Some(Seq(7)), "both have it");
+    assert_eq!(nodes.share(7).await, Some(Seq(7)), "both nodes have the snapshot");
     nodes.network.hold("2");
     assert_eq!(nodes.share(8).await, None);
     drop(coming);
-    assert_eq!(nodes.share(8).await, Some(Seq(8)), "it does not come after all");
+    assert_eq!(nodes.share(8).await, Some(Seq(8)), "the proposal was dropped");
     *nodes.voters.lock().unwrap() = members(&[1, 2]);
-    assert_eq!(nodes.share(8).await, None, "it votes, and two of two are needed");
+    assert_eq!(nodes.share(8).await, None, "the second node votes, so both are needed");
 }
 
-/// Cause: while a group's voters were changed, most of the old and the new ones together were enough.
-/// Consequence: few of the new ones might have a snapshot whose events were deleted. Fix: all are to have
-/// it.
+/// Cause: during a membership change, a majority of the old and new voters combined was sufficient.
+/// Consequence: only a minority of the new voters might have a snapshot whose events were deleted.
+/// Fix: all of them must have it.
 #[tokio::test(start_paused = true)]
-async fn while_voters_change_all_of_them_need_a_snapshot() {
+async fn all_voters_need_snapshot_during_membership_change() {
     let nodes = nodes().await;
     *nodes.voters.lock().unwrap() = members(&[1, 2, 3]);
-    assert_eq!(nodes.share(6).await, Some(Seq(6)), "two of three have it");
+    assert_eq!(nodes.share(6).await, Some(Seq(6)), "two of three voters have the snapshot");
     nodes.changing.store(true, Relaxed);
-    assert_eq!(nodes.share(7).await, None, "the third is not there");
+    assert_eq!(nodes.share(7).await, None, "the third voter is unreachable");
 }
 
-/// Cause: whoever was asked worked on the question where it works on frames, of which it takes a few at
-/// once, and the answers that it waited for are frames. Consequence: with as many shards at once
-/// none was ever answered. Fix: the questions wait elsewhere.
+/// Cause: a backfill ran in the frame processor, which handles only a few frames at once, while the
+/// responses that it waited for were frames too. Consequence: with that many shards at once, no
+/// backfill ever finished. Fix: backfills run in their own tasks.
 #[tokio::test(start_paused = true)]
-async fn many_shards_at_once_are_brought_what_they_lack() {
+async fn many_shards_backfill_concurrently() {
     let nodes = nodes_of(4 * AT_ONCE as u16, Duration::ZERO).await;
     let (voters, joining) = (members(&[1, 2]), members(&[2]));
     let all = (0..4 * AT_ONCE as u16)
@@ -294,20 +295,20 @@ async fn many_shards_at_once_are_brought_what_they_lack() {
     }
 }
 
-/// Cause: each attempt to change a group asked a new question, for which everybody looked at all
-/// deletions of the shard from the front, and took no answer after six seconds. Consequence: a shard
-/// with very many entities whose events are deleted never got a new voter. Fix: an attempt asks what
-/// the last one did, and the answer counts whenever it comes.
+/// Cause: each attempt to change a group sent a new request, which restarted the scan of all
+/// deletions, and ignored responses after six seconds. Consequence: a shard with very many entities
+/// with deleted events never got a new voter. Fix: an attempt repeats the previous request, and the
+/// response counts whenever it arrives.
 #[tokio::test(start_paused = true)]
-async fn a_new_voter_may_need_longer_than_an_attempt() {
+async fn backfill_may_outlast_one_attempt() {
     let nodes = nodes_of(1, LONG).await;
     nodes.prepare_in_the_end().await;
     assert_eq!(nodes.has(2).await, Some(5));
-    assert_eq!(nodes.snapshots[1].loads.load(Relaxed), 1, "it looks once for all attempts");
+    assert_eq!(nodes.snapshots[1].loads.load(Relaxed), 1, "one backfill serves all attempts");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_voter_that_restarts_meanwhile_looks_again() {
+async fn restarted_voter_repeats_backfill() {
     let mut nodes = nodes_of(1, LONG).await;
     nodes.prepare().await.map(drop).unwrap_err();
     (nodes.replicas[1], nodes.tasks[1]) = nodes.start(2);
@@ -316,25 +317,29 @@ async fn a_new_voter_that_restarts_meanwhile_looks_again() {
     assert_eq!(nodes.has(2).await, Some(5));
 }
 
-/// Otherwise the new voter would lack what it was not asked about.
+/// Otherwise the new voter would miss snapshots that its backfill did not cover.
 #[tokio::test(start_paused = true)]
-async fn between_two_attempts_events_stay_as_well() {
+async fn deletion_stays_restricted_between_attempts() {
     let nodes = nodes().await;
     nodes.network.hold("2");
     nodes.prepare().await.map(drop).unwrap_err();
     assert_eq!(nodes.share(6).await, None);
     sleep(BETWEEN).await;
-    assert_eq!(nodes.share(7).await, Some(Seq(7)), "no other attempt came");
+    assert_eq!(
+        nodes.share(7).await,
+        Some(Seq(7)),
+        "the registration expired without another attempt"
+    );
 }
 
-/// Another leader does not know who is to vote, and deletes events without asking them.
+/// Another leader does not know the proposed voters, and deletes events without consulting them.
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_good_for_one_leadership() {
+async fn backfill_is_valid_for_one_term() {
     let nodes = nodes().await;
     let (voters, joining) = (members(&[1, 2, 3]), members(&[2, 3]));
     let attempt = async |term| {
         let prepared = nodes.replicas[0].prepare(SHARD, Term(term), &voters, &joining).await;
-        prepared.map(drop).expect_err("the third node is not there");
+        prepared.map(drop).expect_err("the third node is unreachable");
     };
     attempt(1).await;
     assert_eq!(nodes.has(2).await, Some(5));
@@ -345,16 +350,16 @@ async fn an_answer_is_good_for_one_leadership() {
     assert_eq!(nodes.has(2).await, Some(7));
 }
 
-/// What is shared just then may delete events that the new voter was not asked about.
+/// A replication in progress may delete events without consulting the new voter.
 #[tokio::test(start_paused = true)]
-async fn what_is_being_shared_is_waited_for() {
+async fn preparation_waits_for_replication_in_progress() {
     let nodes = nodes().await;
     let (to, sharing) =
         nodes.replicas[0].share(SHARD, snapshot(6), 1, Saved { oldest: Seq(6) }).await.unwrap();
     assert_eq!(to, Seq(6));
     let mut prepared = std::pin::pin!(nodes.prepare());
     let early = timeout(Duration::from_secs(1), &mut prepared).await;
-    assert!(early.is_err(), "it does not wait for the deletion");
+    assert!(early.is_err(), "the preparation must wait for the deletion");
     drop(sharing);
     prepared.await.map(drop).unwrap();
 }

@@ -1,6 +1,6 @@
-//! Maintenance: one worker that makes segments ahead of need, seals full ones, merges sealed files
-//! and leaves deleted events behind. It works beside reads and appends and never changes what they
-//! see.
+//! The maintenance worker, which preallocates segments, seals full ones, merges sealed files and
+//! compacts away deleted events. It runs concurrently with reads and appends, and never changes
+//! what they see.
 
 mod rewrite;
 
@@ -31,22 +31,24 @@ use crate::{
     },
 };
 
-/// After a failure it is tried again after this time, or when there is new work. What has no room is put off
-/// for longer.
+/// Delay before retrying after a failure, unless new work arrives first. Work that failed on a full
+/// disk backs off for longer.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long a request waits for groups that have yet to release their entries.
+/// How long a maintenance request waits for groups to release their entries.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often they are asked meanwhile.
+/// Interval for asking the groups again during that wait.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// So many times as many segments as are wanted may wait for replicas elsewhere that are behind.
+/// The factor by which the number of unsealed segments may exceed its target for the sake of
+/// lagging replicas.
 const FOR_OTHERS: usize = 4;
 
-/// Somebody wants everything sealed, merged and compacted now.
+/// A request to seal, merge and compact everything now.
 pub(crate) type Request = oneshot::Sender<Result<(), JournalError>>;
 
-/// The worker's own state.
+/// The state of the maintenance worker.
 pub(crate) struct Maintenance {
-    /// Dropped before the requests: who sees them closed finds the directory free.
+    /// Dropped before `requests`, so that the directory is unlocked by the time that channel is
+    /// seen closed.
     #[expect(dead_code, reason = "held, not used")]
     lock: SharedLock,
     shared: Arc<Shared>,
@@ -56,15 +58,15 @@ pub(crate) struct Maintenance {
     queue: mpsc::WeakUnboundedSender<Task>,
     damages: Damages,
     stuck: Mutex<Stuck>,
-    /// When groups were last asked for their entries from within a rewrite.
+    /// When the groups were last asked to release entries during a rewrite.
     asked: Mutex<Option<Instant>>,
 }
 
-/// What the log needs of others.
+/// A request from the log to the Raft layer.
 #[derive(Debug)]
 pub(crate) enum Wish {
-    /// Entries of a group stand in the way of sealing: those up to index `upto` are to be released once
-    /// nobody needs them, and those up to `must` now.
+    /// A group's entries are blocking sealing. Release those up to index `upto` once no member
+    /// needs them, and those up to `must` immediately.
     Release { shard: ShardId, upto: u64, must: u64 },
     /// A shard's files are damaged.
     Mend(ShardId, JournalError),
@@ -81,23 +83,23 @@ impl Maintenance {
         Self { lock, shared, spares, requests, wishes, queue, damages, stuck, asked }
     }
 
-    /// Works until the log stops.
+    /// Runs until the log stops.
     pub(crate) async fn run(mut self) {
         self.count_all_dead();
         while !self.shared.is_stopped() {
             let done = self.work(false);
-            // What is left must wait: for another try, or for groups to release their entries.
+            // Any remaining work must wait for a retry or for groups to release their entries.
             self.shared.sealing_stuck.store(true, Ordering::Release);
             self.shared.sealed_one.notify_one();
             let delay = match &done {
                 Ok(()) => Duration::from_secs(3600),
                 Err(_) if self.shared.is_stopped() => return,
                 Err(error) => {
-                    tracing::warn!(%error, "log maintenance failed and will be tried again");
+                    tracing::warn!(%error, "log maintenance failed and will be retried");
                     RETRY
                 }
             };
-            // What was found a while ago may have been mended since.
+            // Damage that was found earlier may have been repaired since.
             self.damages.review(&self.shared.files.now());
             for (shard, error) in self.damages.report() {
                 self.wish(Wish::Mend(shard, error));
@@ -122,8 +124,11 @@ impl Maintenance {
         }
     }
 
-    /// Does what is due; with `all`, also what could wait. What fails does not hold up the rest: where it
-    /// was for want of room, that may give some back. The first error is returned.
+    /// Performs the work that is due and, if `all` is set, deferrable work too. Returns the first
+    /// error.
+    ///
+    /// A failed step does not block the others, because they may free the disk space that it
+    /// lacked.
     fn work(&self, all: bool) -> Result<(), JournalError> {
         self.damages.review(&self.shared.files.now());
         loop {
@@ -139,7 +144,7 @@ impl Maintenance {
             if !matches!(more, Ok(true)) {
                 return sealed.and(more).and(spare);
             }
-            // Files were removed.
+            // Files were removed, which frees disk space.
             self.shared.full.sealing.ends();
         }
     }
@@ -152,10 +157,10 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Seals everything that is full, and then does all that could wait.
+    /// Seals all full segments, and then performs all deferrable work.
     async fn work_through(&self) -> Result<(), JournalError> {
         let deadline = Instant::now() + PATIENCE;
-        // Who asks may have made room.
+        // The requester may have freed disk space.
         self.shared.full.ends();
         loop {
             let worked = self.work(false);
@@ -164,7 +169,7 @@ impl Maintenance {
             let waits = self.ask_groups(0);
             let Some(shard) = waits.filter(|_| !self.shared.is_stopped()) else { break };
             if Instant::now() >= deadline {
-                let reason = "its entries are not released for sealing".into();
+                let reason = "its entries were not released for sealing in time".into();
                 return Err(JournalError::Unavailable { shard, reason });
             }
             let _ = tokio::time::timeout(ASK_AGAIN, self.shared.work.notified()).await;
@@ -175,12 +180,13 @@ impl Maintenance {
     }
 
     fn wish(&self, wish: Wish) {
-        // Nobody listens any more: the node is going down.
+        // Sending fails only if the node is shutting down.
         let _ = self.wishes.send(wish);
     }
 
-    /// Where more than `allowed` full segments wait, asks for what stands in the way of the others:
-    /// the groups for their entries, the writer for marks. Says for which group it waits.
+    /// If more than `allowed` full segments are waiting, asks the groups to release entries and the
+    /// writer to write markers, so that the excess can be sealed. Returns a group that is blocking
+    /// sealing, if any.
     fn ask_groups(&self, allowed: usize) -> Option<ShardId> {
         let set = self.shared.files.now();
         let newest = newest_of_too_many(&set, allowed)?;
@@ -200,7 +206,7 @@ impl Maintenance {
                 Obstacle::Mark => {
                     let (shared, segment) = (self.shared.clone(), newest.id);
                     let done = Box::new(move |written: Result<(), JournalError>| {
-                        // One that helped nothing is tried again with the next round.
+                        // If the marker did not help, leave the retry to the next round.
                         let obstacle = shared.group(shard).replica().stands_in_the_way(segment);
                         if written.is_ok() && obstacle != Some(Obstacle::Mark) {
                             shared.work.notify_one();
@@ -216,19 +222,20 @@ impl Maintenance {
         waits
     }
 
-    /// The same from within a rewrite, which may take hours: once a second.
+    /// Like `ask_groups`, at most once per second, for use during a rewrite, which may take hours.
     fn ask_meanwhile(&self) {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         if asked.is_none_or(|at| at.elapsed() >= RETRY) {
             self.ask_groups(self.shared.config.unsealed_segments);
-            // Also where nothing is in the way: that is how it is forgotten.
+            // Call this even if nothing is blocking, because that is how resolved obstacles are
+            // forgotten.
             self.renew_entries();
             *asked = Some(Instant::now());
         }
     }
 
-    /// Has entries written again that stand in the way for long and are not applied. Nobody waits for it here: this may
-    /// be in the middle of a rewrite.
+    /// Starts rewriting unapplied entries that have blocked sealing for a long time. It does not
+    /// wait for the result, because it may be called during a rewrite.
     fn renew_entries(&self) {
         let set = self.shared.files.now();
         let newest = newest_of_too_many(&set, self.shared.config.unsealed_segments);
@@ -251,20 +258,22 @@ impl Maintenance {
         spares.prepare(&self.shared)
     }
 
-    /// Whether to give up a file that is being made. That takes a while, in which the next segment may be
-    /// needed: the writer would have to make it, and all commits would wait.
+    /// Returns whether to abandon the file that is being built.
+    ///
+    /// It also preallocates the next segment if there is none, because building a file takes a
+    /// while. Otherwise the writer would have to create the segment, and all commits would stall.
     fn is_stopped(&self) -> bool {
         let stopped = self.shared.is_stopped();
         if !stopped && self.shared.room.spare.load(Ordering::Acquire) == 0 {
             let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
-            // An error is kept there, for whoever needs the segment.
+            // Any error is stored there, and reported when the segment is needed.
             let _ = spares.prepare_for(&self.shared, 0);
         }
         stopped
     }
 }
 
-/// The newest full segment that is to be sealed, where more than `allowed` wait.
+/// Returns the newest full segment that must be sealed if more than `allowed` are waiting.
 fn newest_of_too_many(set: &FileSet, allowed: usize) -> Option<&Arc<Live>> {
     let full = set.live.len().saturating_sub(1);
     set.live[..full].get(full.checked_sub(allowed + 1)?)
@@ -275,7 +284,7 @@ impl Drop for Maintenance {
         if std::thread::panicking() {
             self.shared.panicked("its maintenance");
         }
-        // However it ended: nobody is to wait for it.
+        // However the worker ended, nothing must keep waiting for it.
         self.shared.sealing_stuck.store(true, Ordering::Release);
         self.shared.sealed_one.notify_one();
     }

@@ -1,5 +1,5 @@
-//! Rewriting files: full segments become sealed files, and those become larger ones, or smaller ones
-//! without what was deleted.
+//! Sealing and compaction: full segments become sealed files, which are merged into larger files or
+//! rewritten without their deleted events.
 
 use std::{
     cell::Cell,
@@ -22,12 +22,12 @@ use crate::{
     },
 };
 
-/// While files are rewritten, it is asked now and then whether to go on. Each time of so many, segments are
-/// sealed that are due: that is after 4 MB at most, as a rule.
+/// A rewrite checks periodically whether to continue, and seals any due segments once per this many
+/// checks. That is usually at most every 4 MB.
 const SEAL_EVERY: u64 = 64;
 
 impl Maintenance {
-    /// Merges or compacts files, if that is due.
+    /// Merges or compacts files if either is due.
     pub(super) fn rewrite(&self, all: bool) -> Result<bool, JournalError> {
         match self.merge(all) {
             Ok(true) => Ok(true),
@@ -56,7 +56,7 @@ impl Maintenance {
         }
     }
 
-    /// Seals the oldest full segment, if there is one that can be.
+    /// Seals the oldest sealable segment, if any.
     pub(super) fn seal(&self) -> Result<bool, JournalError> {
         let set = self.shared.files.now();
         let may = |live: &Live| {
@@ -78,7 +78,7 @@ impl Maintenance {
         Ok(true)
     }
 
-    /// Seals segments while more are full than may wait, and has groups let go of those that are next.
+    /// Seals segments while too many are unsealed, and asks the groups to release the next ones.
     fn seal_due(&self) -> Result<(), JournalError> {
         self.ask_meanwhile();
         let allowed = self.shared.config.unsealed_segments;
@@ -90,7 +90,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Merges neighbours, if that is due. Where some cannot be, others are tried.
+    /// Merges adjacent files if a merge is due. If one merge fails, tries the other candidates.
     fn merge(&self, all: bool) -> Result<bool, JournalError> {
         let config = &self.shared.config;
         let policy = Policy {
@@ -118,19 +118,19 @@ impl Maintenance {
         done
     }
 
-    /// Counts what is deleted of the files that the log was opened with. With many files this takes minutes:
-    /// full segments are sealed meanwhile.
+    /// Counts the deleted events in the files that existed when the log was opened. This takes
+    /// minutes with many files, so full segments are sealed in the meantime.
     pub(super) fn count_all_dead(&self) {
         let mut seals = true;
         let goes_on = || {
-            // What fails now is tried again after this.
+            // A failed seal is retried after the count.
             seals = seals && self.seal_due().is_ok();
             !self.is_stopped()
         };
         estimate_all(&self.shared.files.now(), &self.shared.marked(), goes_on);
     }
 
-    /// Counts what is deleted of a file, if there is one where that was not done since it was opened.
+    /// Counts the deleted events of one file that has not been counted since it was opened, if any.
     pub(super) fn count_dead(&self) -> bool {
         let set = self.shared.files.now();
         let fresh = |sealed: &&Arc<Sealed>| !sealed.counted.swap(true, Ordering::Relaxed);
@@ -139,15 +139,17 @@ impl Maintenance {
             return false;
         };
         match estimate_dead(&set, sealed, &self.shared.marked()) {
-            // What was deleted since then was counted as it came, and may be in both.
+            // Later deletions were counted as they happened and may be included in both values.
             Ok(dead) => _ = sealed.dead.fetch_max(dead, Ordering::Relaxed),
-            Err(error) => tracing::debug!(%error, "what is deleted of a file is not known"),
+            Err(error) => {
+                tracing::debug!(%error, "failed to count the deleted events in a sealed file")
+            }
         }
         true
     }
 
-    /// Rewrites a file of which much is deleted, if there is one; where room is short, little is enough. The
-    /// one that will be smallest goes first: if there is no room for that, there is none for any.
+    /// Compacts one file with enough deleted events, if any. The threshold drops when disk space is
+    /// low. The file with the smallest result goes first: if that does not fit, none does.
     fn compact(&self, all: bool) -> Result<bool, JournalError> {
         let shared = &self.shared;
         let short = shared.room.lack().is_some() || shared.full.copies.lack_room();
@@ -165,19 +167,20 @@ impl Maintenance {
         }
     }
 
-    /// Puts one file in the place of these. True also where one of them is damaged: without that one,
-    /// something else may be due.
+    /// Replaces `inputs` with one file. Also returns `true` if an input is corrupted, because other
+    /// work may be due once that file is excluded.
     fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
-        // Without room it would take the last byte from others, and fail all the same.
+        // Without enough disk space, the rewrite would use up the rest and still fail.
         let bytes = inputs.iter().map(|sealed| left(set, sealed)).sum();
         let room = self.shared.env.disk.check_room(self.shared.dir(), bytes);
         room.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
         let marked = self.shared.marked();
-        // This may take minutes. Full segments take memory until they are sealed, and appends wait for it.
+        // A merge can take minutes, so keep sealing: unsealed segments use memory and delay
+        // appends.
         let (asked, seals) = (Cell::new(0_u64), Cell::new(true));
         let stopped = || {
             if seals.get() && asked.get().is_multiple_of(SEAL_EVERY) {
-                // What fails now is tried again after this.
+                // A failed seal is retried after the merge.
                 seals.set(self.seal_due().is_ok());
             }
             asked.set(asked.get() + 1);
@@ -207,20 +210,20 @@ impl Maintenance {
         Ok(true)
     }
 
-    /// Removes a file that was replaced. If that fails it is removed when the log is opened again.
+    /// Removes a replaced file. If this fails, the file is removed when the log is next opened.
     fn remove(&self, path: &std::path::Path) {
         if let Err(error) = self.shared.env.disk.remove(path) {
-            tracing::warn!(%error, path = %path.display(), "a replaced file could not be removed");
+            tracing::warn!(%error, path = %path.display(), "failed to remove a replaced log file");
         }
     }
 }
 
-/// About how many events of a file are deleted or replaced.
+/// Estimates how many of a file's events are deleted or replaced.
 fn gone(set: &FileSet, sealed: &Sealed) -> u64 {
     sealed.dead.load(Ordering::Relaxed) + set.replaced_events(sealed)
 }
 
-/// About how many bytes a file's other events take.
+/// Estimates the size of a file's remaining events.
 fn left(set: &FileSet, sealed: &Sealed) -> u64 {
     sealed.bytes_of(sealed.trailer.events.saturating_sub(gone(set, sealed)))
 }

@@ -1,5 +1,5 @@
-//! Installing a checkpoint: the writer's part, for it decides where the log goes on. And writing entries
-//! again whose segments are to go.
+//! The writer's part of installing a checkpoint, since the writer decides where the log continues.
+//! Also rewrites entries whose segments are about to be removed.
 
 use std::{
     io,
@@ -30,12 +30,12 @@ use crate::{
 };
 
 impl Writer {
-    /// Lets a checkpoint take the place of what there is of its shard: it gets the number after the
-    /// current segment, and the log goes on in the one after that.
+    /// Replaces a shard's data with a checkpoint. The checkpoint takes the id after the current
+    /// segment, and the log continues in the id after that.
     ///
-    /// Whether it counts is decided by one change of a name. Before that, an error leaves everything
-    /// as it was; from the end of the segment on, an error stops the log. After a crash in between,
-    /// either the checkpoint has its number, or the segment that waits as a spare.
+    /// A single rename is the commit point. An error before the current segment is ended changes
+    /// nothing; a later error stops the log. After a crash in between, the id belongs either to the
+    /// checkpoint or to the preallocated segment.
     pub(super) fn install(
         &mut self,
         staged: StagedCheckpoint,
@@ -68,19 +68,22 @@ impl Writer {
         self.shared.work.notify_one();
     }
 
-    /// The entries that stay, and the room that the next segment must have at its beginning.
+    /// Returns the entries to keep and the space needed at the start of the next segment.
     fn prepare(&self, staged: &StagedCheckpoint) -> Result<(Vec<Entry>, u64), JournalError> {
         self.shared.check_not_failed()?;
         let shard = staged.cut.shard;
         let applied = self.shared.group(shard).replica().applied;
         if let Some(applied) = applied.filter(|applied| applied.index > staged.cut.at.index) {
             let at = staged.cut.at.index;
-            let reason =
-                format!("entry {} is applied, and the checkpoint ends at {at}", applied.index);
+            let reason = format!(
+                "entry {} is already applied, but the checkpoint ends at {at}",
+                applied.index
+            );
             return Err(JournalError::Unavailable { shard, reason });
         }
         if !self.parked.is_empty() {
-            let full = JournalError::DiskFull { message: "entries wait for room".into() };
+            let full =
+                JournalError::DiskFull { message: "log entries are waiting for disk space".into() };
             return Err(self.shared.room.lack().unwrap_or(full));
         }
         let cut = staged.cut.at;
@@ -91,18 +94,20 @@ impl Writer {
         };
         let carried = self.what_to_carry(self.active.id);
         let members = staged.membership.as_ref().map_or(0, |(_, members)| members.len());
-        // The shard's own may grow by what comes with the checkpoint.
+        // The shard's own carried-over state may grow by what the checkpoint brings.
         let room = carried.iter().map(|(_, frame, _)| frame.len()).sum::<usize>() + members + 256;
         Ok((kept, room as u64))
     }
 
-    /// The steps on disk.
+    /// Performs the on-disk steps.
     fn replace(&mut self, mut staged: StagedCheckpoint, room: u64) -> Result<(), JournalError> {
         let (shared, spares) = (self.shared.clone(), self.spares.clone());
         let mut spares = spares.lock().unwrap_or_else(PoisonError::into_inner);
         spares.prepare_for(&shared, room)?;
         let numbered = staged.number(spares.next_id());
-        numbered.map_err(|e| JournalError::io("numbering a checkpoint in", shared.dir(), &e))?;
+        numbered.map_err(|e| {
+            JournalError::io("assigning an id to a checkpoint in", shared.dir(), &e)
+        })?;
         let placed = self.place(staged, &mut spares, room);
         drop(spares);
         let (sealed, next) = placed.map_err(|error| {
@@ -119,7 +124,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The steps that cannot be taken back.
+    /// Performs the irreversible steps.
     fn place(
         &mut self,
         staged: StagedCheckpoint,
@@ -133,7 +138,7 @@ impl Writer {
         self.write_buffer().map_err(failed)?;
         self.note_room();
         let sealed = staged.publish(dir)?;
-        // Until here the spare had the checkpoint's number.
+        // Until now, the preallocated segment had the checkpoint's id.
         let mut next = spares.take(&shared, room)?;
         next.renumber(disk, dir, sealed.header.last + 1, shared.log_id).map_err(failed)?;
         spares.installed(next.id + 1);
@@ -141,7 +146,7 @@ impl Writer {
         Ok((sealed, next))
     }
 
-    /// Writes entries again, which lie in segments that do not count for the shard any more.
+    /// Rewrites entries from segments that are no longer valid for the shard.
     pub(super) fn bring_over(
         &mut self,
         shard: ShardId,
@@ -152,14 +157,14 @@ impl Writer {
         self.append(shard, entries, 0, done);
     }
 
-    /// Writes the entries of a shard again that are not applied: all of them, with nothing of the shard in
-    /// between, for they must follow one another also where the segments before are gone.
+    /// Rewrites all unapplied entries of a shard, with no other record of the shard in between,
+    /// because they must stay consecutive after the earlier segments are removed.
     pub(super) fn renew(
         &mut self,
         shard: ShardId,
         done: oneshot::Sender<Result<(), JournalError>>,
     ) {
-        // What is staged would lie before them.
+        // Commit first, because staged entries would otherwise be written before them.
         self.commit();
         match self.unapplied(shard) {
             Ok(entries) => self.bring_over(shard, entries, done),
@@ -167,31 +172,32 @@ impl Writer {
         }
     }
 
-    /// The durable entries of a shard that are not applied. The next segment has room for all of them: who
-    /// asked for it makes room for others, and must not wait for some.
+    /// Reads a shard's durable but unapplied entries, and ensures that the next segment can hold
+    /// all of them. The requester is the task that frees disk space, so it must never wait for
+    /// space.
     fn unapplied(&self, shard: ShardId) -> Result<Vec<Entry>, JournalError> {
         self.shared.check_not_failed()?;
         if !self.parked.is_empty() {
-            let reason = "entries wait for room".into();
+            let reason = "log entries are waiting for disk space".into();
             return Err(JournalError::Unavailable { shard, reason });
         }
         let applied = self.shared.group(shard).replica().applied;
         let entries = self.entries_before(shard, u64::MAX, applied)?;
         let bytes: usize = entries.iter().map(|entry| entry.bytes() + HEADER_BYTES).sum();
-        // Beside them, what is carried over, and what entries leave to votes.
+        // Add space for the carried-over state and the reserve for votes.
         let room = bytes as u64 + 2 * self.shared.reserve();
         self.spares().prepare_for(&self.shared, room)?;
         Ok(entries)
     }
 
-    /// The entries of a shard that lie before its checkpoint.
+    /// Reads a shard's entries that are stored before its checkpoint.
     pub(super) fn left_behind(&self, shard: ShardId) -> Result<Vec<Entry>, JournalError> {
         let set = self.shared.files.now();
         let first = set.checkpoint(shard).map_or(0, |(sealed, _)| sealed.header.first);
         self.entries_before(shard, first, None)
     }
 
-    /// The entries of a shard that lie in segments before this one, read from disk.
+    /// Reads a shard's entries from the segments before `segment`.
     fn entries_before(
         &self,
         shard: ShardId,

@@ -1,9 +1,9 @@
-//! The writer: one for the whole log. It takes what is queued, writes it, syncs it, and only then
-//! tells those who wait: group commit, without a timer.
+//! The log's single writer. It takes all queued tasks, writes and syncs them, and only then
+//! notifies the callers: group commit without a timer.
 //!
-//! Every segment begins with what is carried over of each group, and group commits take along how
-//! far the groups are applied. Entries that find no room wait until there is some; marks, and votes of groups of
-//! which none waits, go on in the room that is kept for them.
+//! Every segment starts with the carried-over state of each group, and the groups' applied
+//! positions piggyback on group commits. Entries that do not fit wait for disk space. Markers, and
+//! votes of groups with no waiting entries, continue to be written to the space reserved for them.
 
 mod install;
 
@@ -40,14 +40,14 @@ use crate::{
     },
 };
 
-/// Most tasks that are taken from the queue at a time.
+/// Maximum number of tasks taken from the queue at once.
 const MAX_TASKS: usize = 8192;
-/// Most bytes in one group commit, beside those of its last entry.
+/// Maximum size of one group commit, excluding its last entry.
 const MAX_COMMIT_BYTES: usize = 4 << 20;
-/// How long a group commit waits for segments to be sealed: a fraction of a heartbeat interval.
+/// How long a group commit waits for sealing: a fraction of the heartbeat interval.
 const SEALING_PATIENCE: Duration = Duration::from_millis(10);
 
-/// What stands in the buffer, and who hears of it.
+/// A buffered write and its completion callback.
 enum Staged {
     Entries { shard: ShardId, spots: Vec<(LogId, Spot)>, bytes: usize, done: Option<Flushed> },
     Vote { shard: ShardId, vote: Bytes, done: Flushed },
@@ -55,22 +55,22 @@ enum Staged {
     Told(Flushed),
 }
 
-/// The writer's own state.
+/// State of the writer task.
 pub(crate) struct Writer {
-    /// Dropped before the queue: who sees the queue closed finds the directory free.
-    #[expect(dead_code, reason = "held, not used")]
+    /// Dropped before the queue, so that the directory is unlocked once the queue is closed.
+    #[expect(dead_code, reason = "held only to keep the directory locked")]
     lock: SharedLock,
     shared: Arc<Shared>,
     spares: Arc<Mutex<Spares>>,
     queue: UnboundedReceiver<Task>,
-    /// Taken from the queue for this group commit.
+    /// Tasks taken from the queue for this group commit.
     tasks: VecDeque<Task>,
-    /// Entries for which there is no room now, and votes behind them, in order.
+    /// Entries waiting for disk space, and the votes queued behind them, in order.
     parked: Vec<Task>,
     active: Arc<Live>,
-    /// Where the next group commit goes.
+    /// Offset of the next group commit.
     end: u64,
-    /// Whether the segment has what is carried over, or the buffer has.
+    /// Whether the carried-over state is already in the segment or the buffer.
     carried: bool,
     buffer: Vec<u8>,
     staged: Vec<Staged>,
@@ -102,10 +102,10 @@ impl Writer {
         writer
     }
 
-    /// Works until the log is closed, fails, or is dropped.
+    /// Runs until the log is closed, fails or is dropped.
     pub(crate) async fn run(mut self) {
-        // What was found is durable now. And the next group commit begins elsewhere than one that
-        // was cut off, so nothing that may be left of that one can chain to it.
+        // Mark the recovered data as durable. The marker also makes the next group commit start at
+        // a different offset than a torn one, so that no leftover frame can chain to it.
         if let Err(error) = self.mark_end() {
             self.fail(&error);
         }
@@ -121,7 +121,7 @@ impl Writer {
         self.shared.wake_all();
     }
 
-    /// Waits for tasks; false where there will be none. Those that were put off come first.
+    /// Waits for tasks, putting parked ones first. Returns `false` if the queue is closed.
     async fn take_tasks(&mut self) -> bool {
         let mut taken = Vec::new();
         let more = if self.parked.is_empty() {
@@ -145,13 +145,13 @@ impl Writer {
             return self.refuse(task, &JournalError::Closed);
         }
         match task {
-            // Entries of a group keep their order.
+            // Preserve the order of each group's entries.
             append @ Task::Append { .. } if !self.parked.is_empty() => self.parked.push(append),
             Task::Append { shard, entries, bytes, done } => {
                 self.append(shard, entries, bytes, done);
             }
-            // And a vote does not overtake those of its group: the engine takes everything for durable that it gave
-            // before a vote that is.
+            // A vote must not overtake its group's entries: once a vote is durable, Raft assumes
+            // that everything it submitted earlier is durable too.
             vote @ Task::Vote { shard, .. } if self.is_parked(shard) => self.parked.push(vote),
             Task::Vote { shard, vote, done } => self.vote(shard, vote, done),
             Task::Mark(done) => match self.mark_all() {
@@ -178,31 +178,33 @@ impl Writer {
         }
     }
 
-    /// Whether entries of a group wait for room.
+    /// Returns whether a group has entries waiting for disk space.
     fn is_parked(&self, of: ShardId) -> bool {
         let waits = |task: &Task| matches!(task, Task::Append { shard, .. } if *shard == of);
         self.parked.iter().any(waits)
     }
 
-    /// Full segments keep an index in memory until they are sealed: do not outrun that. One more than
-    /// may wait does not count, for under load sealing begins with that. But never wait for what must
-    /// wait itself: for groups that have yet to release their entries. And never for long: votes and
-    /// the answers to heartbeats wait here, too. A merge may take seconds; a leader whose followers
-    /// were silent for so long would be deposed.
+    /// Applies backpressure so that writes do not outrun sealing, because full segments keep their
+    /// index in memory until they are sealed.
+    ///
+    /// One segment over the limit is tolerated, since under load sealing only starts at that point.
+    /// The writer does not wait if sealing is itself waiting for groups to release their entries.
+    /// It also never waits long, because votes and heartbeat responses are delayed too: a merge can
+    /// take seconds, and a leader whose followers were silent for that long would be deposed.
     pub(crate) async fn wait_for_sealing(shared: &Shared) {
         let until = Instant::now() + SEALING_PATIENCE;
         while shared.sealing_is_due(shared.config.unsealed_segments + 1)
             && !shared.sealing_stuck.load(Ordering::Acquire)
             && !shared.is_stopped()
         {
-            tracing::trace!("appends wait for segments to be sealed");
+            tracing::trace!("appends are waiting for segments to be sealed");
             if timeout_at(until, shared.sealed_one.notified()).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Stages entries, those that have room.
+    /// Stages the entries that fit, and parks the rest.
     fn append(&mut self, shard: ShardId, entries: Vec<Entry>, bytes: usize, done: Flushed) {
         let mut entries = VecDeque::from(entries);
         let mut spots = Vec::with_capacity(entries.len());
@@ -214,7 +216,7 @@ impl Writer {
             };
             let len = begin.len() + ops;
             if !self.fits(len, true) {
-                // What is staged of these entries goes into this segment.
+                // The entries staged so far go into the current segment.
                 let staged = std::mem::take(&mut spots);
                 self.staged.push(Staged::Entries { shard, spots: staged, bytes: 0, done: None });
                 if let Err(error) = self.make_room(len, true) {
@@ -227,7 +229,8 @@ impl Writer {
         self.staged.push(Staged::Entries { shard, spots, bytes, done: Some(done) });
     }
 
-    /// Puts off entries until there is room for them; some before them may be written already.
+    /// Defers entries until disk space is available. Earlier entries of the same append may already
+    /// be written.
     fn park(
         &mut self,
         error: JournalError,
@@ -242,7 +245,7 @@ impl Writer {
         if self.shared.check_not_failed().is_err() {
             return self.refuse(task, &error);
         }
-        tracing::debug!(%error, "entries wait for room");
+        tracing::debug!(%error, "log entries are waiting for disk space");
         self.parked.push(task);
     }
 
@@ -277,21 +280,21 @@ impl Writer {
         if !self.fits(frame.len(), false)
             && let Err(error) = self.make_room(frame.len(), false)
         {
-            tracing::error!(%error, "no room for a vote");
+            tracing::error!(%error, "no disk space to write a Raft vote");
             return done(Err(error));
         }
         self.push_frame(Kind::Vote, shard, Position::ZERO, Term(0), &frame);
         self.staged.push(Staged::Vote { shard, vote, done });
     }
 
-    /// Whether the segment has room for frames of `bytes`.
+    /// Returns whether the segment has space for `bytes` of frames.
     fn has_room(&self, bytes: usize) -> bool {
         let used = self.end + (self.buffer.len() + bytes) as u64 + RESERVED_BYTES;
         used <= self.active.capacity
     }
 
-    /// Whether frames of `bytes` go into the segment as it is. Entries leave some room, unless the
-    /// next segment is at hand.
+    /// Returns whether `bytes` of frames can be staged in the current segment. Entries must leave
+    /// the reserve free unless the next segment is ready.
     fn fits(&self, bytes: usize, entries: bool) -> bool {
         let next_is_here = self.shared.room.spare.load(Ordering::Acquire) > 0;
         let kept = if entries && !next_is_here { self.shared.reserve() as usize } else { 0 };
@@ -301,7 +304,7 @@ impl Writer {
         self.carried && self.has_room(bytes + kept)
     }
 
-    /// Makes room for frames of `bytes` in this segment or the next.
+    /// Makes space for `bytes` of frames in this segment or the next.
     fn make_room(&mut self, bytes: usize, entries: bool) -> Result<(), JournalError> {
         if !self.carried && !self.carry_here() {
             self.commit();
@@ -324,7 +327,7 @@ impl Writer {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stages what is carried over into this segment. False where it has no room for that.
+    /// Stages the carried-over state in this segment. Returns `false` if it does not fit.
     fn carry_here(&mut self) -> bool {
         let carried = self.what_to_carry(self.active.id);
         self.carried = self.has_room(carried.iter().map(|(_, frame, _)| frame.len()).sum());
@@ -334,7 +337,7 @@ impl Writer {
         self.carried
     }
 
-    /// Stages marks for all groups, so that nothing before this segment is needed for them.
+    /// Stages markers for all groups, so that their state does not depend on earlier segments.
     fn mark_all(&mut self) -> Result<(), JournalError> {
         let staged = if self.carried { self.marks() } else { self.carry_here() };
         if staged {
@@ -361,8 +364,8 @@ impl Writer {
         }
     }
 
-    /// Stages how far the groups are applied, where that is new. False where some had no room: the
-    /// next segment begins with it.
+    /// Stages the applied positions that have changed. Returns `false` if some did not fit; those
+    /// are written at the start of the next segment.
     fn marks(&mut self) -> bool {
         let mut all = true;
         for n in 0..self.shared.groups.len() {
@@ -386,7 +389,7 @@ impl Writer {
         all
     }
 
-    /// Makes what is staged durable and tells those who wait.
+    /// Writes and syncs the staged data, then runs the callbacks.
     fn commit(&mut self) {
         if self.staged.is_empty() {
             return;
@@ -416,7 +419,7 @@ impl Writer {
         self.staged = staged;
     }
 
-    /// Notes that what was staged is durable.
+    /// Records that a staged write is durable.
     fn publish(&self, staged: &mut Staged) {
         match staged {
             Staged::Entries { shard, spots, bytes, .. } => {
@@ -446,8 +449,7 @@ impl Writer {
         self.active.written.store(self.end, Ordering::Release);
     }
 
-    /// A write or an fsync failed: nothing is written any more. What was in it may be on disk or
-    /// not.
+    /// Stops the log after a failed write or fsync. The affected data may or may not be on disk.
     fn fail(&mut self, error: &io::Error) {
         let cause = format!("{}: {error}", self.active.path.display());
         self.shared.stop(State::Failed(cause.clone()));
@@ -464,11 +466,11 @@ impl Writer {
         }
         self.refuse_all(&JournalError::Failed { cause: cause.clone() });
         self.shared.wake_all();
-        // Last: it panics where the logger cannot write to that disk either.
-        tracing::error!(%cause, "the log has failed and takes no more writes");
+        // Log last, because this panics if the logger cannot write to the same disk.
+        tracing::error!(%cause, "the log has failed and accepts no more writes");
     }
 
-    /// Refuses everything that waits.
+    /// Rejects all waiting tasks.
     fn refuse_all(&mut self, error: &JournalError) {
         let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
         let tasks: Vec<_> =
@@ -495,8 +497,8 @@ impl Writer {
         }
     }
 
-    /// Ends the segment and goes on in the next, with room for frames of `bytes` after what is
-    /// carried over. The buffer is empty.
+    /// Ends the segment and starts the next one, with space for the carried-over state plus `bytes`
+    /// of frames. The buffer must be empty.
     fn roll(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.shared.check_not_failed()?;
         let taken = {
@@ -506,7 +508,8 @@ impl Writer {
             spares.take(&self.shared, room).map(|next| (next, carried))
         };
         let (next, carried) = taken.inspect_err(|error| {
-            tracing::warn!(%error, "no new segment: entries are refused until there is one");
+            tracing::warn!(%error, "failed to create a log segment; entries are rejected until \
+                                    one can be created");
         })?;
         self.control_frame(Kind::End);
         if let Err(error) = self.write_buffer() {
@@ -523,13 +526,16 @@ impl Writer {
         self.note_room();
         let full = self.shared.files.now().live.len() - 1;
         if full > self.shared.config.unsealed_segments + 1 {
-            tracing::warn!(segments = full, "more full segments than wanted wait to be sealed");
+            tracing::warn!(
+                segments = full,
+                "more full segments are waiting to be sealed than configured"
+            );
         }
         self.shared.work.notify_one();
         Ok(())
     }
 
-    /// Closes in good order.
+    /// Closes the log gracefully.
     fn close(&mut self) {
         self.closed = true;
         if self.shared.groups.iter().any(|group| group.unmarked.load(Ordering::Acquire)) {
@@ -539,11 +545,12 @@ impl Writer {
         if self.shared.check_not_failed().is_ok()
             && let Err(error) = self.mark_end()
         {
-            tracing::warn!(%error, "the log was closed without its mark");
+            tracing::warn!(%error, "failed to write the shutdown marker while closing the log");
         }
     }
 
-    /// Says on disk that everything before is durable, so that damage is told from a torn tail.
+    /// Writes a marker stating that all earlier data is durable, so that recovery can distinguish
+    /// corruption from a torn tail.
     fn mark_end(&mut self) -> io::Result<()> {
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::LeftoverTail) {
@@ -562,7 +569,8 @@ impl Writer {
         self.push_frame(kind, ShardId(0), Position::ZERO, Term(0), &[0; HEADER_BYTES]);
     }
 
-    /// Puts a frame with room for its header in front into the buffer, stamped for its place.
+    /// Appends `frame`, which starts with space for its header, to the buffer and stamps it for its
+    /// offset.
     fn push_frame(
         &mut self,
         kind: Kind,
@@ -598,7 +606,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.shared.panicked("its writer");
+            self.shared.panicked("the log writer");
         }
     }
 }

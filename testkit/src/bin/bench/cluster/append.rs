@@ -16,7 +16,9 @@ use crate::{
 
 pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
     if args.target == Target::Entity {
-        return Err("--target entity is for one node; clusters are measured at the journal".into());
+        return Err("--target entity requires a single node; clusters are measured with --target \
+                    journal"
+            .into());
     }
     let (nodes, groups) = (args.cluster.nodes, &args.cluster.groups);
     for &writers in &args.writers {
@@ -35,7 +37,7 @@ pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
         std::fs::remove_dir_all(&dir)?;
         let events = calls.count * args.batch as u64;
         let events_per_s = events as f64 / args.seconds;
-        // The warm-up is in it too, by its share of the time.
+        // The CPU time includes the warm-up, so scale it down proportionally.
         let warm_up = 1.0 + (args.seconds / 10.0).min(1.0) / args.seconds;
         let row = Row::new("append")
             .with("nodes", nodes)

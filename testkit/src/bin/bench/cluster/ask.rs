@@ -1,4 +1,4 @@
-//! `ask --nodes 3`: commands to entities of this node and of another one.
+//! `ask --nodes 3`: commands to local and remote entities.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// Where the callers are that do not run the entities.
+/// The node whose callers are remote from the entities.
 const OTHER: u32 = 2;
-/// How long a node may take to start, and entities to come into memory.
+/// Timeout for starting a node and activating the entities.
 const READY: Duration = Duration::from_secs(60);
-/// Bytes of the event that a persisting command makes.
+/// Size of the event that a persisting command writes.
 const EVENT_BYTES: usize = 256;
 
 pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {

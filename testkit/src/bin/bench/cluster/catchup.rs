@@ -1,4 +1,4 @@
-//! `catchup`: a node that missed much, and one with an empty disk.
+//! `catchup`: a node that missed many events, and a node with an empty disk.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// Who falls behind.
+/// The node that falls behind.
 const LATE: u32 = 3;
-/// How long it may take to catch up.
+/// Timeout for catching up.
 const CAUGHT_UP: Duration = Duration::from_secs(600);
-/// It has caught up when it has what the leader had so long before.
+/// The node has caught up once it has applied what the leader had applied this long ago.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
     for lag in ["missed", "empty"] {
         let probe = run.probes(args.event_bytes, 3).await?;
         let bar = run.progress(&format!("catchup, {lag}"), None);
-        // A fifth to warm up.
+        // Warm up for a fifth of the measurement time.
         sleep(Duration::from_secs_f64(args.seconds / 5.0)).await;
         let before = flow.rate(Duration::from_secs_f64(args.seconds)).await?;
         let missed = if lag == "missed" { args.events as u64 } else { 0 };
@@ -66,7 +66,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until the late node has applied what the leader had applied a tick before.
+/// Waits until the lagging node has applied what the leader had applied one tick earlier.
 async fn caught_up(cluster: &Cluster) -> Result<(), Failure> {
     let end = Instant::now() + CAUGHT_UP;
     loop {
@@ -79,7 +79,7 @@ async fn caught_up(cluster: &Cluster) -> Result<(), Failure> {
         }
         if Instant::now() > end {
             return Err(
-                format!("node {LATE} does not catch up: {}", cluster.statuses().await).into()
+                format!("node {LATE} did not catch up: {}", cluster.statuses().await).into()
             );
         }
     }

@@ -1,4 +1,4 @@
-//! `failover`: the leader dies, or is restarted with notice.
+//! `failover`: the leader is killed or restarted gracefully.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -24,9 +24,9 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// How long a group may take until it is written to again.
+/// Timeout for a group to accept writes again.
 const SERVED: Duration = Duration::from_secs(30);
-/// Load before each trial, and after a restart.
+/// Duration of undisturbed load before each trial and after a restart.
 const QUIET: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_millis(2);
 
@@ -74,8 +74,8 @@ pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Kills the leader of a group and starts it again when the others have taken over. How long this
-/// group was without a leader, and how long each was that the node led.
+/// Kills a group's leader and restarts it once the other nodes have taken over. Returns the
+/// downtime of this group and of every group that the node led.
 async fn kill(
     cluster: &Cluster,
     load: &Load,
@@ -98,15 +98,15 @@ async fn kill(
     Ok((of_shard, took))
 }
 
-/// Restarts the leader of a group with notice. The longest time without an acknowledged write of a
-/// group that it led.
+/// Restarts a group's leader gracefully. Returns the longest time without an acknowledged write in
+/// any group that it led.
 async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration, Failure> {
     let node = led_by(cluster, shard).await?;
     let led = groups_of(cluster, node).await?;
     load.forget();
     let began = Instant::now();
     for group in &led {
-        // Its groups go to the others in turns.
+        // Alternate its groups between the other two nodes.
         let to = (node + u32::from(*group) % 2) % 3 + 1;
         cluster.hand_over(*group, to, SERVED).await?;
     }
@@ -129,7 +129,7 @@ async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>, Failure> {
     Ok(groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect())
 }
 
-/// Waits until a node has what the others had when it came back.
+/// Waits until a restarted node has applied what the leaders had applied when it came back.
 async fn back(cluster: &Cluster, node: u32) -> Result<(), Failure> {
     let end = Instant::now() + SERVED;
     for shard in 0..cluster.setup().shards {
@@ -137,7 +137,7 @@ async fn back(cluster: &Cluster, node: u32) -> Result<(), Failure> {
         while cluster.status(node).await?[usize::from(shard)].applied_index < there.applied_index {
             if Instant::now() > end {
                 let statuses = cluster.statuses().await;
-                return Err(format!("node {node} does not catch up: {statuses}").into());
+                return Err(format!("node {node} did not catch up: {statuses}").into());
             }
             sleep(TICK).await;
         }
@@ -152,7 +152,7 @@ struct Acked {
     by: u32,
 }
 
-/// Writers of all groups, and when their writes were acknowledged.
+/// Writers for all groups, and the times at which their writes were acknowledged.
 struct Load {
     groups: Arc<Vec<Mutex<Vec<Acked>>>>,
     total: Arc<std::sync::atomic::AtomicU64>,
@@ -207,14 +207,15 @@ impl Load {
         see(&mut group.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Forgets what was acknowledged before, but the last of each group.
+    /// Discards all recorded acknowledgements except each group's latest.
     fn forget(&self) {
         for shard in 0..self.groups.len() as u16 {
             self.group(shard, |acked| *acked = acked.last().copied().into_iter().collect());
         }
     }
 
-    /// When another node than this one first acknowledged a write of a group after `began`.
+    /// Waits for the group's first write acknowledged after `began` by a node other than `node`,
+    /// and returns its time.
     async fn first_from_another(
         &self,
         shard: u16,
@@ -229,13 +230,15 @@ impl Load {
                 return Ok(first.at);
             }
             if began.elapsed() > SERVED {
-                return Err(format!("shard {shard} takes no writes after {SERVED:?}").into());
+                return Err(
+                    format!("shard {shard} still accepts no writes after {SERVED:?}").into()
+                );
             }
             sleep(TICK).await;
         }
     }
 
-    /// The longest time without an acknowledged write between the two.
+    /// Returns the longest time without an acknowledged write between `began` and `end`.
     fn longest_gap(&self, shard: u16, began: Instant, end: Instant) -> Duration {
         let times = self.group(shard, |acked| acked.iter().map(|acked| acked.at).collect());
         longest_gap(times, began, end)
@@ -245,7 +248,7 @@ impl Load {
         self.total.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Ends all writers. How many seconds they were at work.
+    /// Stops all writers and returns how many seconds they ran.
     async fn stop(mut self) -> Result<f64, Failure> {
         self.stop.set(SERVED);
         let seconds = self.began.elapsed().as_secs_f64();
@@ -256,8 +259,8 @@ impl Load {
     }
 }
 
-/// The longest time between two neighbours of these times, of those from `began` to `end`: the time
-/// before the first and the one after the last count too.
+/// Returns the longest gap between consecutive `times` within `began..end`, including the gaps
+/// before the first and after the last.
 fn longest_gap(mut times: Vec<Instant>, began: Instant, end: Instant) -> Duration {
     times.retain(|time| (began..end).contains(time));
     times.extend([began, end]);

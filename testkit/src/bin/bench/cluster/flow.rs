@@ -1,4 +1,4 @@
-//! In the parent: a load that goes on, and its rate.
+//! A continuous load and its rate, controlled from the parent process.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use super::{
 };
 use crate::run::Failure;
 
-/// How long the node may take to say how much it wrote.
+/// Timeout for requests to the node.
 const ANSWER: Duration = Duration::from_secs(10);
-/// Between two looks.
+/// Polling interval.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Writers at the leader of all groups.
+/// Writers running on the leader of all groups.
 pub(crate) struct Flow<'a> {
     cluster: &'a Cluster,
 }
 
-/// How far a flow was, and when.
+/// The number of events written at a point in time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mark {
     at: Instant,
@@ -43,21 +43,21 @@ impl<'a> Flow<'a> {
         Ok(Mark { at: Instant::now(), events })
     }
 
-    /// Events a second since then.
+    /// Returns events per second since `before`.
     pub(crate) async fn rate_since(&self, before: Mark) -> Result<f64, Failure> {
         let now = self.mark().await?;
         let seconds = (now.at - before.at).as_secs_f64().max(f64::EPSILON);
         Ok((now.events - before.events) as f64 / seconds)
     }
 
-    /// Events a second within this time.
+    /// Measures events per second over `time`.
     pub(crate) async fn rate(&self, time: Duration) -> Result<f64, Failure> {
         let before = self.mark().await?;
         sleep(time).await;
         self.rate_since(before).await
     }
 
-    /// Waits until it has written so many events more.
+    /// Waits until `events` more events have been written.
     pub(crate) async fn wait(&self, events: u64) -> Result<(), Failure> {
         let before = self.mark().await?.events;
         while self.mark().await?.events < before + events {

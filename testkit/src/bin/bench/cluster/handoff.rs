@@ -1,4 +1,4 @@
-//! `handoff`: leaderships move while entities are asked.
+//! `handoff`: shards move between nodes while their entities handle commands.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,15 +15,17 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// How long a hand-over may take, and a node to answer.
+/// Timeout for a handoff and for requests to a node.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Load before and after the hand-overs of a node, so that gaps have ends.
+/// Duration of load before and after a node's handoffs, so that every gap is bounded by replies.
 const QUIET: Duration = Duration::from_millis(500);
-/// So often the shards are watched for twice as long without moves. A disk that stands still does so every few seconds.
+/// Number of baseline samples without handoffs, each twice as long as `QUIET`. A disk that stalls
+/// does so every few seconds.
 const UNMOVED: usize = 15;
-/// So long after a hand-over callers may still be on their way to the new owner, in microseconds.
+/// Time after a handoff in which commands may still be on their way to the new owner, in
+/// microseconds.
 const AFTER_US: u64 = 100_000;
-/// Longer than any run: leaderships stay where they were moved to.
+/// A delay longer than any run, so that moved leaderships are not rebalanced.
 const NEVER_MS: u64 = 3_600_000;
 
 pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
@@ -44,7 +46,7 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
         ask::<Saw>(&cluster, node, &Order::Start(load)).await?;
     }
     let bar = run.progress("handoff", Some(args.moves as u64));
-    // Once to get warm.
+    // Warm up, and discard those observations.
     sleep(2 * QUIET).await;
     look(&cluster).await?;
     let quiet = unmoved(&cluster, args.groups.shards).await?;
@@ -89,7 +91,7 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What came of all moves.
+/// Accumulated results of all handoffs.
 #[derive(Default)]
 struct Moves {
     gaps: Vec<u64>,
@@ -101,7 +103,7 @@ struct Moves {
 }
 
 impl Moves {
-    /// `saw` is all that callers saw since `began`.
+    /// Adds a round of handoffs. `saw` holds the callers' observations since `began`.
     fn add(&mut self, moved: &[Move], mut saw: Saw, began: u64) {
         let ended = now_us();
         saw.answers_us.values_mut().for_each(|times| times.sort_unstable());
@@ -114,7 +116,7 @@ impl Moves {
     }
 }
 
-/// What there is without moves: what the load and the machine make of it, whose disk may stand still now and then.
+/// Measures the baseline without handoffs, which reflects the load and any disk stalls.
 async fn unmoved(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure> {
     let mut none = Moves::default();
     for _ in 0..UNMOVED {
@@ -128,14 +130,14 @@ async fn unmoved(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure> 
     Ok(none)
 }
 
-/// A hand-over, from its order until the node said that it is done.
+/// A handoff, from its request until the node reported completion.
 struct Move {
     shard: u16,
     began: u64,
     done: u64,
 }
 
-/// Hands over all that a node leads, one group after the other, to the other two in turns.
+/// Hands off all shards that a node leads, one by one, alternating between the other two nodes.
 async fn empty(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> {
     let groups = cluster.status(node).await?.into_iter().zip(0..);
     let led: Vec<u16> = groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect();
@@ -143,7 +145,7 @@ async fn empty(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> 
     let mut others = members.iter().filter(|member| member.node.0 != node).cycle();
     let mut moves = Vec::new();
     for shard in led {
-        let to = *others.next().ok_or("there is one node alone")?;
+        let to = *others.next().ok_or("the cluster has only one node")?;
         let began = now_us();
         cluster.running(node)?.call::<()>(&Request::Transfer { shard, to }, LIMIT).await?;
         moves.push(Move { shard, began, done: now_us() });
@@ -151,7 +153,7 @@ async fn empty(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> 
     Ok(moves)
 }
 
-/// What the callers of all nodes saw.
+/// Collects the observations of all nodes' callers.
 async fn look(cluster: &Arc<Cluster>) -> Result<Saw, Failure> {
     let mut all = Saw::default();
     for node in cluster.nodes() {
@@ -166,8 +168,8 @@ async fn look(cluster: &Arc<Cluster>) -> Result<Saw, Failure> {
     Ok(all)
 }
 
-/// The longest time without an answer to anybody of which some falls into the hand-over of a shard or shortly after it, in
-/// microseconds. `answers_us` are sorted, and end at `ended`.
+/// Returns the longest gap between replies, in microseconds, that overlaps a shard's handoff or the
+/// period just after it. `answers_us` must be sorted and end at `ended`.
 fn gap(saw: &Saw, one: &Move, ended: u64) -> u64 {
     let answers = saw.answers_us.get(&one.shard).map_or(&[][..], Vec::as_slice);
     let (before, after) = answers.split_at(answers.partition_point(|at| *at < one.began));

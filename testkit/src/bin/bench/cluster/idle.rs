@@ -1,4 +1,4 @@
-//! `idle`: groups that nobody writes to.
+//! `idle`: CPU usage of groups without writes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// After the start, until everything is quiet.
+/// Time to let the cluster settle after startup.
 const SETTLED: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(run: &Run, args: &Idle) -> Result<(), Failure> {

@@ -1,11 +1,11 @@
-//! Benchmarks of clusters of real processes.
+//! Benchmarks on clusters of real processes.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `node` | in the node: load, filling, reading |
-//! | `whole` | in a whole node: callers of entities |
-//! | `start` | in the parent: a cluster, and what all benchmarks ask of it |
-//! | `flow` | in the parent: a load that goes on, and its rate |
+//! | `node` | node process: generating load, filling and reading the log |
+//! | `whole` | complete node process: callers that send commands to entities |
+//! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
+//! | `flow` | parent process: a continuous load and its rate |
 //! | `append`, `ask`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
 
 pub(crate) mod append;
@@ -25,7 +25,7 @@ use duractor_testkit::process::wire::NodeConfig;
 
 use crate::run::Failure;
 
-/// A node's process.
+/// Runs a node process.
 pub(crate) async fn node(config: &str) -> Result<(), Failure> {
     match serde_json::from_str::<NodeConfig>(config)?.whole {
         None => node::run(config).await,

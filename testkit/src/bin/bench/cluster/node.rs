@@ -1,4 +1,4 @@
-//! In the node: does what the benchmark tells it.
+//! The node process, which executes the benchmark's requests.
 
 use std::{
     sync::{
@@ -27,33 +27,34 @@ use crate::{
     system,
 };
 
-/// Batches that are under way while a log is filled.
+/// Batches in flight while filling a log.
 const FILL_AT_ONCE: usize = 1024;
 
-/// What the parent tells a node to do.
+/// A request from the parent process to a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Measure this load here, at the leader of all groups: answered with a [`Summary`].
+    /// Measure this load on the leader of all groups. Responds with a [`Summary`].
     Load(Load),
-    /// Append events one by one, in turns over these entities, at the leader of all groups.
+    /// Append events one by one, round-robin over the entities, on the leader of all groups.
     Fill { entities: usize, each: usize, event_bytes: usize },
-    /// Wait until everything is here that is committed.
+    /// Wait until this node has all committed entries.
     Barrier,
-    /// Read these entities: answered with [`Read`].
+    /// Read the entities. Responds with a [`Read`].
     Read { entities: usize, readers: usize, seconds: f64, cold: bool, drop_caches: bool },
-    /// Start writers that go on, at the leader of all groups.
+    /// Start continuous writers on the leader of all groups.
     Flow { writers: usize, event_bytes: usize },
-    /// How many events those wrote so far. An error where one of them failed.
+    /// Return the number of events written by those writers, or an error if one of them failed.
     Flown,
     /// Host entities on this node's journal.
     Host { callers: usize },
-    /// Ask entities from here, wherever they run: answered with a [`Summary`].
+    /// Send commands from this node to the entities, wherever they run. Responds with a
+    /// [`Summary`].
     Ask(ask::Load),
-    /// Write one event under a request id, if this node leads.
+    /// Write one event with a request id, if this node is the leader.
     Write { entity: usize, request: String, event_bytes: usize },
 }
 
-/// What was read.
+/// The result of a read pass.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub events: u64,
@@ -63,7 +64,7 @@ pub(crate) struct Read {
     pub cold_by: Option<String>,
 }
 
-/// Serves until the parent is gone.
+/// Serves requests until the parent process exits.
 pub(crate) async fn run(config: &str) -> Result<(), Failure> {
     process::node::run(config, Arc::new(Worker::default())).await
 }
@@ -165,7 +166,7 @@ async fn host(node: &Node, callers: usize) -> Result<duractor::Node, Failure> {
     Ok(builder.start().await?)
 }
 
-/// The entity with this number, of those that [`Order::Write`] writes to.
+/// Returns the id of the entity that [`Order::Write`] writes to for `number`.
 pub(crate) fn entity_of(number: usize) -> Result<EntityId, Failure> {
     Ok(EntityId::new("written", &number.to_string())?)
 }
@@ -200,11 +201,11 @@ async fn read_all(
     let mut cold_by = None;
     if let Some(whole) = cold {
         let dropped = env.offload(move || system::drop_cache(&dir, whole)).await;
-        cold_by = Some(dropped.ok_or("a blocking job was given up")??.to_owned());
+        cold_by = Some(dropped.ok_or("a blocking job panicked or was cancelled")??.to_owned());
     } else {
         env.offload(move || system::fill_cache(&dir))
             .await
-            .ok_or("a blocking job was given up")??;
+            .ok_or("a blocking job panicked or was cancelled")??;
         read(&log, &entities, readers, limit).await?;
     }
     let (began, disk) = (Instant::now(), system::disk_read_bytes());

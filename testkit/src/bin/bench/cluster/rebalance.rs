@@ -1,4 +1,4 @@
-//! `rebalance`: a node joins, and the shards spread over it while entities are asked.
+//! `rebalance`: a node joins and receives shards while entities handle commands.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,11 +15,11 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// How many nodes there are at first.
+/// Initial number of nodes.
 const NODES: u32 = 3;
-/// So long it may take until nothing is to be moved.
+/// Timeout for the cluster to become balanced.
 const BALANCED: Duration = Duration::from_secs(600);
-/// Between two looks.
+/// Polling interval.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
@@ -38,7 +38,7 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
         };
         ask::<Saw>(&cluster, node, &Order::Start(load)).await?;
     }
-    let bar = run.progress("rebalance: events", Some(args.events as u64));
+    let bar = run.progress("rebalance: writing events", Some(args.events as u64));
     let mut seen = Seen::default();
     while seen.events < args.events as u64 {
         sleep(TICK).await;
@@ -50,7 +50,7 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
     balanced(&cluster, &mut seen).await?;
     let before = seen.rate(&cluster, Duration::from_secs_f64(args.seconds)).await?;
 
-    let bar = run.progress("rebalance: the node joins", None);
+    let bar = run.progress("rebalance: adding the node", None);
     let mut moving = Seen::default();
     let began = Instant::now();
     cluster.restart(NODES + 1).await?;
@@ -90,7 +90,7 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the callers of all nodes saw.
+/// Accumulated observations of all nodes' callers.
 #[derive(Default)]
 struct Seen {
     events: u64,
@@ -111,7 +111,7 @@ impl Seen {
         Ok(())
     }
 
-    /// Events a second from now on.
+    /// Measures events per second over `time`.
     async fn rate(&mut self, cluster: &Cluster, time: Duration) -> Result<f64, Failure> {
         self.look(cluster).await?;
         let (began, events) = (Instant::now(), self.events);
@@ -121,12 +121,12 @@ impl Seen {
     }
 }
 
-/// Waits until nothing is to be moved, and keeps count of what callers see meanwhile.
+/// Waits until no moves are pending, accumulating the callers' observations in `seen`.
 async fn balanced(cluster: &Cluster, seen: &mut Seen) -> Result<(), Failure> {
     let end = Instant::now() + BALANCED;
     while ask::<usize>(cluster, 1, &Order::Unbalanced).await? > 0 {
         if Instant::now() > end {
-            return Err("the cluster is never balanced".into());
+            return Err("timed out waiting for the cluster to balance".into());
         }
         sleep(TICK).await;
         seen.look(cluster).await?;
@@ -134,7 +134,8 @@ async fn balanced(cluster: &Cluster, seen: &mut Seen) -> Result<(), Failure> {
     seen.look(cluster).await
 }
 
-/// Waits until the new node has a replica: before, there may be nothing to move as nobody knows of it.
+/// Waits until the new node has a replica. Before that, the plan may be empty because the node is
+/// not known yet.
 async fn joined(cluster: &Arc<Cluster>) -> Result<(), Failure> {
     let (end, new) = (Instant::now() + BALANCED, NODES + 1);
     loop {
@@ -144,7 +145,7 @@ async fn joined(cluster: &Arc<Cluster>) -> Result<(), Failure> {
             return Ok(());
         }
         if Instant::now() > end {
-            return Err(format!("node {new} gets no shard").into());
+            return Err(format!("timed out waiting for node {new} to get a shard").into());
         }
         sleep(TICK).await;
     }

@@ -1,4 +1,4 @@
-//! `replay --nodes 3`: events that come back on a follower.
+//! `replay --nodes 3`: read throughput on a follower.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::{
     run::{Failure, Run},
 };
 
-/// Whose log is read.
+/// The node whose log is read.
 const FOLLOWER: u32 = 2;
-/// How long filling the log and copying it may take.
+/// Timeout for filling and replicating the log.
 const FILLED: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! In the parent: a cluster, and what all benchmarks ask of it.
+//! Starting a cluster from the parent process, and requests shared by all benchmarks.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -12,18 +12,18 @@ use crate::{
     system,
 };
 
-/// How long leaderships may take to move.
+/// Timeout for moving all leaderships to one node.
 const GATHERED: Duration = Duration::from_secs(60);
 
-/// The node that leads all groups, where one does.
+/// The node that leads all groups, in benchmarks that use a single leader.
 pub(crate) const LEADER: u32 = 1;
 
-/// Heartbeats as by default, and elections much later: what is measured at [`LEADER`] is lost when a
-/// disk or the machine stands still for longer than an election's timeout, and leaderships move. A
-/// second was not enough on a busy machine with a slow disk.
+/// The default heartbeat interval with much longer election timeouts. A measurement on [`LEADER`]
+/// is lost if a disk or machine stall triggers an election, and stalls can exceed one second on a
+/// busy machine with a slow disk.
 const STEADY_MS: [u64; 3] = [50, 4_000, 6_000];
 
-/// Starts a cluster in this folder.
+/// Starts a cluster in `dir`.
 pub(crate) async fn start(
     run: &Run,
     dir: &Path,
@@ -33,7 +33,7 @@ pub(crate) async fn start(
     start_with(run, setup(dir, nodes, groups)?).await
 }
 
-/// Starts a cluster, and has [`LEADER`] lead all its groups.
+/// Starts a cluster and makes [`LEADER`] the leader of all groups.
 pub(crate) async fn start_gathered(
     run: &Run,
     dir: &Path,
@@ -47,14 +47,14 @@ pub(crate) async fn start_gathered(
     Ok(cluster)
 }
 
-/// How a cluster is set up.
+/// Builds a cluster's setup from the arguments.
 pub(crate) fn setup(dir: &Path, nodes: u32, groups: &GroupArgs) -> Result<Setup, Failure> {
     let mut setup = Setup::new(dir)?;
     (setup.nodes, setup.shards, setup.secure) = (nodes, groups.shards, !groups.insecure);
     Ok(setup)
 }
 
-/// Starts a cluster that is set up like this.
+/// Starts a cluster with the given setup.
 pub(crate) async fn start_with(run: &Run, setup: Setup) -> Result<Arc<Cluster>, Failure> {
     let bar = run.progress("starting the nodes", None);
     let cluster = Cluster::start(setup).await?;
@@ -62,7 +62,7 @@ pub(crate) async fn start_with(run: &Run, setup: Setup) -> Result<Arc<Cluster>, 
     Ok(cluster)
 }
 
-/// Has a node do something.
+/// Sends a request to a node and waits for the response.
 pub(crate) async fn ask<T: DeserializeOwned>(
     cluster: &Cluster,
     node: u32,
@@ -74,7 +74,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     answer.await.map_err(|error: CallError| format!("node {node}: {error}").into())
 }
 
-/// Processor time of all nodes so far, in seconds.
+/// Returns the total CPU time of all nodes, in seconds.
 pub(crate) fn cpu_seconds(cluster: &Cluster) -> Result<f64, Failure> {
     let times = cluster.pids().into_iter().map(|pid| system::cpu_seconds_of(&pid.to_string()));
     Ok(times.sum::<Result<f64, _>>()?)

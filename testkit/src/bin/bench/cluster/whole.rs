@@ -1,4 +1,4 @@
-//! In a whole node: callers that go on, and what they saw.
+//! The process of a complete node: continuous callers and their observations.
 
 use std::{
     collections::BTreeMap,
@@ -23,28 +23,28 @@ use crate::{
     run::Failure,
 };
 
-/// How long a node may take to answer.
+/// Timeout for requests to a node.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Entities may have so many commands waiting.
+/// Mailbox capacity of each entity.
 const MAILBOX: usize = 1 << 16;
 
-/// What the parent tells a whole node to do.
+/// A request from the parent process to a complete node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Ask entities from here, wherever they run, until told to stop.
+    /// Send commands from this node to the entities, wherever they run, until stopped.
     Start(Callers),
-    /// Answered with what the callers [`Saw`] since they were asked last.
+    /// Responds with the callers' observations ([`Saw`]) since the previous request.
     Look,
-    /// End the callers. Answered with what they saw last.
+    /// Stop the callers. Responds with their remaining observations.
     Stop,
-    /// Answered with how many shards are yet to be moved, as the cluster's leader knows.
+    /// Responds with the number of shards still to be moved, according to the cluster leader.
     Unbalanced,
 }
 
-/// Callers that each persist one thing after the other, under a request id.
+/// Callers that each persist one event at a time, with a request id.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Callers {
-    /// Told apart from those of other nodes by this.
+    /// Distinguishes these callers' request ids from those of other nodes.
     pub name: String,
     pub callers: usize,
     pub entities: usize,
@@ -52,19 +52,19 @@ pub(crate) struct Callers {
     pub deadline_ms: u64,
 }
 
-/// What callers saw.
+/// The callers' observations.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Saw {
-    /// For each shard when answers came, in microseconds of the machine's clock.
+    /// Reply times per shard, in microseconds of the machine's monotonic clock.
     pub answers_us: BTreeMap<u16, Vec<u64>>,
-    /// The longest call, in microseconds.
+    /// Latency of the slowest call, in microseconds.
     pub worst_us: u64,
     pub errors: u64,
-    /// One of the errors.
+    /// A sample error.
     pub error: Option<String>,
 }
 
-/// Serves until the parent is gone.
+/// Serves requests until the parent process exits.
 pub(crate) async fn run(config: &str) -> Result<(), Failure> {
     process::whole::run(config, Arc::new(Hosted::default())).await
 }
@@ -87,7 +87,8 @@ impl Saw {
     }
 }
 
-/// The time since the machine started, by a clock that all its processes share.
+/// Returns the time since boot in microseconds, from a clock shared by all processes on the
+/// machine.
 pub(crate) fn now_us() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1_000
@@ -161,7 +162,7 @@ impl Hosted {
     }
 }
 
-/// In the parent: has a whole node do something.
+/// Sends a request from the parent process to a complete node.
 pub(crate) async fn ask<T: DeserializeOwned>(
     cluster: &Cluster,
     node: u32,

@@ -1,4 +1,4 @@
-//! In the parent: writers that follow the leaders, and note what was acknowledged.
+//! Writers in the parent process that follow the leaders and record acknowledgements.
 
 use std::sync::Arc;
 
@@ -16,20 +16,20 @@ use crate::{
     place::{ENTITIES_EACH, TASKS, entity},
 };
 
-/// One writer. Its entities are its own.
+/// One writer, with its own entities.
 struct Writer {
     client: Arc<Client>,
     shards: u16,
     run: u32,
     task: usize,
     batches: u64,
-    /// The sequence number of the last event of each entity that was acknowledged.
+    /// Sequence number of each entity's last acknowledged event.
     last: Vec<u64>,
     rng: Rng,
     lines: Vec<Line>,
 }
 
-/// All writers, at work.
+/// The running writers.
 pub(crate) struct Load {
     writers: JoinSet<(Vec<Line>, Result<(), Failure>)>,
     stop: Arc<Deadline>,
@@ -59,8 +59,8 @@ impl Load {
         Self { writers, stop }
     }
 
-    /// Has each writer write once more to each of its entities, and returns what was acknowledged,
-    /// and why some did not get through in time.
+    /// Makes each writer write once more to each of its entities. Returns the acknowledgements and
+    /// the errors of writers that did not finish in time.
     pub(crate) async fn finish(
         mut self,
         longest: std::time::Duration,
@@ -92,7 +92,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends a few batches, all under way at once.
+    /// Appends a few pipelined batches.
     async fn append(&mut self, index: usize, stop: &Deadline) -> Result<(), Failure> {
         let number = self.task * ENTITIES_EACH + index;
         let batches = 1 + self.rng.index(3);
@@ -110,7 +110,7 @@ impl Writer {
             }
         }
         trouble.map_or(Ok(()), |trouble| {
-            Err(format!("entity {number} of shard {shard} takes no write: {trouble}").into())
+            Err(format!("entity {number} of shard {shard} accepts no writes: {trouble}").into())
         })
     }
 
@@ -119,7 +119,7 @@ impl Writer {
             (self.task * ENTITIES_EACH + index, 1 + self.rng.below(self.last[index]));
         let order = serde_json::to_value(Order::Delete { entity: number, to })?;
         let shard = entity(number)?.shard(self.shards).0;
-        // Before it is asked for: it may take effect without being acknowledged.
+        // Record the intent first, because the deletion may take effect without being acknowledged.
         self.lines.push(Line::Deleting { entity: number, to });
         self.client.repeat(shard, order, || stop.is_over()).await?;
         self.lines.push(Line::Deleted { entity: number, to });

@@ -1,12 +1,12 @@
-//! Clusters of real processes.
+//! Crash trials on clusters of real processes.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `order` | what the parent tells a node to do |
-//! | `node` | in the node: does it |
-//! | `load` | in the parent: writers that follow the leaders |
-//! | `faults` | what is done to a cluster |
-//! | `trials` | load, faults, healing, verification |
+//! | `order` | requests from the parent process to a node |
+//! | `node` | node process: executes those requests |
+//! | `load` | parent process: writers that follow the leaders |
+//! | `faults` | fault injection |
+//! | `trials` | load, faults, healing and verification |
 
 pub(crate) mod load;
 pub(crate) mod node;

@@ -1,4 +1,4 @@
-//! In the node: does what the parent tells it.
+//! The node process, which executes the parent's requests.
 
 use std::{
     collections::BTreeMap,
@@ -26,12 +26,12 @@ use crate::{
     transfer::host::Bare,
 };
 
-/// One batch in so many is done wrong, where that is wanted.
+/// A planted bug affects one batch in this many.
 const PLANT_EVERY: u64 = 20;
-/// Where a batch is said to be that was never written.
+/// The sequence number reported for a batch that was never written.
 const NOWHERE: u64 = 1 << 40;
 
-/// Serves until the parent is gone.
+/// Serves requests until the parent process exits.
 pub(crate) async fn run(config: &str) -> Result<(), Failure> {
     process::node::run(config, Arc::new(Worker::default())).await
 }
@@ -72,7 +72,7 @@ impl Worker {
         firsts: Vec<Mark>,
     ) -> Result<Written, Failure> {
         let mut batches: Vec<(RequestId, Vec<NewEvent>)> = Vec::new();
-        // For each batch its place in what is written, if it is.
+        // Each batch's index among those actually written, if it is written.
         let mut places = Vec::new();
         for first in firsts {
             let planted = match &node.config.plant {
@@ -100,7 +100,7 @@ impl Worker {
     }
 }
 
-/// Everything that this replica holds, and that was committed anywhere before.
+/// Reads everything in this replica, once it has all previously committed entries.
 async fn read(node: &Node, whole: bool) -> Result<Image, Failure> {
     for shard in 0..node.journal.shards() {
         node.journal.barrier(ShardId(shard)).await?;
@@ -109,7 +109,7 @@ async fn read(node: &Node, whole: bool) -> Result<Image, Failure> {
     let mut findings = Findings::default();
     let each = |record: &EventRecord| {
         let hash = hashes.entry(record.entity.key().to_owned()).or_default();
-        // All fields, in a form that is the same everywhere.
+        // Hash all fields, in a form that is identical on every node.
         hash.update(format!("{record:?}").as_bytes());
     };
     let mut streams = read_all(&node.journal, &mut findings, each).await?;

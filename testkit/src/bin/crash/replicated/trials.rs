@@ -1,4 +1,4 @@
-//! Load, faults, healing, verification.
+//! The trial loop: load, faults, healing and verification.
 
 use std::{
     collections::BTreeMap,
@@ -27,15 +27,17 @@ use crate::{
     trials::{OfCluster, progress, report},
 };
 
-/// How long a healed cluster may take until every entity takes writes again.
+/// Timeout after healing for every entity to accept writes again.
 const HEALED: Duration = Duration::from_secs(15);
-/// How long a replica may take to have everything that is committed, and to read it.
+/// Timeout for a replica to receive and read all committed entries.
 const READ: Duration = Duration::from_secs(30);
 
 /// Runs all trials and prints the result.
 pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     if args.target == Target::Entity {
-        return Err("--target entity is for one node; clusters are tested with the journal".into());
+        return Err("--target entity requires a single node; clusters are tested with --target \
+                    journal"
+            .into());
     }
     let seed = args.seed.unwrap_or_else(|| Env::production().entropy.next_u64() >> 16);
     if !args.json {
@@ -55,7 +57,7 @@ pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
             findings.other(|| format!("trial {trials}: {failure}{statuses}"));
         }
         for (node, how) in current.cluster.fallen().await {
-            findings.other(|| format!("trial {trials}: node {node} ended by itself, with {how}"));
+            findings.other(|| format!("trial {trials}: node {node} exited on its own with {how}"));
         }
         trials += 1;
         current.trials += 1;
@@ -77,7 +79,7 @@ pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     Ok(if findings.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What was done and seen in all trials.
+/// Statistics of all trials.
 #[derive(Default)]
 struct Seen {
     faults: BTreeMap<&'static str, u64>,
@@ -85,7 +87,7 @@ struct Seen {
     slowest: Duration,
 }
 
-/// A cluster that lives for some trials, and what must be in it.
+/// A cluster that is reused for several trials, and its expected contents.
 struct Place {
     dir: PathBuf,
     cluster: Arc<Cluster>,
@@ -136,7 +138,7 @@ impl Place {
         self.verify(run, findings, seen).await.map_err(|failure| after(failure).into())
     }
 
-    /// Compares one replica, any of them, with what must be there, and all replicas with each other.
+    /// Compares a random replica with the model, and all replicas with each other.
     async fn verify(
         &mut self,
         run: u32,
@@ -167,8 +169,8 @@ impl Place {
         Ok(())
     }
 
-    /// What a replica holds once it has everything. A node that was just healed may have to find the
-    /// leader first.
+    /// Reads a replica once it has caught up. Retries because a node that just recovered may have
+    /// to find the leader first.
     async fn read(&self, node: u32, whole: bool) -> Result<Image, Failure> {
         let request = Request::Own(serde_json::to_value(Order::Read { whole })?);
         let end = Instant::now() + READ;
@@ -183,10 +185,10 @@ impl Place {
         }
     }
 
-    /// Ends the cluster as its user would.
+    /// Shuts the cluster down gracefully.
     async fn close(self, findings: &mut Findings) -> Result<(), Failure> {
         if let Err(failure) = self.cluster.shutdown().await {
-            findings.other(|| format!("closing the cluster: {failure}"));
+            findings.other(|| format!("shutting down the cluster: {failure}"));
         }
         fs::remove_dir_all(&self.dir)?;
         Ok(())
@@ -197,7 +199,7 @@ fn streams(image: &Image) -> Vec<ReadStream> {
     image.streams.iter().map(ReadStream::from).collect()
 }
 
-/// For people: an entity each, its digest, and what is known of its events.
+/// Formats a short digest of each entity for display.
 fn digests(image: &Image) -> String {
     let digest = |(number, digest): (usize, &u64)| format!("{number}: {:04x}", digest & 0xffff);
     image.digests.iter().enumerate().map(digest).collect::<Vec<_>>().join(" ")

@@ -1,8 +1,9 @@
-//! A counter outside of the cluster, in a file, that a lock guards.
+//! A counter in a file outside the cluster, guarded by a distributed lock.
 //!
-//! Whoever holds the lock shows its fencing token, reads the counter, and writes it one higher. The file
-//! stands for any system outside: it knows the highest token that it was shown, refuses lower ones, and
-//! knows nothing else. So a holder that stood still and lost the lock meanwhile changes nothing any more.
+//! The lock holder presents its fencing token, reads the counter, and writes it incremented by one.
+//! The file models any external system: it only remembers the highest token presented and rejects
+//! lower ones. A holder that was paused and lost the lock in the meantime therefore cannot change
+//! anything.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,20 +18,21 @@ use serde::{Deserialize, Serialize};
 
 /// The lock's name.
 const LOCK: &str = "counter";
-/// How long a holder thinks before it writes.
+/// Delay between the holder's read and its write.
 const THINKS: Duration = Duration::from_millis(2);
 
-/// What became of a try to count.
+/// The outcome of an attempt to increment the counter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Counted {
     Done,
-    /// Another holder came in between: nothing was counted.
+    /// Another holder intervened, so the counter was not incremented.
     FencedOff,
-    /// The lock was not to be had: nothing was counted.
+    /// The lock could not be acquired or the file could not be accessed, so the counter was not
+    /// incremented.
     NotHeld(String),
 }
 
-/// Counts one higher.
+/// Increments the counter under the lock.
 pub(super) async fn count(
     session: &Session,
     path: &Path,
@@ -53,12 +55,14 @@ pub(super) async fn count(
         Ok(false) => Counted::FencedOff,
         Err(error) => failed(error),
     };
-    // It may be lost, or its owner be gone: it ends with the lease then.
+    // Releasing can fail if the lock was lost or its owner is down. The lock then expires with the
+    // lease.
     let _ = guard.release().await;
     Ok(counted)
 }
 
-/// Shows a token to the file. The counter, or `None` where a higher token was shown before.
+/// Presents a token to the file. Returns the counter, or `None` if a higher token was presented
+/// before.
 fn shown(path: &Path, token: u64) -> io::Result<Option<u64>> {
     at(path, |state, file| {
         if token < state.highest {
@@ -69,7 +73,7 @@ fn shown(path: &Path, token: u64) -> io::Result<Option<u64>> {
     })
 }
 
-/// Writes the counter. False where a higher token was shown before.
+/// Writes the counter. Returns `false` if a higher token was presented before.
 fn written(path: &Path, token: u64, value: u64) -> io::Result<bool> {
     at(path, |state, file| {
         if token < state.highest {
@@ -80,17 +84,18 @@ fn written(path: &Path, token: u64, value: u64) -> io::Result<bool> {
     })
 }
 
-/// What the file knows.
+/// The state recorded in the file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct State {
     highest: u64,
     value: u64,
 }
 
-/// One thing at a time is done at the file, in one write, so that a killed process leaves no half of a line.
+/// Runs `act` with exclusive access to the file. Each action uses a single write, so a killed
+/// process leaves no partial line.
 fn at<T>(path: &Path, act: impl FnOnce(State, &mut File) -> io::Result<T>) -> io::Result<T> {
     let mut file = OpenOptions::new().create(true).read(true).append(true).open(path)?;
-    // Until the file is closed.
+    // The lock is held until the file is closed.
     flock(&file, FlockOperation::LockExclusive)?;
     let mut text = String::new();
     file.read_to_string(&mut text)?;
@@ -98,7 +103,8 @@ fn at<T>(path: &Path, act: impl FnOnce(State, &mut File) -> io::Result<T>) -> io
     act(state, &mut file)
 }
 
-/// Reads the file, and checks it: tokens never fall, and the counter goes up by one each time.
+/// Parses the file and checks that tokens never decrease and that the counter increases by one each
+/// time.
 fn read(text: &str) -> Result<State, String> {
     let mut state = State::default();
     for line in text.lines() {
@@ -114,17 +120,18 @@ fn read(text: &str) -> Result<State, String> {
                 state.value = value;
                 number(token)?
             }
-            _ => return Err(format!("what is {line:?}?")),
+            _ => return Err(format!("unrecognized line {line:?}")),
         };
         if token < state.highest {
-            return Err(format!("token {token} was taken after {}", state.highest));
+            return Err(format!("token {token} was accepted after {}", state.highest));
         }
         state.highest = token;
     }
     Ok(state)
 }
 
-/// Compares the file with what was acknowledged, and what may have been counted beside that.
+/// Checks the counter against the number of acknowledged increments and those with an unknown
+/// outcome.
 pub(super) fn check(path: &Path, acked: u64, unknown: u64) -> Result<(), String> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -133,7 +140,8 @@ pub(super) fn check(path: &Path, acked: u64, unknown: u64) -> Result<(), String>
     let counted = read(&text)?.value;
     if !(acked..=acked + unknown).contains(&counted) {
         return Err(format!(
-            "the counter is at {counted}: {acked} were acknowledged, {unknown} are not known"
+            "the counter is {counted}, but {acked} increments were acknowledged and {unknown} \
+             have an unknown outcome"
         ));
     }
     Ok(())
@@ -144,23 +152,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_that_was_overtaken_changes_nothing() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn superseded_holder_is_fenced_off() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("counter");
         assert_eq!(shown(&path, 7).expect("a file"), Some(0));
         assert_eq!(shown(&path, 9).expect("a file"), Some(0));
-        assert!(!written(&path, 7, 1).expect("a file"), "9 was shown");
+        assert!(!written(&path, 7, 1).expect("a file"), "token 9 was already presented");
         assert!(written(&path, 9, 1).expect("a file"));
         assert_eq!(shown(&path, 8).expect("a file"), None);
         assert_eq!(shown(&path, 11).expect("a file"), Some(1));
         check(&path, 1, 0).expect("exact");
-        check(&path, 0, 1).expect("it may be");
-        assert!(check(&path, 2, 0).is_err(), "one is lost");
-        assert!(check(&path, 0, 0).is_err(), "one is too many");
+        check(&path, 0, 1).expect("an unknown outcome may have taken effect");
+        assert!(check(&path, 2, 0).is_err(), "a lost increment");
+        assert!(check(&path, 0, 0).is_err(), "an extra increment");
     }
 
     #[test]
-    fn what_two_holders_at_once_do_is_seen() {
+    fn concurrent_holders_are_detected() {
         assert!(read("shown 7\nshown 9\n9 wrote 1\n7 wrote 2\n").is_err(), "not fenced");
         assert!(read("shown 7\n7 wrote 1\nshown 9\n9 wrote 1\n").is_err(), "a lost update");
         assert!(read("shown 7\n7 wrote").is_err(), "torn");

@@ -1,4 +1,4 @@
-//! In the node: hosts purses, and carries out transactions over those of all nodes.
+//! The node process, which hosts purses and runs transactions over the purses of all nodes.
 
 use std::{
     sync::{
@@ -30,20 +30,20 @@ use crate::{
     transfer_order::{Ended, Order},
 };
 
-/// One transfer in so many is done wrong, where that is wanted.
+/// A planted bug affects one transfer in this many.
 const PLANT_EVERY: u64 = 20;
-/// Events between two snapshots: few, so that purses recover from snapshots too.
+/// Events between snapshots. Kept small so that purses also recover from snapshots.
 const SNAPSHOT_EVERY: u64 = 40;
 
-/// What holds a lock is taken for dead after so long.
+/// Time after which an unresponsive lock holder is considered dead.
 const LEASE: Duration = Duration::from_secs(1);
 
-/// Serves as a whole node until the parent is gone.
+/// Runs a complete node until the parent process exits.
 pub(crate) async fn run(config: &str) -> Result<(), Failure> {
     process::whole::run(config, Arc::new(Whole::default())).await
 }
 
-/// A whole node's entities.
+/// The application on a complete node.
 #[derive(Default)]
 struct Whole {
     host: Host,
@@ -69,7 +69,7 @@ impl Application for Whole {
                     Ok(Value::Null)
                 }
                 AnyOrder::Transfers(order) => self.host.perform(&node.node, None, order).await,
-                _ => Err("whole nodes have entities only".into()),
+                _ => Err("complete nodes only accept transfer requests".into()),
             }
         })
     }
@@ -80,7 +80,7 @@ async fn drain(cluster: &Cluster, node: u32) -> Result<Value, Failure> {
     Ok(drained.safe_to_stop.into())
 }
 
-/// The entities of a node with journal and links alone, from the first order on.
+/// The entities of a node that has only a journal and links. They are started on the first request.
 #[derive(Default)]
 pub(crate) struct Bare {
     entities: OnceCell<duractor::Node>,
@@ -88,14 +88,14 @@ pub(crate) struct Bare {
 }
 
 impl Bare {
-    /// Does what the parent wants.
+    /// Executes a request from the parent process.
     pub(crate) async fn perform(&self, node: &Node, order: Order) -> Result<Value, Failure> {
         let entities = self.entities.get_or_try_init(|| start(node)).await?;
         self.host.perform(entities, node.config.plant.as_deref(), order).await
     }
 }
 
-/// What a node does with its entities.
+/// Executes requests on a node's entities.
 #[derive(Default)]
 struct Host {
     transfers: AtomicU64,
@@ -138,18 +138,21 @@ impl Host {
                 let timeout = Duration::from_millis(timeout_ms);
                 serde_json::to_value(counter::count(session, &file, timeout).await?)?
             }
-            Order::Drain { .. } | Order::Resume { .. } => return Err("not of bare nodes".into()),
+            Order::Drain { .. } | Order::Resume { .. } => {
+                return Err("drain and resume require a complete node".into());
+            }
         })
     }
 
-    /// What is to be done wrong this time.
+    /// Returns the planted bug to apply to this transfer, if any.
     fn planted<'a>(&self, plant: Option<&'a str>) -> Option<&'a str> {
         let nth = self.transfers.fetch_add(1, Ordering::Relaxed);
         plant.filter(|_| nth % PLANT_EVERY == 7)
     }
 }
 
-/// Events stay: a replaced bare node gets no snapshots that make up for them.
+/// Returns the purses' settings. Events are never deleted, because a replaced bare node does not
+/// receive the snapshots that would cover them.
 fn settings() -> EntitySettings {
     EntitySettings::default()
         .snapshot_every(SNAPSHOT_EVERY)

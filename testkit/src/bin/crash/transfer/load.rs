@@ -1,4 +1,5 @@
-//! In the parent: tellers who transfer between purses and look at all of them, at any node.
+//! Clients in the parent process that transfer between purses and audit all of them, through any
+//! node.
 
 use std::{
     path::PathBuf,
@@ -22,29 +23,29 @@ use crate::{
     transfer_order::{Ended, Order},
 };
 
-/// Tellers who work at once.
+/// Number of concurrent clients.
 const TELLERS: usize = 6;
-/// So much longer than a transaction's own time its answer may take.
+/// Extra time allowed for a response beyond the transaction's own timeout.
 const LATER: Duration = Duration::from_secs(3);
 
-/// What tellers share.
+/// State shared by the clients.
 pub(super) struct Bank {
     pub(super) cluster: Arc<Cluster>,
     pub(super) book: Book,
     pub(super) purses: usize,
-    /// The counter that a lock guards.
+    /// Path of the counter that the lock guards.
     pub(super) counter: PathBuf,
     pub(super) counts: Counts,
 }
 
-/// How often it was counted.
+/// Numbers of counter increments, by outcome.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) acked: AtomicU64,
     pub(super) unknown: AtomicU64,
 }
 
-/// All tellers, at work.
+/// The running clients.
 pub(super) struct Load {
     tellers: JoinSet<Result<(), String>>,
     stop: Arc<Deadline>,
@@ -60,7 +61,7 @@ impl Load {
         Self { tellers, stop }
     }
 
-    /// Has each teller end what it is at, within so long; returns what was wrong.
+    /// Lets each client finish within `longest`, and returns their errors.
     pub(super) async fn finish(mut self, longest: Duration) -> Result<Vec<String>, Failure> {
         self.stop.set(longest);
         let mut wrong = Vec::new();
@@ -87,11 +88,11 @@ impl Teller {
                 _ => self.look().await?,
             }
         }
-        // Everybody is served again.
+        // Check that the cluster is available again.
         self.transfer(true).await?;
         while let Err(trouble) = self.count().await {
             if self.stop.is_over() {
-                return Err(format!("nobody can count: {trouble}"));
+                return Err(format!("failed to increment the counter: {trouble}"));
             }
         }
         Ok(())
@@ -107,7 +108,7 @@ impl Teller {
                 counts.acked.fetch_add(1, Relaxed);
                 Ok(())
             }
-            Ok(Counted::FencedOff) => Err("another holder came in between".to_owned()),
+            Ok(Counted::FencedOff) => Err("fenced off by another lock holder".to_owned()),
             Ok(Counted::NotHeld(trouble)) => Err(trouble),
             Err(trouble) => {
                 counts.unknown.fetch_add(1, Relaxed);
@@ -116,7 +117,8 @@ impl Teller {
         }
     }
 
-    /// A named transfer is tried, at one node after the other, until its end is known.
+    /// Runs a transfer. With a request id (`named`), retries on random nodes until the outcome is
+    /// known.
     async fn transfer(&mut self, named: bool) -> Result<(), String> {
         let (number, parts) = self.bank.book.begin(self.bank.purses, &mut self.rng);
         loop {
@@ -137,7 +139,7 @@ impl Teller {
                 return Ok(());
             }
             if self.stop.is_over() {
-                return Err(format!("transfer {number} does not end: {trouble}"));
+                return Err(format!("transfer {number} did not complete: {trouble}"));
             }
             sleep(Duration::from_millis(5 + self.rng.below(20))).await;
         }
@@ -152,11 +154,11 @@ impl Teller {
     async fn look(&mut self) -> Result<(), String> {
         let timeout_ms = 300 + self.rng.below(1_500);
         let order = Order::Look { purses: self.bank.purses, timeout_ms };
-        // Where nobody answers there is nothing to compare.
+        // A failed read leaves nothing to check.
         let Ok(gains) = self.at_any::<Vec<i64>>(order, timeout_ms).await else { return Ok(()) };
         match gains.iter().sum::<i64>() {
             0 => Ok(()),
-            sum => Err(format!("a look shows {sum} too much: {gains:?}")),
+            sum => Err(format!("an audit found the total off by {sum}: {gains:?}")),
         }
     }
 
@@ -171,7 +173,7 @@ impl Teller {
     }
 }
 
-/// Has a node do something.
+/// Sends a request to a node and waits for the response.
 pub(super) async fn ask<T: serde::de::DeserializeOwned>(
     cluster: &Cluster,
     node: u32,

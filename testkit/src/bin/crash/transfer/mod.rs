@@ -1,13 +1,13 @@
-//! Money transfers between entities of a cluster of real processes, and a counter outside that a lock
-//! guards.
+//! Money transfers between entities on a cluster of real processes, and an external counter guarded
+//! by a lock.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `counter` | what the lock guards |
-//! | `order` | what the parent has a node do |
-//! | `host` | in the node: its entities, and transactions over them |
-//! | `load` | in the parent: tellers who transfer and look, and who count |
-//! | `trials` | load, faults, healing, verification |
+//! | `counter` | the counter that the lock guards |
+//! | `order` | requests from the parent process to a node |
+//! | `host` | node process: its entities and transactions over them |
+//! | `load` | parent process: clients that transfer, audit and increment the counter |
+//! | `trials` | load, faults, healing and verification |
 
 mod counter;
 pub(crate) mod host;

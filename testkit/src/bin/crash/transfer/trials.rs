@@ -1,4 +1,4 @@
-//! Load, faults, healing, verification.
+//! The trial loop: load, faults, healing and verification.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,9 @@ use crate::{
     trials::{OfCluster, progress, report},
 };
 
-/// How long a healed cluster may take until transfers go through and no purse is held.
+/// Timeout after healing for transfers to succeed and all purses to be unlocked.
 const HEALED: Duration = Duration::from_secs(20);
-/// How long a purse may take to be read.
+/// Timeout for reading a purse.
 const LIST_MS: u64 = 2_000;
 
 /// Runs all trials and prints the result.
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
             }
         }
         for (node, how) in current.bank.cluster.fallen().await {
-            findings.other(|| format!("trial {trials}: node {node} ended by itself, with {how}"));
+            findings.other(|| format!("trial {trials}: node {node} exited on its own with {how}"));
         }
         trials += 1;
         current.trials += 1;
@@ -81,7 +81,7 @@ pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     Ok(if findings.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A cluster that lives for some trials, and its book.
+/// A cluster that is reused for several trials, and its record of transfers.
 struct Place {
     dir: PathBuf,
     bank: Arc<Bank>,
@@ -111,7 +111,7 @@ impl Place {
         Ok(Self { dir, bank, rng, trials: 0, acked: 0 })
     }
 
-    /// How long it took from healing until everything was right.
+    /// Runs one trial and returns the time from healing until all checks passed.
     async fn trial(
         &mut self,
         faults: &mut BTreeMap<&'static str, u64>,
@@ -139,7 +139,7 @@ impl Place {
         Ok(healed.elapsed())
     }
 
-    /// Reads all purses, any node's answer, and compares them with the book.
+    /// Reads each purse through a random node and compares them with the recorded transfers.
     async fn verify(&mut self, end: Instant) -> Result<(), Failure> {
         let nodes: Vec<u32> = self.bank.cluster.nodes().collect();
         let mut purses = Vec::new();
@@ -162,10 +162,10 @@ impl Place {
         Ok(())
     }
 
-    /// Ends the cluster as its user would.
+    /// Shuts the cluster down gracefully.
     async fn close(self, findings: &mut Findings) -> Result<(), Failure> {
         if let Err(failure) = self.bank.cluster.shutdown().await {
-            findings.other(|| format!("closing the cluster: {failure}"));
+            findings.other(|| format!("shutting down the cluster: {failure}"));
         }
         fs::remove_dir_all(&self.dir)?;
         Ok(())

@@ -1,4 +1,4 @@
-//! What they wrote, and whether it may be.
+//! Checks of the events written by senders and receivers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,19 +9,19 @@ use duractor::Timestamp;
 
 use super::entities::{Noted, Took};
 
-/// Reminders that are due within this time are waited for.
+/// The check waits only for reminders due within this time.
 const SOON: Duration = Duration::from_secs(15);
 
-/// What all of them wrote.
+/// The events of all senders and receivers.
 #[derive(Default)]
 pub(super) struct All {
-    /// By operation: the sender, the receiver, and whether the outcome comes back.
+    /// Per operation: the sender, the receiver, and whether the outcome is reported back.
     sent: BTreeMap<u64, (usize, u32, bool)>,
     told: BTreeSet<u64>,
     took: BTreeMap<u64, u32>,
     set: BTreeMap<u64, (usize, Timestamp)>,
     rung: BTreeMap<u64, Timestamp>,
-    /// By sender and receiver: operations in the order of their sending.
+    /// Per sender and receiver: the operations in the order sent.
     order: BTreeMap<(usize, u32), Vec<u64>>,
     arrived: BTreeMap<u32, Vec<u64>>,
 }
@@ -35,7 +35,9 @@ impl All {
                     self.order.entry((sender, to)).or_default().push(op);
                 }
                 Noted::Told { op } if !self.told.insert(op) => {
-                    return Err(format!("L: sender {sender} was told twice of delivery {op}"));
+                    return Err(format!(
+                        "L: sender {sender} received the outcome of delivery {op} twice"
+                    ));
                 }
                 Noted::Told { .. } => {}
                 Noted::Set { op, due } => {
@@ -43,7 +45,7 @@ impl All {
                 }
                 Noted::Rung { op, at } => {
                     if self.rung.insert(op, at).is_some() {
-                        return Err(format!("L: reminder {op} of sender {sender} came twice"));
+                        return Err(format!("L: reminder {op} of sender {sender} fired twice"));
                     }
                 }
             }
@@ -73,15 +75,15 @@ impl All {
         }
         for (op, receiver) in &self.took {
             if self.sent.get(op).is_none_or(|(_, to, _)| to != receiver) {
-                return Err(format!("A: nobody sent delivery {op} to receiver {receiver}"));
+                return Err(format!("A: no sender sent delivery {op} to receiver {receiver}"));
             }
         }
         for (op, at) in &self.rung {
             match self.set.get(op) {
-                None => return Err(format!("A: nobody set reminder {op}")),
+                None => return Err(format!("A: reminder {op} fired but was never set")),
                 Some((_, due)) if at < due => {
                     return Err(format!(
-                        "A: reminder {op} came at {}, and was due at {}",
+                        "A: reminder {op} fired at {}, but was due at {}",
                         at.0, due.0
                     ));
                 }
@@ -94,7 +96,8 @@ impl All {
                 self.arrived.get(to).into_iter().flatten().filter(of).copied().collect();
             if !sent.starts_with(&arrived) {
                 return Err(format!(
-                    "A: receiver {to} took {arrived:?} of sender {sender}, which sent {sent:?}"
+                    "A: receiver {to} received {arrived:?} from sender {sender}, which sent \
+                     {sent:?}"
                 ));
             }
         }
@@ -104,17 +107,17 @@ impl All {
     pub(super) fn open(&self, now: Timestamp) -> Option<String> {
         let untaken = self.sent.keys().find(|op| !self.took.contains_key(op));
         if let Some(op) = untaken {
-            return Some(format!("V: delivery {op} does not come"));
+            return Some(format!("V: delivery {op} never arrived"));
         }
         let mut wants = self.sent.iter().filter(|(_, (_, _, tells))| *tells);
         if let Some((op, _)) = wants.find(|(op, _)| !self.told.contains(op)) {
-            return Some(format!("V: the outcome of delivery {op} does not come back"));
+            return Some(format!("V: the outcome of delivery {op} was never reported"));
         }
-        // Its clock may have been ahead when it was set: what is far off is not waited for.
+        // The clock may have been ahead when a reminder was set, so ignore those due much later.
         let soon = now.plus(SOON);
         let mut due = self.set.iter().filter(|(_, (_, due))| *due < soon);
         let (op, _) = due.find(|(op, _)| !self.rung.contains_key(op))?;
-        Some(format!("V: reminder {op} does not come"))
+        Some(format!("V: reminder {op} never fired"))
     }
 }
 
@@ -135,15 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn each_violation_is_found() {
+    fn detects_each_violation() {
         let set = Noted::Set { op: 9, due: Timestamp(50) };
         let rung = |at| Noted::Rung { op: 9, at: Timestamp(at) };
         for (sender, receiver, begins) in [
             (vec![], &[][..], "A: operation 1 of sender 0 is lost"),
             (vec![sent(1)], &[1, 1], "L: delivery 1 took effect twice"),
-            (vec![sent(1)], &[1, 2], "A: nobody sent delivery 2"),
-            (vec![sent(1), sent(2)], &[2, 1], "A: receiver 1 took"),
-            (vec![sent(1), set.clone(), rung(49)], &[], "A: reminder 9 came at"),
+            (vec![sent(1)], &[1, 2], "A: no sender sent delivery 2"),
+            (vec![sent(1), sent(2)], &[2, 1], "A: receiver 1 received"),
+            (vec![sent(1), set.clone(), rung(49)], &[], "A: reminder 9 fired at"),
             (vec![sent(1), set.clone(), rung(50), rung(51)], &[], "L: reminder 9"),
             (vec![sent(1), Noted::Told { op: 1 }, Noted::Told { op: 1 }], &[1], "L: sender 0"),
         ] {
@@ -153,10 +156,10 @@ mod tests {
         let open = |sender, receiver: &[u64]| {
             all(sender, receiver).expect("fits").open(Timestamp(40)).unwrap_or_default()
         };
-        assert!(open(vec![sent(1)], &[]).contains("delivery 1 does not come"));
+        assert!(open(vec![sent(1)], &[]).contains("delivery 1 never arrived"));
         assert!(open(vec![sent(1)], &[1]).contains("outcome of delivery 1"));
         let done = vec![sent(1), Noted::Told { op: 1 }, set];
-        assert!(open(done.clone(), &[1]).contains("reminder 9 does not come"));
+        assert!(open(done.clone(), &[1]).contains("reminder 9 never fired"));
         assert_eq!(open([done, vec![rung(50)]].concat(), &[1]), "");
     }
 }

@@ -1,4 +1,4 @@
-//! The entities: senders, receivers, and watches that are remembered.
+//! The workload's entities: senders, receivers and remembered watches.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(in crate::scenarios::cluster) fn register(
 ) -> NodeBuilder {
     let settings = settings.clone().dedup_count(0);
     let watch = Watch(settings.clone().remember(true));
-    // Nothing is given up in a run, however bad it is.
+    // Never abandon a delivery, however severe the faults.
     let settings = settings.delivery_attempts(u32::MAX);
     builder.register(Sender(settings.clone())).register(Receiver(settings)).register(watch)
 }
@@ -74,7 +74,7 @@ impl EventSourced for Sender {
     }
 
     fn settings(&self) -> EntitySettings {
-        // All of its events are read in the end.
+        // The final check reads all of its events.
         self.0.clone().delete_events(false)
     }
 }
@@ -146,7 +146,7 @@ impl Handle<Take> for Receiver {
     }
 }
 
-/// Is there from when it was called first.
+/// A remembered entity, which stays in memory after its first command.
 pub(super) struct Watch(EntitySettings);
 
 #[derive(Command)]

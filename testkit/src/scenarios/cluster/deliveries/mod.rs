@@ -1,8 +1,8 @@
-//! Entities that do something without being called: deliveries, reminders, and those that come back.
+//! The workload for background work: deliveries, reminders and remembered entities.
 //!
-//! In the end nobody calls them: what they did is read from their events. Each delivery took effect
-//! once at its receiver, each outcome once at the sender, each reminder once and not before its time by
-//! its owner's clock, and whoever is remembered is there.
+//! The final check sends no commands and reads the entities' events instead. Each delivery must
+//! have taken effect once at its receiver, and each outcome once at its sender. Each reminder must
+//! have fired once, and not early by its owner's clock. Every remembered entity must be in memory.
 
 mod check;
 mod entities;
@@ -28,10 +28,10 @@ use crate::simulator::{machines::Site, rng::Rng};
 const SENDERS: usize = 3;
 const RECEIVERS: usize = 3;
 const WATCHES: usize = 4;
-/// Invariant V: so long what is due may take after everything healed.
+/// Invariant V: time limit for due work to complete after all faults are healed.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
-/// A client of these.
+/// A client of this workload.
 pub(crate) struct Errander {
     world: Arc<World>,
     rng: Rng,
@@ -85,7 +85,7 @@ impl Errander {
         }
     }
 
-    /// Asks once, at any node. True where it was acknowledged.
+    /// Sends a command once through a random node, and returns whether it was acknowledged.
     async fn ask<E, C>(&mut self, key: usize, command: C) -> bool
     where
         E: Handle<C>,
@@ -112,12 +112,12 @@ impl Errander {
 fn find<E: EventSourced>(world: &World, host: &Node, key: usize) -> Option<EntityRef<E>> {
     let found = host.entity::<E>(&key.to_string());
     if let Err(error) = &found {
-        world.violated(format!("{} {key} cannot be asked for: {error}", E::KIND));
+        world.violated(format!("failed to get a reference to {} {key}: {error}", E::KIND));
     }
     found.ok()
 }
 
-/// Waits until everything that was to be done is, and checks that it was done once.
+/// Waits until all pending work is done, and checks that it was done once.
 pub(crate) async fn settled(world: &Arc<World>) {
     let until = Instant::now() + SETTLES_WITHIN;
     loop {
@@ -133,10 +133,11 @@ pub(crate) async fn settled(world: &Arc<World>) {
     }
 }
 
-/// What is not done yet.
+/// Describes work that is still pending, if any.
 ///
 /// # Errors
-/// What must not be.
+///
+/// Returns a description of a violation.
 async fn look(world: &Arc<World>) -> Result<Option<String>, String> {
     let mut all = All::default();
     for sender in 0..SENDERS {
@@ -157,7 +158,7 @@ async fn look(world: &Arc<World>) -> Result<Option<String>, String> {
     Ok(open.or_else(|| missing(world)))
 }
 
-/// A watch that is not there.
+/// Describes a remembered watch that is not in memory, if any.
 fn missing(world: &World) -> Option<String> {
     let watches = world.errands.lock().watches.clone();
     let missing = watches.into_iter().find(|watch| {
@@ -167,7 +168,7 @@ fn missing(world: &World) -> Option<String> {
             watch.is_some_and(|watch| is_active(&watch))
         })
     });
-    missing.map(|watch| format!("V: watch {watch} is remembered, and does not come back"))
+    missing.map(|watch| format!("V: watch {watch} is remembered, but was not restarted"))
 }
 
 async fn history<E: EventSourced>(world: &World, key: usize) -> Option<Vec<E::Event>> {

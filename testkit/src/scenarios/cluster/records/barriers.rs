@@ -18,18 +18,18 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// All who came.
+/// All recorded arrivals.
 #[derive(Default)]
 pub(crate) struct Barriers {
     pub(crate) inner: Mutex<Vec<Party>>,
 }
 
-/// One that came.
+/// One arrival at the barrier.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Party {
     pub(crate) came: Moment,
-    /// When it heard of its generation, which that is, and whether it passed. `None` where it does not
-    /// know: it may have been counted.
+    /// When the party got its result, its generation, and whether it passed. `None` if the outcome
+    /// is unknown, in which case it may have been counted.
     pub(crate) heard: Option<(Moment, u64, bool)>,
 }
 
@@ -51,7 +51,7 @@ impl Barriers {
     }
 }
 
-/// Whether everybody heard what may be.
+/// Checks that all parties' results are consistent.
 pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
     let mut opened: BTreeMap<u64, Vec<(Moment, Moment)>> = BTreeMap::new();
     let mut heard = Vec::new();
@@ -66,7 +66,9 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
     for party in all {
         let Some((_, generation, passed)) = party.heard else { continue };
         if !passed && opened.contains_key(&generation) {
-            return Err(format!("W: generation {generation} of a barrier was broken, and passes"));
+            return Err(format!(
+                "W: generation {generation} of a barrier was both broken and passed"
+            ));
         }
         let before = heard.iter().take_while(|(at, _)| *at < party.came);
         if let Some((_, last)) =
@@ -75,7 +77,7 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
             return Err(format!("W: generation {generation} of a barrier comes after {last}"));
         }
     }
-    // Who does not know what became of it was counted once at most.
+    // A party with an unknown outcome was counted at most once.
     let mut unclear = 0;
     for (generation, passed) in &opened {
         let first = passed.iter().map(|(_, at)| *at).min().unwrap_or_default();
@@ -84,8 +86,8 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
         let may = all.iter().filter(|party| party.heard.is_none() && party.came < first).count();
         if passed.len() > parties || late || unclear > may {
             return Err(format!(
-                "W: {passed:?} pass as generation {generation} of a barrier for {parties}, and {may} \
-                 others came before"
+                "W: {passed:?} pass as generation {generation} of a barrier for {parties} \
+                 parties, and {may} others with unknown outcome arrived earlier"
             ));
         }
     }

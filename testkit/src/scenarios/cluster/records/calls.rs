@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// What became of all calls.
+/// The recorded state of all calls.
 #[derive(Default)]
 pub(crate) struct Calls {
     pub(crate) inner: Mutex<BTreeMap<u64, Call>>,
@@ -22,7 +22,7 @@ pub(crate) struct Calls {
 pub(crate) struct Call {
     pub(crate) begun: bool,
     pub(crate) ended: bool,
-    /// Its caller was told that nothing was done.
+    /// Whether the caller received an error that reported no effect.
     pub(crate) refused: bool,
 }
 
@@ -42,10 +42,10 @@ impl Calls {
         let mut all = self.lock();
         let call = all.entry(number).or_default();
         if std::mem::replace(&mut call.begun, true) {
-            return Err(format!("L: call {number} to the leader is done twice"));
+            return Err(format!("L: call {number} to the leader was executed twice"));
         }
         if call.refused {
-            return Err(format!("L: call {number} to the leader was refused, and is done"));
+            return Err(format!("L: call {number} to the leader was rejected, but executed later"));
         }
         Ok(())
     }
@@ -54,15 +54,17 @@ impl Calls {
         self.lock().entry(number).or_default().ended = true;
     }
 
-    /// Its caller hears of a reply (`None`), or of this effect.
+    /// Records that the caller received a reply (`None`) or an error with this commit status.
     pub(crate) fn answer(&self, number: u64, effect: Option<TookEffect>) -> Result<(), String> {
         let mut all = self.lock();
         let call = all.entry(number).or_default();
         call.refused = effect == Some(TookEffect::None);
         match effect {
-            None if !call.ended => Err(format!("L: call {number} has a reply and was not done")),
+            None if !call.ended => {
+                Err(format!("L: call {number} got a reply but was not executed"))
+            }
             Some(TookEffect::None) if call.begun => {
-                Err(format!("L: call {number} to the leader was refused, and was begun"))
+                Err(format!("L: call {number} to the leader was rejected, but had already started"))
             }
             _ => Ok(()),
         }

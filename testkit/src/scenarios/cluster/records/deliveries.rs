@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// What clients heard.
+/// The acknowledgements that clients received.
 #[derive(Default)]
 pub(crate) struct Errands {
     pub(crate) inner: Mutex<Heard>,
@@ -23,9 +23,9 @@ pub(crate) struct Errands {
 #[derive(Default)]
 pub(crate) struct Heard {
     pub(crate) next: u64,
-    /// Operations that were acknowledged, by their sender.
+    /// Maps each acknowledged operation to its sender.
     pub(crate) acked: BTreeMap<u64, usize>,
-    /// Watches that answered.
+    /// Watches that have replied.
     pub(crate) watches: BTreeSet<usize>,
 }
 

@@ -17,28 +17,28 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// All that is taken, and what is protected by it.
+/// Recorded state of all locks and the resources that they protect.
 #[derive(Default)]
 pub(crate) struct Locks {
     pub(crate) inner: Mutex<BTreeMap<String, One>>,
-    /// By token and number of the lock that is held: the lock that its holder waits for.
+    /// Maps a held lock's number and token to the lock that its holder is waiting for.
     pub(crate) nested: Mutex<BTreeMap<(usize, u64), usize>>,
 }
 
 #[derive(Default)]
 pub(crate) struct One {
-    /// The tokens that were given, and when that was heard.
+    /// The tokens granted, with the time at which each client received its token.
     pub(crate) given: BTreeMap<u64, Moment>,
     pub(crate) holders: BTreeMap<u64, (Arc<Guard>, Boot)>,
     /// The highest token that the resource has seen.
     pub(crate) highest: u64,
 }
 
-/// What a client uses.
+/// A lock or semaphore that a client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Thing {
     pub(crate) number: usize,
-    /// 1 of a lock.
+    /// Number of permits; 1 for a lock.
     pub(crate) permits: u32,
 }
 
@@ -70,7 +70,7 @@ impl Locks {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client that asked at `begun` hears that it holds.
+    /// Records a grant to a client that requested it at `begun`.
     pub(crate) fn given(
         &self,
         thing: Thing,
@@ -84,17 +84,17 @@ impl Locks {
         let later = one.given.range(token..).find(|(_, heard)| **heard < begun);
         if let Some((later, _)) = later {
             return Err(format!(
-                "W: {name} was given with token {token} after it had been given with {later}"
+                "W: {name} was granted with token {token} after being granted with token {later}"
             ));
         }
         if one.given.insert(token, now).is_some() {
-            return Err(format!("W: {name} was given twice with token {token}"));
+            return Err(format!("W: {name} was granted twice with token {token}"));
         }
         one.holders.insert(token, (guard.clone(), boot));
         Self::alone(thing, one)
     }
 
-    /// At no instant more believe to hold than may.
+    /// Checks that the current holders do not exceed the permits.
     pub(crate) fn alone(thing: Thing, one: &One) -> Result<(), String> {
         let held = one.holders.values().filter(|(guard, _)| guard.is_held());
         let held: Vec<_> =
@@ -103,10 +103,13 @@ impl Locks {
         if permits <= thing.permits {
             return Ok(());
         }
-        Err(format!("W: {} is held by tokens, permits, processes {held:?} at once", thing.name()))
+        Err(format!(
+            "W: {} has too many holders at once (token, permits, process): {held:?}",
+            thing.name()
+        ))
     }
 
-    /// A holder writes. Whether the resource took it.
+    /// Writes as a holder and returns whether the resource accepted the write.
     pub(crate) fn write(&self, thing: Thing, guard: &Guard) -> Result<bool, String> {
         let mut all = self.lock();
         let one = all.entry(thing.name()).or_default();
@@ -115,7 +118,8 @@ impl Locks {
         one.highest = highest.max(token);
         if token < highest && thing.permits == 1 && guard.is_held() {
             return Err(format!(
-                "W: {} is held for sure with token {token}, and the resource saw {highest}",
+                "W: {} is reported as held with token {token}, but the resource has seen token \
+                 {highest}",
                 thing.name()
             ));
         }
@@ -126,7 +130,7 @@ impl Locks {
         self.nested.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the holder of a lock, which waits for another, waits for itself in the end.
+    /// Returns whether a lock's holder is part of a wait-for cycle.
     pub(crate) fn is_circle(&self, held: (usize, u64)) -> bool {
         let nested = self.nested();
         let Some(wanted) = nested.get(&held) else { return false };
@@ -142,8 +146,8 @@ impl Locks {
         }
     }
 
-    /// What became of the wait of a lock's holder for another one. What a session or a process that has ended
-    /// waited for, others may still see, until its lease is over.
+    /// Records the outcome of a holder's wait for a second lock. The wait of an ended session or
+    /// process may stay visible to others until its lease expires.
     pub(crate) fn waited(
         &self,
         held: (usize, u64),

@@ -15,19 +15,19 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// What was run.
+/// Recorded runs of all schedules.
 #[derive(Default)]
 pub(crate) struct Schedules {
     pub(crate) inner: Mutex<BTreeMap<String, Last>>,
-    /// How far a clock was ahead at most, in milliseconds.
+    /// The furthest that any clock was ahead, in milliseconds.
     pub(crate) ahead_ms: AtomicU64,
 }
 
-/// The occurrence of a schedule that was run last.
+/// A schedule's most recently run occurrence.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Last {
     pub(crate) at: u64,
-    /// Whether its last run came to its end, and well.
+    /// Whether its last run succeeded, or `None` if it did not finish.
     pub(crate) ended: Option<bool>,
 }
 
@@ -36,46 +36,47 @@ impl Schedules {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A clock is set to be so far ahead, or behind.
+    /// Records a clock skew.
     pub(crate) fn skewed(&self, skew_ms: i64) {
         self.ahead_ms.fetch_max(skew_ms.max(0) as u64, Ordering::Relaxed);
     }
 
-    /// An occurrence is run, and no clock has shown more than `newest`. True where it had come to a good end
-    /// before.
+    /// Records the start of an occurrence, given that no clock has exceeded `newest`. Returns
+    /// `true` if it had already succeeded.
     pub(crate) fn begin(&self, name: &str, at: u64, newest: u64) -> Result<bool, String> {
         let mut all = self.lock();
         let last =
             std::mem::replace(all.entry(name.to_owned()).or_default(), Last { at, ended: None });
         if at > newest {
-            return Err(format!("S: {name} is run for {at}, and no clock is past {newest}"));
+            return Err(format!("S: {name} ran for {at}, but no clock is past {newest}"));
         }
         if at < last.at {
-            return Err(format!("L: {name} is run for {at} after it was for {}", last.at));
+            return Err(format!("L: {name} ran for {at} after running for {}", last.at));
         }
         if at > last.at && last.at > 0 && last.ended.is_none() {
             let left = last.at;
-            return Err(format!("A: {name} is run for {at}, and {left} was left half done"));
+            return Err(format!("A: {name} ran for {at}, but {left} was left unfinished"));
         }
         Ok(at == last.at && last.ended == Some(true))
     }
 
-    /// The run came to its end.
+    /// Records the end of a run.
     pub(crate) fn end(&self, name: &str, at: u64, well: bool) {
         self.lock().insert(name.to_owned(), Last { at, ended: Some(well) });
     }
 
-    /// What of a schedule is still to come, where there must be an occurrence after this time, if one is given.
+    /// Describes a schedule's outstanding work, if any. If `after` is given, an occurrence later
+    /// than it is required.
     pub(crate) fn open(&self, name: &str, after: Option<u64>) -> Option<String> {
         let last = self.lock().get(name).copied().unwrap_or_default();
         if last.at > 0 && last.ended != Some(true) {
-            return Some(format!("V: {name} was begun for {}, which is never done", last.at));
+            return Some(format!("V: {name} started for {}, but never completed", last.at));
         }
         let after = after.filter(|after| last.at <= *after)?;
-        Some(format!("V: {name} was run for {}, and is not after {after}", last.at))
+        Some(format!("V: {name} last ran for {}, not after {after}", last.at))
     }
 
-    /// The last occurrence, if it failed.
+    /// Returns the last occurrence if it failed.
     pub(crate) fn failed(&self, name: &str) -> Option<u64> {
         self.lock().get(name).filter(|last| last.ended == Some(false)).map(|last| last.at)
     }

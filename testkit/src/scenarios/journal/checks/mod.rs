@@ -1,15 +1,15 @@
-//! Whether a run kept the invariants: pure functions of its history and of what the replicas hold
-//! in the end.
+//! Invariant checks: pure functions of a run's history and the final contents of its replicas.
 //!
 //! | check | invariant |
 //! |---|---|
-//! | [`replicas_are_equal`] | **C**: the same records, positions and heads everywhere |
-//! | [`nothing_is_lost`] | **A**: what was acknowledged is there, once, in its place; what was refused is not; nothing is deleted that nobody deleted |
-//! | [`epochs_do_not_mix`] | **W**: epochs grow along the shard, and none commits after a newer claim was granted |
-//! | [`calls_fit_an_order`] | **L**: the order of calls in time is the order in the journal |
+//! | [`replicas_are_equal`] | **C**: all replicas have the same records, positions and heads |
+//! | [`nothing_is_lost`] | **A**: acknowledged events are present once, at their position; rejected ones are absent; only requested deletions happen |
+//! | [`epochs_do_not_mix`] | **W**: epochs never decrease along the shard, and none commits after a newer claim was granted |
+//! | [`calls_fit_an_order`] | **L**: the real-time order of calls matches the order in the journal |
 //!
-//! The journal has an order itself, so linearizability needs no search: every call has a place in its
-//! entity's stream, and a call that ended before another began must have the earlier place.
+//! The journal defines an order, so checking linearizability needs no search. Every call has a
+//! position in its entity's stream, and a call that ended before another began must have the
+//! earlier position.
 
 #[cfg(test)]
 mod tests;
@@ -20,13 +20,14 @@ use duractor_journal::{Seq, ShardId, Term};
 
 use super::history::{History, Outcome, Replica};
 
-/// What a check found.
+/// The result of a check, with a description of the violation as its error.
 pub type Found = Result<(), String>;
 
-/// All checks of one shard. `replicas` has at least one.
+/// Runs all checks on one shard. `replicas` must not be empty.
 ///
 /// # Errors
-/// The first violation.
+///
+/// Returns the first violation.
 pub fn shard(history: &History, shard: ShardId, replicas: &[Replica]) -> Found {
     replicas_are_equal(replicas)?;
     let Some(end) = replicas.first() else { return Err("no replica is left".into()) };
@@ -35,10 +36,12 @@ pub fn shard(history: &History, shard: ShardId, replicas: &[Replica]) -> Found {
     calls_fit_an_order(history, shard, end)
 }
 
-/// **C**. Events below a deletion may be gone from one replica and not yet from another.
+/// Checks invariant **C**. Deleted events are ignored, because replicas may remove them at
+/// different times.
 ///
 /// # Errors
-/// The first difference.
+///
+/// Returns the first difference.
 pub fn replicas_are_equal(replicas: &[Replica]) -> Found {
     let Some((first, others)) = replicas.split_first() else { return Ok(()) };
     for other in others {
@@ -67,16 +70,17 @@ fn retained(replica: &Replica) -> Vec<&Record> {
     replica.records.iter().filter(kept).collect()
 }
 
-/// **A**.
+/// Checks invariant **A**.
 ///
 /// # Errors
-/// What was lost, doubled, changed or made up.
+///
+/// Returns a description of an event that was lost, duplicated, changed or fabricated.
 pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Found {
     let mut there: BTreeMap<(usize, Seq), &super::history::Seen> = BTreeMap::new();
     let mut places: BTreeMap<(usize, u32), Seq> = BTreeMap::new();
     for (entity, seq, seen) in &end.records {
         if there.insert((*entity, *seq), seen).is_some() {
-            return Err(format!("A: {} {seq} is there twice", history.entities[*entity]));
+            return Err(format!("A: {} {seq} is duplicated", history.entities[*entity]));
         }
         if let Some(other) = places.insert((seen.request, seen.part), *seq) {
             return Err(format!(
@@ -88,7 +92,7 @@ pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Foun
             && known != seen
         {
             let id = &history.entities[*entity];
-            return Err(format!("A: {id} {seq} was {known:?}, and is {seen:?}"));
+            return Err(format!("A: {id} {seq} changed from {known:?} to {seen:?}"));
         }
     }
     for (entity, last, deleted) in &end.heads {
@@ -108,15 +112,16 @@ fn heads_fit(
     let acked = wishes().filter(|d| d.acked.is_some()).map(|d| d.to).max().unwrap_or_default();
     if deleted > wished || deleted < acked {
         return Err(format!(
-            "A: {id} is deleted to {deleted}, when {acked} was acknowledged and {wished} asked for"
+            "A: {id} is deleted up to {deleted}, but {acked} was acknowledged and {wished} was \
+             requested"
         ));
     }
     let missing = (deleted.0 + 1..=last.0).find(|n| !there.contains_key(&(entity, Seq(*n))));
     if let Some(missing) = missing {
-        return Err(format!("A: {id} {missing} is missing, of {last} and deleted to {deleted}"));
+        return Err(format!("A: {id} {missing} is missing (head {last}, deleted up to {deleted})"));
     }
     match there.range((entity, last.next())..=(entity, Seq::MAX)).next() {
-        Some(((_, seq), _)) => Err(format!("A: {id} has {seq}, and its head is {last}")),
+        Some(((_, seq), _)) => Err(format!("A: {id} has {seq}, but its head is {last}")),
         None => Ok(()),
     }
 }
@@ -141,7 +146,7 @@ fn requests_fit(
                 let gone = deleted.get(&request.entity).is_some_and(|to| seq <= *to);
                 if *place != Some(seq) && !(gone && place.is_none()) {
                     return Err(format!(
-                        "A: request {number} was acknowledged as {id} {seq}, and is at {place:?}"
+                        "A: request {number} was acknowledged as {id} {seq}, but is at {place:?}"
                     ));
                 }
             }
@@ -150,7 +155,7 @@ fn requests_fit(
                 && seen.position != position
             {
                 return Err(format!(
-                    "A: request {number} was acknowledged at {position}, and is at {}",
+                    "A: request {number} was acknowledged at {position}, but is at {}",
                     seen.position
                 ));
             }
@@ -161,9 +166,9 @@ fn requests_fit(
         if request.attempts.iter().all(|attempt| refused(attempt.answer))
             && found.iter().any(Option::is_some)
         {
-            return Err(format!("A: request {number} of {id} was refused, and is at {found:?}"));
+            return Err(format!("A: request {number} of {id} was rejected, but is at {found:?}"));
         }
-        // A request's events are written together or not at all. Deleted ones may be gone already.
+        // A request's events are written atomically, but deleted ones may already be removed.
         let kept: Vec<_> = found.iter().skip_while(|place| place.is_none()).collect();
         let torn = kept.iter().any(|place| place.is_none())
             || kept.windows(2).any(|w| w[0].map(Seq::next) != *w[1])
@@ -172,16 +177,19 @@ fn requests_fit(
                 deleted.get(&request.entity).is_none_or(|to| to.0 < before)
             });
         if torn {
-            return Err(format!("A: request {number} of {id} is in pieces: {found:?}"));
+            return Err(format!(
+                "A: request {number} of {id} was not written atomically: {found:?}"
+            ));
         }
     }
     Ok(())
 }
 
-/// **W**.
+/// Checks invariant **W**.
 ///
 /// # Errors
-/// The epochs that mix.
+///
+/// Returns a description of the conflicting epochs.
 pub fn epochs_do_not_mix(history: &History, shard: ShardId, end: &Replica) -> Found {
     let mut newest = Term(0);
     for (entity, seq, seen) in &end.records {
@@ -195,7 +203,7 @@ pub fn epochs_do_not_mix(history: &History, shard: ShardId, end: &Replica) -> Fo
         let request = &history.requests[seen.request];
         let tries = request.attempts.iter().filter(|a| a.epoch == seen.epoch);
         let Some(first) = tries.map(|attempt| attempt.start).min() else {
-            return Err(format!("W: nobody sent request {} under {}", seen.request, seen.epoch));
+            return Err(format!("W: request {} was never sent under {}", seen.request, seen.epoch));
         };
         let newer = history.claims.iter().find(|claim| {
             let later = |(end, term): (u64, Term)| end < first && term > seen.epoch;
@@ -203,7 +211,7 @@ pub fn epochs_do_not_mix(history: &History, shard: ShardId, end: &Replica) -> Fo
         });
         if let Some(claim) = newer {
             return Err(format!(
-                "W: request {} was sent under {} after {claim:?}, and committed",
+                "W: request {} was sent under {} after {claim:?}, but committed",
                 seen.request, seen.epoch
             ));
         }
@@ -229,7 +237,7 @@ fn claims_grow(history: &History, shard: ShardId) -> Found {
     Ok(())
 }
 
-/// A call's place in its entity's stream.
+/// A call and its position in its entity's stream.
 #[derive(Debug, Clone, Copy)]
 struct Placed {
     start: u64,
@@ -239,10 +247,11 @@ struct Placed {
     number: usize,
 }
 
-/// **L**, and that reads reflect what they say.
+/// Checks invariant **L**, and that each read reflects the position that it reports.
 ///
 /// # Errors
-/// Two calls in the wrong order.
+///
+/// Returns a description of two calls in the wrong order, or of an inconsistent read.
 pub fn calls_fit_an_order(history: &History, shard: ShardId, end: &Replica) -> Found {
     let mut calls: BTreeMap<usize, Vec<Placed>> = BTreeMap::new();
     let mut placed = BTreeSet::new();
@@ -257,7 +266,7 @@ pub fn calls_fit_an_order(history: &History, shard: ShardId, end: &Replica) -> F
         calls.entry(*entity).or_default().push(call);
     }
     for (number, request) in history.requests.iter().enumerate() {
-        // Those whose events are deleted.
+        // Add the requests whose events have been deleted.
         let (Some((end, last, _)), false) = (request.acked, request.lossy) else { continue };
         if history.shard(request.entity) == shard && placed.insert(number) {
             let call = Placed { start: request.start, end, place: last, write: true, number };
@@ -297,7 +306,7 @@ fn in_order(history: &History, entity: usize, mut calls: Vec<Placed>) -> Found {
                 format!("{what} {} (at {})", call.number, call.place)
             };
             return Err(format!(
-                "L: {} of {} came after {} had ended",
+                "L: {} of {} started after {} had ended",
                 say(call),
                 history.entities[entity],
                 say(before)
@@ -307,7 +316,8 @@ fn in_order(history: &History, entity: usize, mut calls: Vec<Placed>) -> Found {
     Ok(())
 }
 
-/// A read saw everything up to the position that it names, and nothing deleted that nobody deleted.
+/// Checks that a read saw everything up to its reported position, and lacks only events whose
+/// deletion was requested.
 fn reflects(history: &History, end: &Replica, number: usize) -> Found {
     let read = &history.reads[number];
     let id = &history.entities[read.entity];
@@ -317,7 +327,7 @@ fn reflects(history: &History, end: &Replica, number: usize) -> Found {
         .filter(|(entity, _, seen)| *entity == read.entity && seen.position <= read.reflects);
     if let Some(seq) = upto.map(|(_, seq, _)| *seq).max().filter(|seq| *seq > read.last) {
         return Err(format!(
-            "L: read {number} of {id} reflects {}, saw {} and not {seq}",
+            "L: read {number} of {id} reflects {}, but saw {} and not {seq}",
             read.reflects, read.last
         ));
     }
@@ -327,6 +337,8 @@ fn reflects(history: &History, end: &Replica, number: usize) -> Found {
     };
     match history.deletions.iter().find(wished) {
         Some(_) => Ok(()),
-        None => Err(format!("A: read {number} of {id} begins with {first}, and nobody deleted")),
+        None => Err(format!(
+            "A: read {number} of {id} starts at {first}, but no such deletion was requested"
+        )),
     }
 }

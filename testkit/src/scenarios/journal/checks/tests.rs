@@ -1,4 +1,4 @@
-//! Sound histories pass, and each way of spoiling one is found.
+//! Checks that valid histories pass and that each kind of violation is detected.
 
 use duractor_journal::{EntityId, Position};
 
@@ -7,8 +7,8 @@ use crate::scenarios::journal::history::{Attempt, Claim, Deletion, Read, Request
 
 const SHARD: ShardId = ShardId(0);
 
-/// One entity, epochs 1 and 2, requests of one and two events, all acknowledged, a deletion of the
-/// first event and reads in between.
+/// Builds a valid history: one entity, epochs 1 and 2, acknowledged requests of one or two events
+/// with reads in between, and a deletion of the first event.
 fn sound() -> (History, Replica) {
     let id = EntityId::new("account", "1").expect("an id");
     let mut history = History::new(1, vec![id]);
@@ -67,13 +67,13 @@ fn found(spoil: impl FnOnce(&mut History, &mut Replica)) -> String {
 
 fn assert_found(letter: &str, spoil: impl FnOnce(&mut History, &mut Replica)) {
     let found = found(spoil);
-    assert!(found.starts_with(letter), "{letter} expected, and found: {found:?}");
+    assert!(found.starts_with(letter), "expected a violation of {letter}, found: {found:?}");
 }
 
 #[test]
-fn a_sound_history_passes() {
+fn valid_history_passes() {
     assert_eq!(found(|_, _| {}), "");
-    // Deleted events may be there still.
+    // Deleted events may still be present.
     let (history, end) = sound();
     let mut other = end.clone();
     other.records.insert(
@@ -84,7 +84,7 @@ fn a_sound_history_passes() {
 }
 
 #[test]
-fn lost_doubled_moved_and_made_up_events_are_found() {
+fn detects_lost_duplicated_moved_and_fabricated_events() {
     assert_found("A", |_, end| {
         end.records.pop();
     });
@@ -115,7 +115,7 @@ fn lost_doubled_moved_and_made_up_events_are_found() {
 }
 
 #[test]
-fn half_a_request_is_found() {
+fn detects_partial_request() {
     assert_found("A", |history, end| {
         end.records.pop();
         end.heads[0].1 = Seq(8);
@@ -125,7 +125,7 @@ fn half_a_request_is_found() {
 }
 
 #[test]
-fn what_nobody_deleted_must_be_there() {
+fn detects_invalid_deletions() {
     assert_found("A", |_, end| {
         end.records.remove(0);
     });
@@ -139,7 +139,7 @@ fn what_nobody_deleted_must_be_there() {
 }
 
 #[test]
-fn mixed_epochs_are_found() {
+fn detects_mixed_epochs() {
     assert_found("W", |history, end| {
         end.records[2].2.epoch = Term(2);
         end.records[3].2.epoch = Term(1);
@@ -168,7 +168,7 @@ fn mixed_epochs_are_found() {
 }
 
 #[test]
-fn reads_that_miss_or_foresee_are_found() {
+fn detects_stale_and_future_reads() {
     assert_found("L", |history, _| {
         history.reads[3].last = Seq(4);
         history.reads[3].reflects = Position::ZERO;
@@ -178,7 +178,7 @@ fn reads_that_miss_or_foresee_are_found() {
         history.reads[3].last = Seq(4);
         history.reads[3].linearizable = false;
     });
-    // A stale read may miss what it does not say that it reflects.
+    // A stale read may miss records beyond the position that it reports.
     assert_eq!(
         found(|history, _| {
             history.reads[3].last = Seq(4);
@@ -190,7 +190,7 @@ fn reads_that_miss_or_foresee_are_found() {
 }
 
 #[test]
-fn an_unanswered_write_may_be_there_or_not_but_not_before_it_was_sent() {
+fn unacknowledged_write_is_optional_but_invisible_before_it_is_sent() {
     let unanswered = |history: &mut History| {
         history.requests[5].acked = None;
         history.requests[5].attempts[0].answer = None;
@@ -212,7 +212,7 @@ fn an_unanswered_write_may_be_there_or_not_but_not_before_it_was_sent() {
 }
 
 #[test]
-fn different_replicas_are_found() {
+fn detects_diverging_replicas() {
     let (history, end) = sound();
     let spoils: [fn(&mut Replica); 4] = [
         |other| {

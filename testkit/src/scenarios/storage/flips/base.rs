@@ -1,4 +1,4 @@
-//! Files that were closed in good order, and what is in them.
+//! Cleanly closed log and snapshot files, and their expected contents.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -22,7 +22,7 @@ pub(super) const LOG: &str = "/data/log";
 pub(super) const SNAPSHOTS: &str = "/data/snapshots.redb";
 pub(super) const ENTITIES: u64 = 6;
 
-/// The files, and what is in them.
+/// The intact files and their expected contents.
 pub(super) struct Base {
     pub(super) disk: Arc<SimDisk>,
     pub(super) config: LogConfig,
@@ -32,11 +32,11 @@ pub(super) struct Base {
 }
 
 thread_local! {
-    #[allow(clippy::type_complexity, reason = "used right below")]
+    #[allow(clippy::type_complexity, reason = "only used by the function below")]
     static BASE: RefCell<Option<(u64, Option<Planted>, Rc<Base>)>> = const { RefCell::new(None) };
 }
 
-/// The files number `number`, from this thread's last seed if they are the same.
+/// Returns base file set `number`, reusing the one from this thread's previous seed if it matches.
 pub(super) fn base(number: u64, planted: Option<Planted>) -> Checked<Rc<Base>> {
     let have = BASE.with_borrow(|base| match base {
         Some((n, bug, base)) if (*n, *bug) == (number, planted) => Some(base.clone()),
@@ -67,7 +67,7 @@ fn config(rng: &mut Rng) -> LogConfig {
 }
 
 fn unexpected<E: std::fmt::Display>(error: E) -> Violation {
-    Violation(format!("building the files failed: {error}"))
+    Violation(format!("failed to build the base files: {error}"))
 }
 
 type Content = (Vec<(EntityId, Seen)>, Vec<Vec<EventRecord>>);

@@ -1,4 +1,4 @@
-//! One way of spoiling the files.
+//! File corruption methods.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
 
 const SECTOR: usize = 512;
 
-/// One way of spoiling the files.
+/// One corruption trial on a copy of the base files.
 pub(super) struct Trial<'a> {
     pub(super) planted: Option<Planted>,
     pub(super) base: &'a Base,
@@ -29,7 +29,7 @@ pub(super) struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Spoils one of the files whose path begins so, and says which bytes.
+    /// Corrupts files whose paths start with `of`, and returns the affected bytes.
     pub(super) fn spoil(&mut self, of: &str) -> Vec<(PathBuf, usize)> {
         let files: Vec<_> = self
             .disk
@@ -47,11 +47,11 @@ impl Trial<'_> {
             75..90 => self.zero(&files),
             _ => self.misplace(&files),
         };
-        self.trace.line(|| format!("  spoilt: {spoilt:?}"));
+        self.trace.line(|| format!("  corrupted: {spoilt:?}"));
         spoilt
     }
 
-    /// A byte of a file, mostly one that is not in an unused part.
+    /// Picks a byte of a file, usually outside its unused (zeroed) regions.
     fn place(&mut self, files: &[PathBuf]) -> Option<(PathBuf, usize)> {
         let used = self.rng.chance(0.9);
         for _ in 0..1_000 {
@@ -85,7 +85,7 @@ impl Trial<'_> {
         (start..start + SECTOR).map(|at| (path.clone(), at)).collect()
     }
 
-    /// A batch's frame stands where another of its length belongs, as after a misdirected write.
+    /// Overwrites a batch frame with another of the same length, like a misdirected write.
     fn misplace(&mut self, files: &[PathBuf]) -> Vec<(PathBuf, usize)> {
         let mut found: BTreeMap<usize, Vec<(usize, Frame)>> = BTreeMap::new();
         for (file, path) in files.iter().enumerate().filter(|(_, path)| is_log(path)) {
@@ -110,7 +110,7 @@ impl Trial<'_> {
         (place.at..place.at + place.len).map(|at| (files[*to].clone(), at)).collect()
     }
 
-    /// The end of the segment that was written last.
+    /// Returns the end of the most recently written segment.
     pub(super) fn tail(&self) -> Option<End> {
         let files = self.disk.files();
         let segments =

@@ -1,22 +1,20 @@
-//! Rot in files that were closed in good order: bits that flip, sectors that become zeros, frames
-//! that stand where others belong.
+//! Corruption of cleanly closed files: flipped bits, zeroed sectors and misplaced frames.
 //!
-//! A log with sealed files, merged files and live segments, and a snapshot store, are built once
-//! and spoilt in many ways, each on a copy. Whatever is read then is right, or a typed error. Of a
-//! snapshot, absence is right too where it was reported. (Absence that was not is counted: a store
-//! that reads a spoilt page finds fewer keys, and whoever recovers from it replays more events.)
+//! A snapshot store and a log with sealed files, merged files and active segments are built once.
+//! Each trial corrupts its own copy. Every read must then return correct data or a typed error. A
+//! snapshot may also be absent if the store reported the damage. Unreported absence is only
+//! counted: a store that reads a corrupted page finds fewer keys, so recovery replays more events.
 //!
-//! One thing is beyond what one disk can tell: where both the last group commit and the mark that
-//! was written after it are spoilt, they look like a torn tail. Such seeds are counted as `beyond`.
+//! One case cannot be detected from a single disk: if both the last group commit and the marker
+//! written after it are corrupted, they look like a torn tail. Such seeds are counted as `beyond`.
 
+//! Each module uses only those listed above it. This module runs the trials.
 //!
-//! Each module uses only those above it; the trials themselves are here.
-//!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `base` | the files, and what is in them |
-//! | `frames` | where a log file's frames are |
-//! | `spoil` | the ways of spoiling |
+//! | `base` | the intact files and their expected contents |
+//! | `frames` | frame offsets in a log file |
+//! | `corrupt` | corruption methods |
 
 mod base;
 mod corrupt;
@@ -39,7 +37,7 @@ use crate::simulator::{
     rng::Rng,
 };
 
-/// How many seeds share their files.
+/// Number of seeds that share one set of base files.
 const SEEDS_PER_BASE: u64 = 256;
 
 /// Runs one seed.
@@ -85,7 +83,7 @@ impl Trial<'_> {
                 }
                 return Err(violation);
             }
-            // Rewrites what it finds good, and nothing else.
+            // Maintenance must rewrite only data that verifies.
             if let Err(error) = journal.maintain().await {
                 self.noticed(&error)?;
             }
@@ -102,7 +100,9 @@ impl Trial<'_> {
                 }
                 Ok(seen) => {
                     let (is, was) = (seen.head, expected.head);
-                    return violated(format!("{id} is wrong: its head is {is:?}, and was {was:?}"));
+                    return violated(format!(
+                        "{id} reads back incorrectly: its head is {is:?}, expected {was:?}"
+                    ));
                 }
                 Err(error) => self.noticed(&error)?,
             }
@@ -111,7 +111,11 @@ impl Trial<'_> {
             match read::tail(journal.tail(shard, Position::ZERO)).await {
                 // Compaction may have left deleted events behind.
                 Ok(records) if self.same_but_deleted(&records, expected) => {}
-                Ok(_) => return violated(format!("the order of {shard} is wrong")),
+                Ok(_) => {
+                    return violated(format!(
+                        "records of {shard} differ from the original commit order"
+                    ));
+                }
                 Err(error) => self.noticed(&error)?,
             }
         }
@@ -130,7 +134,7 @@ impl Trial<'_> {
         found && rest.next().is_none()
     }
 
-    /// A typed error: that is how damage is to show.
+    /// Checks that `error` is one of the typed errors that report corruption.
     fn noticed(&mut self, error: &JournalError) -> Checked {
         match error {
             JournalError::Corrupt(_) | JournalError::Incompatible { .. } => {
@@ -138,7 +142,7 @@ impl Trial<'_> {
                 self.report.count("detected");
                 Ok(())
             }
-            _ => violated(format!("not an error of damage: {error}")),
+            _ => violated(format!("expected a corruption error, got: {error}")),
         }
     }
 
@@ -147,7 +151,7 @@ impl Trial<'_> {
         if early {
             self.spoil(SNAPSHOTS);
         }
-        // Who checks nothing does not check when opening either: that would find it first.
+        // With the planted bug, skip verification on open too, or it would detect the damage first.
         let verify_on_open = self.planted != Some(Planted::UncheckedSnapshot);
         let options = SnapshotOptions { verify_on_open, ..options() };
         let opened = RedbSnapshots::open(SNAPSHOTS, options, self.env.clone()).await;
@@ -167,7 +171,9 @@ impl Trial<'_> {
             self.report.checked += 1;
             match found {
                 Ok(Some(found)) if found == *expected => {}
-                Ok(Some(_)) => return violated(format!("the state of {entity} at {seq} is wrong")),
+                Ok(Some(_)) => {
+                    return violated(format!("snapshot of {entity} at {seq} has the wrong state"));
+                }
                 Ok(None) if store.damaged() > 0 || self.is_aside() => {
                     self.report.count("absent_reported");
                 }
@@ -181,7 +187,7 @@ impl Trial<'_> {
                 self.base.snapshots.get(&(entity.clone(), found.seq)) == Some(found)
             };
             if found.is_some_and(|found| !saved(&found)) {
-                return violated(format!("the newest state of {entity} is wrong"));
+                return violated(format!("newest snapshot of {entity} has the wrong state"));
             }
         }
         store.shutdown().await;

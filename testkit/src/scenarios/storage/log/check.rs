@@ -1,4 +1,4 @@
-//! Reads of a log while it is used, held against the model.
+//! Reads of a running log, checked against the model.
 
 use duractor_journal::{EventRecord, ReplayRange};
 use futures_util::{FutureExt, StreamExt};
@@ -13,7 +13,7 @@ impl Life<'_, '_> {
     pub(super) async fn read_all(&mut self) -> Checked {
         let reads = self.reads();
         let read = read::everything(&*self.journal, &mut self.lives.model, reads).await;
-        // The crash may come while reading, for maintenance works meanwhile.
+        // Background maintenance can reach the crash point during the read.
         let read = match read {
             Err(_) if self.reads() != reads => return Ok(()),
             read => read?,
@@ -36,7 +36,7 @@ impl Life<'_, '_> {
         }
     }
 
-    /// Takes what a live tail has, each record once and in order.
+    /// Drains the live tail, checking that each record arrives once and in order.
     pub(super) fn follow(&mut self) -> Checked {
         let Some((mut stream, mut last)) = self.tail.take() else { return Ok(()) };
         let mut found: Vec<EventRecord> = Vec::new();
@@ -50,7 +50,7 @@ impl Life<'_, '_> {
         };
         for record in &found {
             if record.position <= last {
-                return violated(format!("a live tail gave {} after {last}", record.position));
+                return violated(format!("live tail returned {} after {last}", record.position));
             }
             last = record.position;
             self.lives.model.record(record)?;

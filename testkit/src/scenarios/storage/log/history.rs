@@ -1,4 +1,4 @@
-//! What is known of a seed's log over all its lives.
+//! State of one seed's log, kept across all process lifetimes.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use crate::{
     },
 };
 
-/// A call that is not answered after this time never will be: nothing in a log waits for more than
-/// a second.
+/// A call that takes longer than this is considered hung: nothing in the log waits for more than a
+/// second.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How the driver uses one entity.
+/// The driver's state for one entity.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Use {
-    /// The last sequence number, accepted writes counted in. `None` until it was read.
+    /// Last sequence number, including accepted writes. `None` until it has been read.
     pub(super) accepted: Option<Seq>,
-    /// Calls without an answer.
+    /// Number of pending calls.
     pub(super) waiting: u32,
-    /// An answer was an error: the accepted number is off.
+    /// Whether a call failed, so that `accepted` is unreliable.
     pub(super) broken: bool,
 }
 
@@ -36,14 +36,14 @@ pub(super) struct Lives<'a> {
     pub(super) model: Model,
     pub(super) trace: Trace,
     pub(super) uses: Vec<Use>,
-    /// Of each shard, whether the newest claim was answered: its epoch is known then.
+    /// Per shard, whether the latest claim succeeded, so that its epoch is known.
     pub(super) claimed: Vec<bool>,
-    /// A seed for torn tails: group commits of equal frames, larger than a sector, that are sent
-    /// again after a crash, and little else.
+    /// Whether this seed targets torn tails. Its workload is mostly group commits of equal-sized
+    /// frames, larger than a sector, that are resent after a crash.
     pub(super) torn_tails: bool,
-    /// Batches that must be refused: they were sent so.
+    /// Deliberately invalid batches, which must be rejected.
     pub(super) wrong: Vec<usize>,
-    /// How many batches were sent before this life.
+    /// Number of batches sent before this lifetime.
     pub(super) sent_before: usize,
     pub(super) count: u64,
     pub(super) crashes: u64,
@@ -96,15 +96,15 @@ impl<'a> Lives<'a> {
         env
     }
 
-    /// Whether an operation may fail for what the disk does.
+    /// Returns whether a disk fault may make an operation fail.
     pub(super) fn trouble(&self, plan: &Plan) -> bool {
         plan.failing() || plan.room.is_some() || self.sim.disk().is_down()
     }
 
     pub(super) fn not_opened(&mut self, plan: &Plan, error: &JournalError) -> Checked {
-        self.trace.line(|| format!("  not opened: {error}"));
+        self.trace.line(|| format!("  failed to open: {error}"));
         match error {
-            // Opening writes, too: the group's members and votes.
+            // Opening also writes the group's membership and votes.
             JournalError::Io { .. }
             | JournalError::Read { .. }
             | JournalError::DiskFull { .. }
@@ -115,12 +115,12 @@ impl<'a> Lives<'a> {
             {
                 Ok(())
             }
-            _ => violated(format!("the log does not open: {error}")),
+            _ => violated(format!("failed to open the log: {error}")),
         }
     }
 }
 
 fn id(number: usize, rng: &mut Rng) -> EntityId {
     let key = format!("{}{number}", ["", "заказ ", "a-rather-long-key-of-an-order-"][rng.index(3)]);
-    EntityId::new("order", &key).unwrap_or_else(|_| unreachable!("a valid id"))
+    EntityId::new("order", &key).unwrap_or_else(|_| unreachable!("the id is valid"))
 }

@@ -1,4 +1,4 @@
-//! One life of a log: what is sent to it, and what came of that.
+//! One process lifetime of a log: the calls made and their results.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// What an answer was given to.
+/// The result of a call, tagged with the call.
 pub(super) enum Answer {
     Append(usize, Result<Appended, JournalError>),
     Delete(usize, Seq, Result<(), JournalError>),
@@ -29,17 +29,17 @@ pub(super) enum Answer {
 
 pub(super) type Answers = Arc<Mutex<Vec<Answer>>>;
 
-/// One life, while the log is open.
+/// One process lifetime, while the log is open.
 pub(super) struct Life<'l, 'a> {
     pub(super) lives: &'l mut Lives<'a>,
     pub(super) plan: &'l Plan,
     pub(super) journal: Arc<LogJournal>,
     pub(super) answers: Answers,
-    /// Follows a shard while it is written to.
+    /// Live tail of a shard that is being written to.
     pub(super) tail: Option<(RecordChunks, Position)>,
-    /// The disk has as little room as the plan says.
+    /// Whether the plan's disk capacity limit is in force.
     pub(super) tight: bool,
-    /// The shutdown has begun.
+    /// Whether shutdown has started.
     pub(super) closing: bool,
 }
 
@@ -70,7 +70,7 @@ impl Life<'_, '_> {
         self.journal.submit(batch, Box::new(done));
     }
 
-    /// Waits for a call beside the load.
+    /// Awaits a call in a background task and queues its result.
     pub(super) fn answer<T: Send + 'static>(
         &self,
         call: BoxFuture<'static, Result<T, JournalError>>,
@@ -91,7 +91,7 @@ impl Life<'_, '_> {
                     self.lives.model.deleted(index, to, &result);
                     result.or_else(|error| self.failed(&error))?;
                 }
-                // It is cut short by a shutdown.
+                // Shutdown interrupts maintenance.
                 Answer::Maintain(Err(JournalError::Closed)) if self.closing => {}
                 Answer::Maintain(result) => result.or_else(|error| self.failed(&error))?,
             }
@@ -100,17 +100,17 @@ impl Life<'_, '_> {
     }
 
     fn appended(&mut self, number: usize, result: &Result<Appended, JournalError>) -> Checked {
-        self.lives.trace.line(|| format!("  answer #{number}: {result:?}"));
+        self.lives.trace.line(|| format!("  result #{number}: {result:?}"));
         let index = self.lives.model.sent[number].entity;
         let position = result.as_ref().map_or(u64::MAX, |appended| appended.position.to_u64());
         self.lives.trace.mix(position ^ number as u64);
         self.lives.model.answered(number, result)?;
         let wrong = self.lives.wrong.contains(&number);
-        // An entity's pipeline is off after any refusal, but for the intended ones.
+        // Any rejection other than a deliberate one invalidates the entity's pipelined writes.
         let was_broken = self.lives.uses[index].broken;
         self.answered(index, result.is_err() && !wrong);
         match result {
-            Ok(_) if wrong => violated(format!("batch #{number} was taken, and is wrong")),
+            Ok(_) if wrong => violated(format!("invalid batch #{number} was accepted")),
             Err(JournalError::WrongExpectedSeq { .. }) if wrong || was_broken => Ok(()),
             Err(JournalError::StaleEpoch { .. }) if wrong => Ok(()),
             Ok(_) => Ok(()),
@@ -124,7 +124,7 @@ impl Life<'_, '_> {
         used.broken |= broken;
     }
 
-    /// Lets everything happen that needs no time, and takes up again what failed.
+    /// Runs all ready tasks, then resynchronizes entities whose calls failed.
     pub(super) async fn settle(&mut self) -> Checked {
         sleep(Duration::from_millis(1)).await;
         self.take_answers()?;
@@ -137,12 +137,12 @@ impl Life<'_, '_> {
         Ok(())
     }
 
-    /// Reads an entity's head, to go on from there.
+    /// Reads an entity's head and resumes from it.
     pub(super) async fn refresh(&mut self, index: usize) -> Checked {
         let id = self.lives.model.entities[index].id.clone();
         match self.journal.head(&id).await {
             Ok(head) if head.last_seq < self.lives.model.kept_to(index) => {
-                violated(format!("the head of {id} went back to {}", head.last_seq))
+                violated(format!("head of {id} moved back to {}", head.last_seq))
             }
             Ok(head) => {
                 self.lives.uses[index] =
@@ -153,7 +153,7 @@ impl Life<'_, '_> {
         }
     }
 
-    /// A call that failed, although nothing was wrong with it.
+    /// Checks that an active fault explains the failure of a valid call.
     pub(super) fn failed(&self, error: &JournalError) -> Checked {
         let expected = match error {
             JournalError::DiskFull { .. } => self.plan.room.is_some() || self.plan.failing(),
@@ -163,17 +163,18 @@ impl Life<'_, '_> {
             | JournalError::Io { .. }
             | JournalError::NotLeader { .. }
             | JournalError::Unavailable { .. } => self.lives.trouble(self.plan),
-            // What waits for room on a full disk is given up at last. And where entries cannot be applied, as one of
-            // their entities cannot be read, the replica starts anew, and does not know what became of them.
+            // A write that waits for disk space is eventually abandoned. And if entries cannot be
+            // applied because one of their entities is unreadable, the replica restarts and does
+            // not know their outcome.
             JournalError::OutcomeUnknown { .. } => {
                 self.lives.trouble(self.plan) || (self.closing && self.tight)
             }
             JournalError::Closed => self.closing && self.tight,
-            // A claim that failed leaves an epoch that nobody has.
+            // A failed claim can leave an epoch that no writer holds.
             JournalError::StaleEpoch { .. } => self.lives.trouble(self.plan),
             _ => false,
         };
-        if expected { Ok(()) } else { violated(format!("a call failed: {error}")) }
+        if expected { Ok(()) } else { violated(format!("call failed unexpectedly: {error}")) }
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a life does to its log: writes of every kind, claims, deletions, maintenance.
+//! The log workload: all kinds of writes, claims, deletions and maintenance.
 
 use duractor_journal::{AppendBatch, Journal, JournalError, LogJournal, Seq, ShardId, Term};
 use futures_util::FutureExt;
@@ -13,9 +13,9 @@ use crate::{
     simulator::report::{Checked, violated},
 };
 
-/// What a log of one shard writes around the first batch after its start, but for the mark that the planted
-/// bug leaves out: what was carried over, two votes, a leader's first entry, and up to where entries are
-/// applied. Should that change, `leftover-tail` is not found any more.
+/// Bytes that a single-shard log writes around its first batch after startup, excluding the marker
+/// that the planted bug omits: the carried-over state, two votes, the leader's first entry and the
+/// applied index. If that size changes, the `leftover-tail` bug is no longer detected.
 const OPENING_BYTES: usize = 212;
 
 impl Life<'_, '_> {
@@ -43,7 +43,7 @@ impl Life<'_, '_> {
         Ok(())
     }
 
-    /// Some batches at once, most of them of one entity.
+    /// Submits several batches at once, mostly for one entity.
     pub(super) fn burst(&mut self) {
         let hot = self.lives.rng.index(self.lives.uses.len());
         for _ in 0..1 + self.lives.rng.below(6) {
@@ -77,7 +77,7 @@ impl Life<'_, '_> {
         number
     }
 
-    /// A batch with a wrong expected sequence number or an old epoch.
+    /// Submits a batch with a wrong expected sequence number or a stale epoch.
     fn send_wrong(&mut self) {
         let index = self.lives.rng.index(self.lives.uses.len());
         let used = self.lives.uses[index];
@@ -115,8 +115,9 @@ impl Life<'_, '_> {
         self.answer(call.boxed(), Answer::Maintain);
     }
 
-    /// Whoever got no answer tries again. Where tails are torn, with so much less that the frame ends
-    /// where the lost one did: what followed that one must be gone.
+    /// Retries a lost batch, as a caller would. For torn-tail seeds the batch is shortened so that
+    /// its frame ends where the lost one did; the data that followed the lost frame must not
+    /// reappear.
     pub(super) fn retry(&mut self, before: usize) -> bool {
         let Some(lost) = self.lives.model.absent_from(before) else { return false };
         let sent = &self.lives.model.sent[lost];
@@ -139,7 +140,7 @@ impl Life<'_, '_> {
 
     pub(super) async fn claim_shards(&mut self) -> Checked {
         for shard in 0..self.journal.shards() {
-            // Sometimes the epoch of the last life goes on.
+            // Sometimes keep the epoch of the previous lifetime.
             let had = self.lives.claimed[usize::from(shard)];
             if !had || self.rng().chance(0.8) {
                 self.claim(ShardId(shard)).await?;
@@ -155,7 +156,7 @@ impl Life<'_, '_> {
         let mut claim = std::pin::pin!(claim);
         let mut claimed = timeout(PATIENCE, &mut claim).await;
         if claimed.is_err() && self.plan.room.is_some() {
-            // What was taken waits for room.
+            // Accepted writes are waiting for disk space.
             self.lives.sim.disk().set_capacity(None);
             claimed = timeout(PATIENCE, claim).await;
         }
@@ -163,9 +164,9 @@ impl Life<'_, '_> {
         let down = self.down();
         let known = &mut self.lives.model.epochs[usize::from(shard.0)];
         match claimed {
-            // A process without power tries for ever.
+            // After a power loss the simulated process retries forever.
             Err(_) if down => Ok(()),
-            Err(_) => violated(format!("the claim of {shard} was never answered")),
+            Err(_) => violated(format!("claim of {shard} timed out")),
             Ok(Ok(term)) if term <= *known => {
                 violated(format!("{shard}: {term} was claimed after {known}"))
             }

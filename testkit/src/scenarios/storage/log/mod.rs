@@ -1,14 +1,15 @@
-//! The lives of a log: random load through [`LogJournal`], ended at random, and checked after each
-//! start.
+//! Crash-consistency simulation of the log. Runs a random workload through [`LogJournal`], ends the
+//! process at random, and checks the log after each restart. The time from one start to the next
+//! crash or shutdown is called a lifetime.
 //!
-//! Each module uses only those above it; the lives themselves are here.
+//! Each module uses only those listed above it. This module runs the lifetimes.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `history` | what is known of the log over all lives |
-//! | `life` | one life: calls, and what came of them |
-//! | `check` | reads, held against the model |
-//! | `load` | writes, claims, deletions, maintenance |
+//! | `history` | state kept across all lifetimes |
+//! | `life` | one lifetime: calls and their results |
+//! | `check` | reads checked against the model |
+//! | `load` | writes, claims, deletions and maintenance |
 
 mod check;
 mod history;
@@ -75,13 +76,17 @@ impl Lives<'_> {
             }
             self.life(&plan).await?;
         }
-        // Whatever happened: without faults everything is there and works, and does so again.
+        // After any faults, the log must be complete and usable, and remain so after another
+        // restart.
         self.life(&Plan::calm()).await?;
         self.life(&Plan::calm()).await
     }
 
-    /// Opens the log. On a full disk that takes until there is room. And where reads fail at random it may take
-    /// until they do not: each replica that fails is started again, and has one entry more to read.
+    /// Opens the log, lifting the faults if that times out.
+    ///
+    /// On a full disk, opening blocks until there is space. With random read failures it may block
+    /// until they stop, because each failed replica is restarted and then has one more entry to
+    /// read.
     async fn open(&self, plan: &Plan) -> Result<Result<Arc<LogJournal>, JournalError>, Elapsed> {
         let open = LogJournal::open(self.config.clone(), self.env());
         let mut open = std::pin::pin!(open);
@@ -90,7 +95,7 @@ impl Lives<'_> {
         if opened.is_ok() || disk.is_down() || (plan.room.is_none() && plan.rules.is_empty()) {
             return opened;
         }
-        // A leadership begins with an entry, which waits for room.
+        // A new leader starts by writing an entry, which needs disk space.
         disk.set_capacity(None);
         disk.heal();
         timeout(PATIENCE, open).await
@@ -98,13 +103,13 @@ impl Lives<'_> {
 
     async fn life(&mut self, plan: &Plan) -> Checked {
         self.count += 1;
-        self.trace.line(|| format!("life {}: {plan:?}", self.count));
+        self.trace.line(|| format!("lifetime {}: {plan:?}", self.count));
         plan.begin(self.sim.disk());
         self.uses.fill(Use::default());
         let ended = match self.open(plan).await {
-            // A process without power tries for ever, and is none.
+            // After a power loss the simulated process retries forever; a real one would be dead.
             Err(_) if self.sim.disk().is_down() => plan.end,
-            Err(_) => return violated("opening the log never ended"),
+            Err(_) => return violated("opening the log timed out"),
             Ok(Err(error)) => self.not_opened(plan, &error).map(|()| plan.end)?,
             Ok(Ok(journal)) => {
                 plan.opened(self.sim.disk());
@@ -124,7 +129,7 @@ impl Lives<'_> {
         }
         let at = self.sim.disk().trace_hash();
         self.trace.mix(at);
-        self.trace.line(|| format!("  ended: {ended:?}, power off before: {down}"));
+        self.trace.line(|| format!("  ended: {ended:?}, power already off: {down}"));
         Ok(())
     }
 }
@@ -136,7 +141,7 @@ impl Life<'_, '_> {
         self.read_all().await?;
         let eager = self.lives.torn_tails || self.lives.rng.chance(0.6);
         if eager && self.retry(before) && self.lives.rng.chance(0.5) {
-            // Dies before anything else is written.
+            // End the process before anything else is written.
             self.settle().await?;
             return Ok(if self.lives.rng.chance(0.5) { End::Kill } else { End::Crash });
         }
@@ -159,7 +164,7 @@ impl Life<'_, '_> {
             }
         }
         if self.plan.end == End::Crash && self.lives.rng.chance(0.5) {
-            // In the middle of it all.
+            // Crash with operations in flight.
             return Ok(End::Crash);
         }
         self.settle().await?;
@@ -174,7 +179,7 @@ impl Life<'_, '_> {
         Ok(self.plan.end)
     }
 
-    /// Where nothing is wrong any more, a write works.
+    /// Checks that writes succeed if no fault is active.
     async fn try_to_write(&mut self) -> Checked {
         for shard in 0..self.journal.shards() {
             self.claim(ShardId(shard)).await?;
@@ -192,12 +197,12 @@ impl Life<'_, '_> {
         }
         let unanswered = self.lives.model.flying().filter(|_| !self.down());
         match unanswered {
-            // What was taken before the disk was found full waits until there is room.
+            // Batches accepted before the disk was found to be full wait for space.
             Some(_) if self.tight => Ok(()),
-            Some(number) => violated(format!("batch #{number} was never answered")),
+            Some(number) => violated(format!("batch #{number} never completed")),
             None if !self.tight && !self.plan.failing() && !self.down() => {
                 let broken = self.lives.uses.iter().position(|used| used.broken);
-                broken.map_or(Ok(()), |index| violated(format!("{index} cannot be written to")))
+                broken.map_or(Ok(()), |index| violated(format!("entity {index} is not writable")))
             }
             None => Ok(()),
         }
@@ -206,12 +211,12 @@ impl Life<'_, '_> {
     async fn shut_down(&mut self) -> Checked {
         self.closing = true;
         if timeout(PATIENCE, self.journal.shutdown()).await.is_err() && !self.down() {
-            return violated("the shutdown never ended");
+            return violated("shutdown timed out");
         }
         self.take_answers()?;
         match self.lives.model.flying() {
             Some(number) if !self.down() => {
-                violated(format!("batch #{number} was not answered by the shutdown"))
+                violated(format!("batch #{number} was still pending after shutdown"))
             }
             _ => Ok(()),
         }

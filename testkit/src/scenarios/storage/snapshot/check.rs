@@ -1,4 +1,4 @@
-//! Reads of a store, held against the model.
+//! Reads of the snapshot store, checked against the model.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl Lives<'_> {
-    /// Loads every place, and the newest of every entity. With `decide`, what is found is certain
-    /// from then on: all that can be read is durable.
+    /// Loads every known `(entity, seq)` key and each entity's newest snapshot. With `decide`,
+    /// everything readable is durable, so the model treats the values found as certain.
     pub(super) async fn read_all(
         &mut self,
         plan: &Plan,
@@ -40,14 +40,14 @@ impl Lives<'_> {
             };
             self.report.checked += 1;
             let name = format!("{} at {}", place.0, place.1);
-            self.trace.line(|| format!("  {name} is {value:?}, and may be {may_be:?}"));
+            self.trace.line(|| format!("  {name} is {value:?}, expected one of {may_be:?}"));
             if reported && !self.trouble(plan) && !self.troubled {
-                return violated(format!("damage of {name} was reported, and there is none"));
+                return violated(format!("{name} was reported as damaged, but no fault occurred"));
             }
             match value {
                 None if reported => self.report.count("absent_reported"),
                 value if !may_be.contains(&value) => {
-                    let what = format!("{name} is {value:?}, and may be {may_be:?}");
+                    let what = format!("{name} is {value:?}, expected one of {may_be:?}");
                     return violated(what);
                 }
                 value if decide => self.model.seen(place, value),
@@ -60,8 +60,8 @@ impl Lives<'_> {
         Ok(())
     }
 
-    /// Where the store set its file aside, everything may be gone; and it may do so only where the
-    /// disk gave it a reason.
+    /// Handles a store that set its file aside. Any snapshot may then be lost, which is allowed
+    /// only after a disk fault.
     fn set_aside(&mut self, plan: &Plan) -> Checked {
         let files = self.sim.disk().files();
         let aside = |path: &Path| path.to_string_lossy().contains(".damaged-");
@@ -77,7 +77,7 @@ impl Lives<'_> {
         if self.trouble(plan) || self.troubled {
             return Ok(());
         }
-        violated("the file was set aside, and nothing is wrong with it")
+        violated("the file was set aside, but no fault occurred")
     }
 
     async fn newest(&mut self, store: &Arc<RedbSnapshots>) -> Checked {
@@ -91,13 +91,15 @@ impl Lives<'_> {
             let found = store.load(&entity, Criteria::ALL).await;
             let found = found.map(|found| found.map(|snapshot| snapshot.seq));
             if found != Ok(newest) {
-                return violated(format!("{entity}: the newest is {found:?}, not {newest:?}"));
+                return violated(format!(
+                    "{entity}: newest snapshot is {found:?}, expected {newest:?}"
+                ));
             }
         }
         Ok(())
     }
 
-    /// The number of a snapshot, where it is one that was saved, unchanged.
+    /// Returns a snapshot's number after checking that it matches what was saved.
     fn known(&self, found: &Snapshot) -> Checked<u64> {
         let number = found.timestamp.0;
         let mut same = content(found.entity.clone(), found.seq, number);
@@ -105,6 +107,6 @@ impl Lives<'_> {
         if *found == same {
             return Ok(number);
         }
-        violated(format!("{} at {} has a wrong state", found.entity, found.seq))
+        violated(format!("snapshot of {} at {} has the wrong state", found.entity, found.seq))
     }
 }

@@ -1,4 +1,4 @@
-//! What is known of a seed's store over all its lives.
+//! State of one seed's snapshot store, kept across all process lifetimes.
 
 use duractor_journal::Env;
 use duractor_snapshot::SnapshotError;
@@ -20,11 +20,11 @@ pub(super) struct Lives<'a> {
     pub(super) trace: Trace,
     pub(super) model: Model,
     pub(super) report: &'a mut Report,
-    /// The last life ended by a loss of power: all that is there is durable.
+    /// Whether the previous lifetime ended in a power loss, so that everything readable is durable.
     pub(super) lost_power: bool,
-    /// The disk failed in some life: after a failed sync nobody knows what is durable.
+    /// Whether the disk failed in any lifetime. After a failed sync, durability is unknown.
     pub(super) troubled: bool,
-    /// How many files were set aside.
+    /// Number of files set aside.
     pub(super) aside: usize,
 }
 
@@ -39,17 +39,17 @@ impl Lives<'_> {
         plan.failing() || plan.room.is_some() || self.sim.disk().is_down()
     }
 
-    /// A call that failed, although nothing was wrong with it.
+    /// Checks that an active fault explains the failure of a valid call.
     pub(super) fn failed(&self, plan: &Plan, error: &SnapshotError) -> Checked {
         let expected = match error {
             SnapshotError::DiskFull { .. } => plan.room.is_some() || plan.failing(),
             SnapshotError::Io { .. }
             | SnapshotError::Failed { .. }
             | SnapshotError::FailedUnderWay { .. } => self.trouble(plan),
-            // Pages that cannot be read look damaged.
+            // Unreadable pages look damaged.
             SnapshotError::Damaged { .. } => plan.failing() || self.sim.disk().is_down(),
             _ => false,
         };
-        if expected { Ok(()) } else { violated(format!("a call failed: {error}")) }
+        if expected { Ok(()) } else { violated(format!("call failed unexpectedly: {error}")) }
     }
 }

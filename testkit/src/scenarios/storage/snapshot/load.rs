@@ -1,4 +1,4 @@
-//! What a life does to its store: saves and deletions.
+//! The snapshot store workload: saves and deletions.
 
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ pub(super) type Flying = (u64, BoxFuture<'static, Result<(), SnapshotError>>);
 impl Lives<'_> {
     pub(super) fn options(&mut self) -> SnapshotOptions {
         let compression = if self.rng.chance(0.5) { Compression::None } else { Compression::Lz4 };
-        // A small cache: most reads go to the disk.
+        // A small cache makes most reads hit the disk.
         SnapshotOptions { compression, cache_bytes: 64 << 10, ..SnapshotOptions::default() }
     }
 
-    /// One save or delete.
+    /// Starts one save or delete.
     pub(super) fn call(&mut self, store: &Arc<RedbSnapshots>, failing: bool) -> Flying {
         self.model.calls += 1;
         let call = self.model.calls;
@@ -62,8 +62,9 @@ impl Lives<'_> {
         id(self.rng.below(6))
     }
 
-    /// What a save deletes: all but the newest `keep`, where it is certain which ones these are;
-    /// otherwise whatever may be among them. Where reads fail, that is any.
+    /// Models the retention step of a save, which deletes all but the newest `keep` snapshots. If
+    /// it is uncertain which those are, every candidate is marked as possibly deleted. If reads can
+    /// fail, every snapshot is a candidate.
     fn retain(&mut self, entity: &EntityId, call: u64, keep: usize, failing: bool) {
         let (mut surely, mut maybe) = (0, 0);
         for place in self.model.of(entity) {
@@ -79,7 +80,7 @@ impl Lives<'_> {
                 continue;
             }
             if maybe >= keep {
-                // It is there still or not, and no answer tells.
+                // The snapshot may or may not remain; no result reveals which.
                 self.model.change(place.clone(), 0, None);
             }
             surely += usize::from(saved_now || !self.model.may_be_absent(&place));

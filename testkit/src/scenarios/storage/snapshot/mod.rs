@@ -1,15 +1,15 @@
-//! The lives of a snapshot store: random saves, deletes and loads through [`RedbSnapshots`], ended
-//! at random, and checked after each start.
+//! Crash-consistency simulation of the snapshot store. Runs random saves, deletes and loads through
+//! [`RedbSnapshots`], ends the process at random, and checks the store after each restart.
 //!
-//! Each module uses only those above it; the lives themselves are here.
+//! Each module uses only those listed above it. This module runs the process lifetimes.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | `states` | snapshots that follow from their numbers |
-//! | `model` | what the store may hold, from what it answered |
-//! | `history` | what is known of the store over all lives |
+//! | `states` | snapshots derived deterministically from a number |
+//! | `model` | the store's possible contents, given the results of its calls |
+//! | `history` | state kept across all lifetimes |
 //! | `load` | saves and deletions |
-//! | `check` | reads, held against the model |
+//! | `check` | reads checked against the model |
 
 mod check;
 mod history;
@@ -37,7 +37,7 @@ use crate::simulator::{
 };
 
 const PATH: &str = "/data/snapshots.redb";
-/// A call that is not answered after this time never will be.
+/// A call that takes longer than this is considered hung.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs one seed.
@@ -80,14 +80,14 @@ impl Lives<'_> {
 
     async fn life(&mut self, plan: &Plan) -> Checked {
         self.report.lives += 1;
-        self.trace.line(|| format!("life {}: {plan:?}", self.report.lives));
+        self.trace.line(|| format!("lifetime {}: {plan:?}", self.report.lives));
         plan.begin(self.sim.disk());
         let options = self.options();
         let open = timeout(PATIENCE, RedbSnapshots::open(PATH, options, self.env())).await;
         let end = match open {
-            Err(_) => return violated("opening the store never ended"),
+            Err(_) => return violated("opening the snapshot store timed out"),
             Ok(Err(error)) => {
-                self.trace.line(|| format!("  not opened: {error}"));
+                self.trace.line(|| format!("  failed to open: {error}"));
                 self.failed(plan, &error)?;
                 plan.end
             }
@@ -103,7 +103,7 @@ impl Lives<'_> {
         let kind = if self.lost_power { "power_loss" } else { "kill" };
         self.report.fault(kind, u64::from(self.lost_power || end == End::Kill));
         self.trace.mix(self.sim.disk().trace_hash());
-        self.trace.line(|| format!("  ended: {end:?}, power off before: {down}"));
+        self.trace.line(|| format!("  ended: {end:?}, power already off: {down}"));
         Ok(())
     }
 
@@ -127,9 +127,9 @@ impl Lives<'_> {
             }
             for (call, answer) in flying {
                 let Ok(answer) = timeout(PATIENCE, answer).await else {
-                    return violated("a call was never answered");
+                    return violated("a call timed out");
                 };
-                self.trace.line(|| format!("  answer {call}: {answer:?}"));
+                self.trace.line(|| format!("  result {call}: {answer:?}"));
                 self.trace.mix(call ^ u64::from(answer.is_ok()));
                 self.model.answered(call, &answer);
                 match answer {
@@ -144,7 +144,7 @@ impl Lives<'_> {
         if matches!(plan.end, End::Shutdown | End::ShutdownThenCrash) {
             let ended = timeout(PATIENCE, store.shutdown()).await;
             if ended.is_err() {
-                return violated("the shutdown never ended");
+                return violated("shutdown timed out");
             }
         }
         Ok(plan.end)

@@ -1,20 +1,20 @@
-//! What a snapshot store may hold, from what it answered.
+//! Model of a snapshot store's possible contents, given the results of its calls.
 
 use std::collections::BTreeMap;
 
 use duractor_journal::{Effect, EntityId, Seq};
 use duractor_snapshot::SnapshotError;
 
-/// One change of one place, in the order of the calls.
+/// One change to one `(entity, seq)` key. Changes are kept in call order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) call: u64,
-    /// The number of the snapshot that is there after it; `None` for nothing.
+    /// Number of the snapshot stored after the change, or `None` if it was deleted.
     pub(super) value: Option<u64>,
     pub(super) certain: bool,
 }
 
-/// What each place may hold: the last certain change, or any later one.
+/// Possible values of each key: the last certain change or any later one.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) places: BTreeMap<(EntityId, Seq), Vec<Change>>,
@@ -22,7 +22,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// What may be at a place.
+    /// Returns the possible values of a key.
     pub(super) fn may_be(&self, place: &(EntityId, Seq)) -> Vec<Option<u64>> {
         let changes = self.places.get(place).map_or(&[][..], |changes| changes);
         let from = changes.iter().rposition(|change| change.certain);
@@ -38,20 +38,21 @@ impl Model {
         self.places.entry(place).or_default().push(change);
     }
 
-    /// An entity's places, the newest first.
+    /// Returns an entity's keys, newest first.
     pub(super) fn of(&self, entity: &EntityId) -> Vec<(EntityId, Seq)> {
         let range = (entity.clone(), Seq::ZERO)..=(entity.clone(), Seq::MAX);
         self.places.range(range).rev().map(|(place, _)| place.clone()).collect()
     }
 
-    /// A call was answered.
+    /// Records the result of a call.
     pub(super) fn answered<T>(&mut self, call: u64, answer: &Result<T, SnapshotError>) {
         let refused = answer.as_ref().is_err_and(|error| error.effect() == Effect::None);
         for changes in self.places.values_mut() {
             if refused {
                 changes.retain(|change| change.call != call);
             } else if answer.is_ok() {
-                // Calls take effect in their order: all before this one are settled at this place.
+                // Calls take effect in order, so this one supersedes all earlier changes to the
+                // key.
                 if let Some(at) = changes.iter().rposition(|change| change.call == call) {
                     changes.drain(..at);
                     changes[0].certain = true;
@@ -60,13 +61,13 @@ impl Model {
         }
     }
 
-    /// What was read at a place is certain.
+    /// Records a value that was read as certain.
     pub(super) fn seen(&mut self, place: &(EntityId, Seq), value: Option<u64>) {
         let certain = vec![Change { call: 0, value, certain: true }];
         self.places.insert(place.clone(), certain);
     }
 
-    /// Whether a place may be empty.
+    /// Returns whether a key may be absent.
     pub(super) fn may_be_absent(&self, place: &(EntityId, Seq)) -> bool {
         self.may_be(place).contains(&None)
     }

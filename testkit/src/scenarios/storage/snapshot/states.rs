@@ -1,4 +1,4 @@
-//! Snapshots that follow from their numbers.
+//! Snapshots derived deterministically from a number.
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
@@ -14,7 +14,7 @@ pub(super) fn snapshot(rng: &mut Rng, entity: EntityId, number: u64) -> Snapshot
     content(entity, Seq(1 + rng.below(12)), number)
 }
 
-/// The snapshot with this number.
+/// Returns the snapshot with this number.
 pub(in crate::scenarios::storage) fn content(entity: EntityId, seq: Seq, number: u64) -> Snapshot {
     let (timestamp, schema_version) = (Timestamp(number), number as u16);
     Snapshot { entity, seq, timestamp, schema_version, state: state(number) }
