@@ -87,7 +87,7 @@
 //! | To | See |
 //! |---|---|
 //! | define an entity | [`EventSourced`], [`Handle`], [`Effect`]; [`DurableState`] to store only the latest state |
-//! | define its events and commands | [`Event`] and [`event`](codec::event), [`Command`]; [`golden`](entity::golden) and [`golden_state`] to test their encoding |
+//! | define its events and commands | [`Event`] and [`event`], [`Command`]; [`golden`] and [`golden_state`] to test their encoding |
 //! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
 //! | send commands from a process outside the cluster | [`Client`] |
 //! | list all entities of a kind | [`Node::keys`] |
@@ -112,6 +112,9 @@
 //!
 //! If the journal rejects the events, the incarnation is dropped together with all uncommitted
 //! changes. The next incarnation recovers from the journal and continues with the queued commands.
+
+// The source has ten layers, and each imports only those before it: support, codec, entity, net,
+// config, cluster, sharding, runtime, services, node.
 
 // Lets derive-generated `::duractor` paths resolve inside this crate.
 extern crate self as duractor;

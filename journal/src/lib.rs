@@ -16,6 +16,10 @@
 //! | [`raft`] | the Raft groups, and [`LogJournal`], the replicated file-backed journal |
 //! | [`contract`] | the test suite that every journal implementation must pass |
 
+// Every other Duractor crate depends on this one, so this is the first error that users see.
+#[cfg(windows)]
+compile_error!("Duractor does not support Windows. Build and run it under WSL 2 instead.");
+
 #[doc(hidden)]
 pub mod buggify;
 pub mod check;

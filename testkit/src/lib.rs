@@ -1,31 +1,25 @@
 //! Testing tools for Duractor and for applications built on it.
 //!
-//! Each module uses only those listed above it:
-//!
-//! | module | contents |
+//! | To | See |
 //! |---|---|
-//! | [`rng`](simulator::rng) | a seeded random number generator |
-//! | `watchdog` | aborts runs in which virtual time stops advancing |
-//! | [`disk`](simulator::disk) | a simulated disk that loses, tears and corrupts writes as real disks do |
-//! | [`mod@env`] | the simulated environment of one node; [`run_sim`] runs a test in it |
-//! | `fuzz` | fuzz targets for all code that parses external or stored bytes (feature `fuzzing`) |
-//! | [`storage`](scenarios::storage) | crash-consistency tests of the log and the snapshot store over many seeds |
-//! | `rare` | selects the simulated runs that favor rare code paths |
-//! | [`bank`](scenarios::bank) | a transfer workload and its checks |
-//! | [`journal`](scenarios::journal) | journal groups on several simulated nodes: network, faults and checks |
-//! | `machines` | simulated machines and their processes |
-//! | [`cluster`](scenarios::cluster) | clusters of complete simulated nodes: entities, singletons and membership changes |
-//! | [`linear`] | a linearizability checker |
-//! | [`recorded`] | journals of older releases, stored as text for tests to replay |
-//! | [`entity`] | the entity test kit, for plain `#[test]`s of an application's entities |
-//! | [`projection`] | the test kit for an application's projections |
-//! | [`sim`] | deterministic simulation of an application's cluster |
-//! | [`process`] | clusters of real processes, for `stage` and the `crash` and `bench` binaries |
-//! | [`stage`] | scripts that run on both simulated nodes and real processes |
-//! | `pages` | the pages in `docs` as doc tests |
+//! | test one entity in a plain `#[test]` | [`entity`] |
+//! | test a projection | [`projection`] |
+//! | test an application on a simulated cluster, under faults | [`sim`] |
+//! | run one script on both simulated nodes and real processes | [`stage`] |
+//! | replay the journals of older releases | [`recorded`] |
+//! | check a history for linearizability | [`linear`] |
+//! | use parts of the simulator directly | [`mod@env`], [`disk`], [`network`], [`rng`] |
 //!
-//! To test an application, use [`entity`], [`projection`], [`recorded`], [`sim`], [`stage`] and
-//! [`linear`].
+//! # Features
+//!
+//! | Feature | Effect |
+//! |---|---|
+//! | `entropy` (default) | `HashMap` order, `rand` and `uuid` follow a simulated test's seed |
+//! | `tools` (default) | the `sim`, `crash` and `bench` binaries |
+//! | `no-scenarios` | leaves out Duractor's own simulation scenarios, unless `tools` is enabled |
+//!
+//! Tests of an application build fastest with `default-features = false` and
+//! `features = ["entropy", "no-scenarios"]`.
 
 pub mod entity;
 #[cfg(feature = "fuzzing")]

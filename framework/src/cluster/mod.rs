@@ -14,27 +14,16 @@
 //!  removed permanently ◄──────── no group depends on it ◄─ replicas move ◄─┘
 //! ```
 //!
-//! The modules, from the lowest layer to the highest:
+//! The source, from the lowest layer to the highest:
 //!
-//! | Module | Contents |
+//! | Directory | Contents |
 //! |---|---|
-//! | [`error`](model::error) | errors and their remedies |
-//! | [`properties`](model::properties), [`event`](model::event), [`state`](model::state) | member properties, cluster events and the resulting state |
-//! | `spread`, [`placement`](planner::placement) | the assignment of shards to nodes; pure |
-//! | [`view`](model::view), `desired`, [`safety_checks`](planner::safety_checks) | the observed state, the desired state, and safety checks for draining, removing and stopping nodes; pure |
-//! | [`reachability`](planner::reachability), `health` | reachability between members, and unhealthy members that should not lead; pure |
-//! | `auto_events`, [`plan`](mod@plan), [`balance`](planner::balance), [`dry_run`](planner::dry_run), [`moves`](planner::moves), [`balance_status`](planner::balance_status) | automatic events, next steps, load balancing, dry runs, moves in progress and rebalancing status; pure |
-//! | `identity`, `audit`, `set_aside` | the data directory: its identity, its audit log, and setting it aside |
-//! | `wire`, `rpc` | messages and RPCs between nodes |
-//! | `peer_filter` | the filter that lets only members reach the journal |
-//! | [`groups`](protocol::groups), [`connect`](protocol::connect) | the traits that a journal and its links must implement |
-//! | [`discovery`](protocol::discovery), `join` | discovering other nodes and joining a cluster |
-//! | `state_store` | storage of the cluster state in the journal |
-//! | `handoff_hooks` | hooks into the entity runtime, called before a group changes |
-//! | `clients` | the clients connected to this node |
-//! | `context`, `handshake`, `probe`, `execute`, `decide`, `manager`, `request_handler` | the controller that runs on every node |
-//! | [`status`], `links`, `start`, `force_new`, `handle`, `operations`, `changes` | the public API: [`Cluster`] |
-//! | `client_connection` | the client side: tracking members and connecting to them |
+//! | `model` | cluster events, the state that they produce, member properties and errors |
+//! | `planner` | pure decisions: placement, health, safety checks and rebalancing |
+//! | `data_dir` | the data directory's identity and audit log |
+//! | `protocol` | messages, RPCs, discovery and joining |
+//! | `controller` | the control loop that runs on every node |
+//! | top level | the public API, [`Cluster`], and a client's connection to the cluster |
 
 mod changes;
 mod client_connection;

@@ -66,8 +66,12 @@ pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
     assert!(failures.is_empty(), "golden bytes of events:{failures}");
 }
 
-/// Checks one command against its bytes on the wire; for your tests. There must be a row for each
-/// version that can be decoded, with the command that its bytes decode to.
+/// Asserts that a command matches its bytes on the wire. Intended for your tests.
+///
+/// Every decodable version needs a row, which holds the command that the bytes decode to, the
+/// version, and the payload in hexadecimal.
+///
+/// # Examples
 ///
 /// ```
 /// # use duractor::{Command, golden_command};
@@ -89,7 +93,8 @@ pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
 /// ```
 ///
 /// # Panics
-/// As [`golden()`].
+///
+/// Panics like [`golden()`].
 #[track_caller]
 pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
     let mut failures = String::new();

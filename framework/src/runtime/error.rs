@@ -32,13 +32,13 @@ pub enum NodeError {
     /// Two singletons, schedules or projections have the same name.
     #[error("the singleton {name:?} was added twice")]
     DuplicateSingleton {
-        /// The event or command name.
+        /// The duplicated name.
         name: String,
     },
     /// A schedule's cron expression is invalid or never matches.
     #[error("schedule {name:?} has an invalid cron expression {expression:?}: {reason}")]
     InvalidSchedule {
-        /// Returns the schedule's name.
+        /// The schedule's name.
         name: String,
         /// The cron expression.
         expression: String,
@@ -90,7 +90,7 @@ pub enum NodeError {
     /// One of the node's actors failed to start.
     #[error("an actor of the node failed to start: {reason}")]
     Actor {
-        /// The reason why the shard is unavailable.
+        /// The cause of the failure.
         reason: String,
     },
 }

@@ -20,9 +20,10 @@
 //! | `log_store.rs` | openraft's log store: the group's part of the node's log |
 //! | `state_machine.rs` | openraft's state machine, which applies entries |
 //! | `propose.rs` | batching of pending writes into entries |
-//! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
 //! | `membership_check.rs` | the check that a replica that receives no messages is still a member |
 //! | `replica.rs` | a single replica: its components, status and reads |
+//! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
+//! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
@@ -30,39 +31,32 @@
 //! | `repair_worker.rs` | the worker that replaces files reported as damaged |
 //! | `journal.rs` | `LogJournal`, the journal implementation built on all of these |
 
+pub(crate) mod actor;
+pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_receive;
-pub(crate) mod membership_query;
-pub(crate) mod status;
-
-pub(crate) mod runtime;
-
-pub(crate) mod types;
-
-pub(crate) mod wire;
-
+pub(crate) mod inbound;
+pub(crate) mod journal;
 pub(crate) mod lagging;
 pub(crate) mod lease;
+pub(crate) mod log_store;
+pub(crate) mod members;
+pub(crate) mod membership_check;
+pub(crate) mod membership_query;
+pub(crate) mod network;
 pub(crate) mod peers;
 pub(crate) mod pipeline;
 pub(crate) mod propose;
-pub(crate) mod votes;
-
-pub(crate) mod checkpoint;
-pub(crate) mod inbound;
-pub(crate) mod log_store;
-pub(crate) mod membership_check;
-pub(crate) mod network;
 pub(crate) mod registry;
 pub(crate) mod repair;
-pub(crate) mod replica;
-pub(crate) mod state_machine;
-
-pub(crate) mod actor;
-pub(crate) mod members;
 pub(crate) mod repair_worker;
+pub(crate) mod replica;
+pub(crate) mod runtime;
+pub(crate) mod state_machine;
+pub(crate) mod status;
 pub(crate) mod supervisor;
-
-pub(crate) mod journal;
+pub(crate) mod types;
+pub(crate) mod votes;
+pub(crate) mod wire;
 
 #[cfg(test)]
 mod tests;

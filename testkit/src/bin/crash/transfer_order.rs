@@ -13,7 +13,8 @@ pub(crate) enum Order {
     Look { purses: usize, timeout_ms: u64 },
     /// Responds with all transfers of a purse.
     List { purse: usize, timeout_ms: u64 },
-    /// Count one higher in this file, under a lock: answered with [`Counted`](crate::transfer::counter::Counted).
+    /// Increments the counter in this file under a lock. The response is a
+    /// [`Counted`](crate::transfer::counter::Counted).
     Count { file: PathBuf, timeout_ms: u64 },
     /// Move a node's leaderships away and report whether it is safe to stop. For complete nodes
     /// only.
