@@ -1,6 +1,6 @@
 //! Command and node errors, and whether a failed operation may have taken effect.
 
-use std::{borrow::Cow, fmt, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 
 use duractor_journal::{
     Effect as TookEffect, EntityId, InvalidId, JournalError, Member, Seq, ShardId,

@@ -19,7 +19,7 @@ use crate::{
         envelope::{asked, told},
         erased_effect::Options,
         error::AskError,
-        event_sourced::{CommandSet, EventSourced},
+        event_sourced::EventSourced,
         pending_work::FollowUps,
         system_state::is_reserved,
     },

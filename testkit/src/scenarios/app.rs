@@ -11,9 +11,8 @@ use crate::{
         storage::{Report, Violation},
     },
     sim::{
-        builder::Sim,
+        Sim, World,
         run::{Scenario, run_one},
-        world::World,
     },
     sometimes,
 };

@@ -9,6 +9,11 @@ use duractor::NodeBuilder;
 use super::world::{Check, Invariant, Setup, World};
 use crate::simulator::network::NetConfig;
 
+/// Default virtual time limit of a test, about 100 times what tests need. Simulating an idle
+/// cluster for this long takes at most a few minutes even in an unoptimized build, so a stuck test
+/// still reports its seed.
+const ENDS_WITHIN: Duration = Duration::from_secs(600);
+
 /// A simulation test: a cluster of nodes that run an application, a script, and the final checks.
 ///
 /// The [`sim_test`](crate::sim::sim_test) attribute builds one from a function. Use this type

@@ -51,15 +51,15 @@ impl Fault {
     ];
 
     /// Faults that are drawn separately, so that they do not change the other choices of a seed.
-    const LATER: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
+    pub(super) const LATER: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
 
     /// Returns whether the fault makes a node unavailable for a while.
-    fn takes_down(self) -> bool {
+    pub(super) fn takes_down(self) -> bool {
         use Fault as F;
         matches!(self, F::Crash | F::Kill | F::Restart | F::Freeze | F::FailedSync | F::LostDisk)
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Fault::Crash => "crash",
             Fault::Kill => "kill",

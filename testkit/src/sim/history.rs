@@ -67,7 +67,7 @@ impl<E: EventSourced> Asked<E> {
         let decided = decided.and_then(|decided| (self.reply)(&decided.reply?));
         let both = (self.reply)(answered).zip(decided);
         let differs = both.and_then(|(answered, decided)| {
-            difference(["answered", "decided"], &answered, &decided)
+            difference(["replied", "decided"], &answered, &decided)
         });
         differs.map_or_else(String::new, |differs| format!("\n{differs}"))
     }

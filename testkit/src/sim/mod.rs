@@ -99,7 +99,7 @@ mod logs;
 mod nemesis;
 mod notes;
 mod outside;
-mod run;
+pub(crate) mod run;
 mod seeds;
 mod settle;
 mod subject;

@@ -71,18 +71,18 @@ impl Outcome {
 }
 
 /// The parameters of one run.
-pub(super) struct Scenario<'a> {
-    pub(super) sim: &'a Sim,
+pub(crate) struct Scenario<'a> {
+    pub(crate) sim: &'a Sim,
     /// The test's name for `cargo test`, if it has one.
-    pub(super) name: Option<&'a str>,
-    pub(super) seed: u64,
+    pub(crate) name: Option<&'a str>,
+    pub(crate) seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
-    pub(super) only: Option<Vec<usize>>,
+    pub(crate) only: Option<Vec<usize>>,
     /// Whether trace lines are kept.
-    pub(super) keeps: bool,
+    pub(crate) keeps: bool,
 }
 
-pub(super) fn run_one<T: Passes>(
+pub(crate) fn run_one<T: Passes>(
     scenario: &Scenario<'_>,
     test: &(impl AsyncFn(World) -> T + Sync),
 ) -> Outcome {

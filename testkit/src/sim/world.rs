@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{EventSourced, Handle, Node, NodeBuilder, cluster::Cluster};
+use duractor::{Node, NodeBuilder, cluster::Cluster};
 use duractor_journal::{NodeId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
@@ -549,11 +549,6 @@ pub(super) type App = Arc<dyn Fn(NodeBuilder, &World) -> NodeBuilder + Send + Sy
 
 pub(super) type Invariant =
     Arc<dyn Fn(World) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
-
-/// Default virtual time limit of a test, about 100 times what tests need. Simulating an idle
-/// cluster for this long takes at most a few minutes even in an unoptimized build, so a stuck test
-/// still reports its seed.
-const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
 /// A built-in check that runs at the end of each run, in addition to the test's own assertions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

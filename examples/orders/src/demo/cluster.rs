@@ -4,32 +4,21 @@
 //! Clients send requests to all nodes in turn. A leader is killed, the others continue, and it
 //! restarts and catches up. At the end, every order is read from every node's own log.
 
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
 use super::{
     Options, Plant,
     audit::Facts,
     buyers,
     check::Found,
-    client::{Client, Reply},
+    client::Client,
     load::{Outcome, Work, check_all, never_placed, place_all, requests},
-    nodes::*,
+    nodes::{Nodes, OLD},
     receiver::Receiver,
     rolling,
-    server::Server,
 };
-use crate::{
-    certs,
-    operator::{Asked, Change},
-};
-use axum::http::{Method, StatusCode};
-use duractor::link::dev::free_addresses;
-use serde_json::{Value, json};
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
-use tokio::time::{Instant, sleep};
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();

@@ -3,7 +3,6 @@
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -13,13 +12,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Options, Plant,
-    audit::Facts,
-    buyers,
+    Options,
     check::Found,
     client::{Client, Reply},
-    load::{Outcome, Work, check_all, never_placed, place_all, requests},
-    receiver::Receiver,
     server::Server,
 };
 use crate::{
@@ -50,7 +45,11 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Generates certificates and configurations, bootstraps the cluster on the first node, and
     /// waits until every node replicates all shards.
-    async fn start(folder: &Path, options: &Options, outside: &[String]) -> Result<Self, String> {
+    pub(super) async fn start(
+        folder: &Path,
+        options: &Options,
+        outside: &[String],
+    ) -> Result<Self, String> {
         let (count, old) = (options.nodes, options.from.clone());
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
         let (links, addresses) = ports.split_at(usize::from(count));
@@ -85,7 +84,11 @@ impl Nodes {
     }
 
     /// Kills the node that leads a new order, and updates that order through the other nodes.
-    async fn kill_leader(&mut self, count: u32, back: &mut Vec<Duration>) -> Result<u16, String> {
+    pub(super) async fn kill_leader(
+        &mut self,
+        count: u32,
+        back: &mut Vec<Duration>,
+    ) -> Result<u16, String> {
         let client = Client::new(self.addresses.clone());
         let key = |step| format!("probe-{count}-{step}");
         let place = json!({ "customer": "probe" });
@@ -163,7 +166,7 @@ impl Nodes {
 
     /// Waits until all nodes vote in all groups and have applied the same entries. There must be no
     /// concurrent writes.
-    async fn wait_equal(&self) -> Result<(), String> {
+    pub(super) async fn wait_equal(&self) -> Result<(), String> {
         self.wait(|groups| groups.iter().all(|group| group == &groups[0])).await
     }
 
@@ -202,7 +205,7 @@ impl Nodes {
 
     /// Checks that all nodes name the same leader. Each forwards the query to the leader over HTTP,
     /// so they must agree.
-    async fn one_leader(&self, found: &mut Found) -> Result<(), String> {
+    pub(super) async fn one_leader(&self, found: &mut Found) -> Result<(), String> {
         let give_up = Instant::now() + EQUAL;
         loop {
             let mut answers = Vec::new();
@@ -225,7 +228,7 @@ impl Nodes {
         }
     }
 
-    async fn stop(self) -> Result<(), String> {
+    pub(super) async fn stop(self) -> Result<(), String> {
         for server in self.servers.into_iter().flatten() {
             server.kill().await.map_err(|error| format!("cannot kill a server: {error}"))?;
         }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     check::Found,
-    client::{Client, Endured},
+    client::{Client, DEADLINE, Endured},
     load::Work,
     nodes::{NEW, Nodes, OLD},
 };

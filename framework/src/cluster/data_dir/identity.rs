@@ -11,10 +11,7 @@
 //! The id of the directory's log is stored in a separate file, `log-id`, in the same format,
 //! because the previous release rejects an identity with unknown fields.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::{io, path::Path};
 
 use duractor_journal::{
     Member,

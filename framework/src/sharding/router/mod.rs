@@ -52,7 +52,6 @@ pub(crate) use self::{
     wire::KEYS_COMMAND,
 };
 use crate::{
-    codec::command::Command,
     entity::{
         envelope::Away,
         erased_effect::Options,

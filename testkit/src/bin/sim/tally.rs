@@ -1,14 +1,5 @@
 //! Totals of the seeds that ran for each scenario.
 
-use crate::{
-    Args,
-    marks::Marks,
-    run::note_failures,
-    what::What,
-    worker::{self, Worker},
-};
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -18,7 +9,18 @@ use std::{
     },
     time::Duration,
 };
+
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
 use tokio::{runtime, time::Instant};
+
+use crate::{
+    Args,
+    marks::Marks,
+    run::note_failures,
+    what::What,
+    worker::{self, Worker},
+};
 
 /// Accumulated results of a scenario.
 #[derive(Default)]

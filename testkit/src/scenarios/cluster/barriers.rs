@@ -5,19 +5,14 @@
 //! higher generation. At the end of the run (**V**), a broken barrier is reported to its waiters,
 //! and all parties can pass together again.
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use duractor::{CoordinationError, Node};
 use duractor_journal::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{clients::failed, history::Moment, locks::options, records::barriers::*, world::World};
+use super::{clients::failed, locks::options, records::barriers::Party, world::World};
 use crate::simulator::{
     machines::{Process, Site},
     rng::Rng,

@@ -54,7 +54,7 @@ pub(crate) enum Trouble {
 }
 
 impl Trouble {
-    const USUAL: [Trouble; 19] = [
+    pub(super) const USUAL: [Trouble; 19] = [
         Trouble::Crash,
         Trouble::Kill,
         Trouble::CrashMany,
@@ -77,7 +77,7 @@ impl Trouble {
     ];
 
     /// Additional faults drawn by [`Plan::harden`].
-    const HARD: [Trouble; 5] = [
+    pub(super) const HARD: [Trouble; 5] = [
         Trouble::CrashAtAck,
         Trouble::CrashLoop,
         Trouble::TwoVotes,

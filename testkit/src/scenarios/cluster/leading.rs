@@ -4,16 +4,12 @@
 //! once per call, and both replies and errors that report no effect are accurate (**L**). At the
 //! end of the run, every node can reach the leader (**V**).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder, TookEffect};
+use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder};
 use tokio::time::{Instant, sleep};
 
-use super::{records::calls::*, world::World};
+use super::world::World;
 use crate::simulator::{
     machines::{Boot, Process, Site},
     rng::Rng,

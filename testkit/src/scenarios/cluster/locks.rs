@@ -11,20 +11,16 @@
 //! - Deadlocks are detected, without false positives.
 //! - At the end of the run, everything can be acquired again (**V**).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor::{CoordinationError, Guard, Node, Session, SessionOptions};
 use duractor_journal::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{clients::failed, history::Moment, records::locks::*, world::World};
+use super::{clients::failed, history::Moment, records::locks::Thing, world::World};
 use crate::simulator::{
-    machines::{Boot, Process, Site},
+    machines::{Process, Site},
     rng::Rng,
 };
 
@@ -60,7 +56,7 @@ impl Locker {
     }
 
     async fn once(&mut self, process: &Process, host: &Node) {
-        let thing = Thing::draw(&self.world, &mut self.rng);
+        let thing = Thing::draw(self.world.plan.locks, &mut self.rng);
         let own = self.rng.chance(0.6).then(|| host.open_session(options(&self.world)));
         let session = own.clone().unwrap_or_else(|| host.session().clone());
         let wait = Duration::from_millis(self.rng.below(2_500));

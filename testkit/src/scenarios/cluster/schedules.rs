@@ -10,12 +10,8 @@
 //!   clock was ahead.
 
 use std::{
-    collections::BTreeMap,
     error::Error,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -24,7 +20,7 @@ use duractor_journal::{EntityId, ReplayRange};
 use futures_util::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
-use super::{records::schedules::*, world::World};
+use super::world::World;
 use crate::simulator::machines::{Boot, Process, Site};
 
 /// Invariant V: time limit for the last occurrence and one more to complete. It allows for the

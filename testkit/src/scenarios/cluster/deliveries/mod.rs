@@ -7,12 +7,7 @@
 mod check;
 mod entities;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    future::IntoFuture,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{future::IntoFuture, sync::Arc, time::Duration};
 
 use duractor::{Command, EntityRef, EventSourced, Handle, Node, Seq, testing::is_active};
 use tokio::time::{Instant, sleep};
@@ -22,7 +17,7 @@ use self::{
     check::All,
     entities::{Begin, Receiver, Send, Sender, Set, Watch},
 };
-use super::{clients::failed, records::deliveries::*, world::World};
+use super::{clients::failed, world::World};
 use crate::simulator::{machines::Site, rng::Rng};
 
 const SENDERS: usize = 3;

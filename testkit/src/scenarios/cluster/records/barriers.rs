@@ -1,22 +1,11 @@
 //! Arrivals at the barrier, as recorded during a run.
 
-use crate::{
-    scenarios::cluster::history::Moment,
-    simulator::{
-        machines::{Process, Site},
-        rng::Rng,
-    },
-};
-use duractor::{CoordinationError, Node};
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
-use tokio::time::{Instant, sleep};
+
+use crate::scenarios::cluster::history::Moment;
 
 /// All recorded arrivals.
 #[derive(Default)]

@@ -1,16 +1,11 @@
 //! Calls to the leader, as recorded during a run.
 
-use crate::simulator::{
-    machines::{Boot, Process, Site},
-    rng::Rng,
-};
-use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder, TookEffect};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
-use tokio::time::{Instant, sleep};
+
+use duractor::TookEffect;
 
 /// The recorded state of all calls.
 #[derive(Default)]

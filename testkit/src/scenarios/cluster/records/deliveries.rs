@@ -1,18 +1,9 @@
 //! Deliveries and reminders that clients requested, as recorded during a run.
 
-use self::{
-    check::All,
-    entities::{Begin, Receiver, Send, Sender, Set, Watch},
-};
-use crate::simulator::{machines::Site, rng::Rng};
-use duractor::{Command, EntityRef, EventSourced, Handle, Node, Seq, testing::is_active};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::IntoFuture,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
-use tokio::time::{Instant, sleep};
 
 /// The acknowledgements that clients received.
 #[derive(Default)]

@@ -1,21 +1,17 @@
 //! Lock and semaphore holders, as recorded during a run.
 
-use crate::{
-    scenarios::cluster::history::Moment,
-    simulator::{
-        machines::{Boot, Process, Site},
-        rng::Rng,
-    },
-};
-use duractor::{CoordinationError, Guard, Node, Session, SessionOptions};
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+
+use duractor::{CoordinationError, Guard, Session};
+
+use crate::{
+    scenarios::cluster::history::Moment,
+    simulator::{machines::Boot, rng::Rng},
+};
 
 /// Recorded state of all locks and the resources that they protect.
 #[derive(Default)]
@@ -43,8 +39,8 @@ pub(crate) struct Thing {
 }
 
 impl Thing {
-    pub(crate) fn draw(world: &World, rng: &mut Rng) -> Self {
-        let number = rng.index(world.plan.locks);
+    pub(crate) fn draw(locks: usize, rng: &mut Rng) -> Self {
+        let number = rng.index(locks);
         Self { number, permits: if rng.chance(0.8) { 1 } else { 3 } }
     }
 

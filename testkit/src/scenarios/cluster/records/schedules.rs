@@ -1,19 +1,12 @@
 //! Runs of the schedules, as recorded during a run.
 
-use crate::simulator::machines::{Boot, Process, Site};
-use duractor::{NodeBuilder, Occurrence, Schedule};
-use duractor_journal::{EntityId, ReplayRange};
-use futures_util::TryStreamExt;
 use std::{
     collections::BTreeMap,
-    error::Error,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
-use tokio::time::{Instant, sleep};
 
 /// Recorded runs of all schedules.
 #[derive(Default)]

@@ -19,8 +19,6 @@
 mod base;
 mod corrupt;
 
-pub(crate) use crate::simulator::frames::frames;
-
 use duractor_journal::{
     EventRecord, Journal, JournalError, LogJournal, Position, ReplayRange, ShardId,
 };
