@@ -37,6 +37,10 @@ pub struct Member {
 }
 
 impl Member {
+    /// The placeholder incarnation of a node that has not joined yet. It is shown as `joining`.
+    #[doc(hidden)]
+    pub const JOINING: u32 = u32::MAX;
+
     /// Creates a member. Incarnations start at 1.
     #[must_use]
     pub const fn new(node: u32, incarnation: u32) -> Self {
@@ -58,7 +62,10 @@ impl Member {
 
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.node, self.incarnation)
+        match self.incarnation {
+            Self::JOINING => write!(f, "{}.joining", self.node),
+            incarnation => write!(f, "{}.{incarnation}", self.node),
+        }
     }
 }
 
@@ -75,7 +82,11 @@ impl FromStr for Member {
     fn from_str(text: &str) -> Result<Self, InvalidMember> {
         let parse = || {
             let (node, incarnation) = text.split_once('.')?;
-            Some(Member::new(node.parse().ok()?, incarnation.parse().ok()?))
+            let incarnation = match incarnation {
+                "joining" => Self::JOINING,
+                number => number.parse().ok()?,
+            };
+            Some(Member::new(node.parse().ok()?, incarnation))
         };
         parse()
             .filter(|m| m.node.0 > 0 && m.incarnation > 0)
@@ -253,5 +264,18 @@ impl Transport for NoPeers {
 
     fn peers(&self) -> Vec<Member> {
         Vec::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joining_member_is_shown_without_its_placeholder_incarnation() {
+        let joining = Member::new(2, Member::JOINING);
+        assert_eq!(joining.to_string(), "2.joining");
+        assert_eq!("2.joining".parse(), Ok(joining));
+        assert_eq!("2.4294967295".parse(), Ok(joining));
     }
 }

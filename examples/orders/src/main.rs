@@ -3,7 +3,9 @@
 //! `orders serve` runs the service. `orders nodes` and the commands after it are for operating a
 //! cluster. `orders demo` kills the service under load and checks every order.
 
-use std::{error::Error, fmt::Display, net::SocketAddr, path::PathBuf, process::ExitCode};
+use std::{
+    error::Error, fmt::Display, io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode,
+};
 
 use clap::Parser;
 use orders::{
@@ -99,6 +101,7 @@ const LOG: &str = "info,openraft=error,ractor_cluster=error";
 async fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let log = log.with_ansi(std::io::stderr().is_terminal());
     // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
     log.log_internal_errors(false).init();
     match run(Cli::parse()).await {

@@ -130,7 +130,7 @@ impl Parts {
                 match groups.barrier(*shard).await {
                     Ok(_) => break led.push(*shard),
                     Err(error) if Instant::now() >= until => {
-                        break tracing::error!(%shard, %error, "this node did not become the shard's leader in time; its \
+                        break tracing::error!(shard = shard.0, %error, "this node did not become the shard's leader in time; its \
                                  snapshots are not checked");
                     }
                     Err(_) => sleep(AGAIN).await,

@@ -98,8 +98,11 @@ impl Tenant for Entities {
             let ready = self.make_ready(&shared, shard, to);
             let ((), finished) = join(ready, ending.finished()).await;
             if !finished {
-                tracing::warn!(%shard, "singletons did not finish before the handoff deadline \
-                                        and will be aborted");
+                tracing::warn!(
+                    shard = shard.0,
+                    "singletons did not finish before the handoff deadline \
+                                        and will be aborted"
+                );
             }
             let number = self.hand_overs.fetch_add(1, Relaxed);
             let (done, stopped) = oneshot::channel();

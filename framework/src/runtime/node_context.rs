@@ -424,8 +424,12 @@ impl Shared {
             Err(()) => self.fail(&error.to_string()),
             Ok(None) => {}
             Ok(Some(term)) => {
-                tracing::warn!(%shard, %stale, "shard epoch is stale; another owner has claimed \
-                                                the shard");
+                tracing::warn!(
+                    shard = shard.0,
+                    stale = stale.0,
+                    "shard epoch is stale; another owner has claimed \
+                                                the shard"
+                );
                 self.tell_follower(Told::Fenced { shard, term, epoch: stale });
             }
         }

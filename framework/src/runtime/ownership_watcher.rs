@@ -160,7 +160,10 @@ impl Follower {
             if let Some(shard) = shared.shard(shard)
                 && timeout(HAND_OVER, shard.hold.empty()).await.is_err()
             {
-                tracing::warn!(shard = %shard.hold.shard(), "shard handoff is proceeding with work still in progress");
+                tracing::warn!(
+                    shard = shard.hold.shard().0,
+                    "shard handoff is proceeding with work still in progress"
+                );
             }
             // The requester may have stopped waiting.
             let _ = done.send(());
@@ -203,7 +206,11 @@ impl Follower {
                 self.claims[usize::from(shard.0)] = None;
                 match ended {
                     Some(epoch) => {
-                        tracing::info!(%shard, leader = leader.map(tracing::field::display), "this node no longer owns the shard");
+                        tracing::info!(
+                            shard = shard.0,
+                            leader = leader.map(tracing::field::display),
+                            "this node no longer owns the shard"
+                        );
                         self.ended(shard, epoch);
                     }
                     // Redirect commands that were waiting for the claim or for the next owner.
@@ -277,13 +284,18 @@ async fn claim(shared: &Shared, shard: ShardId, term: Term) {
                 #[cfg(feature = "planted")]
                 planted_made_good(hold, term, epoch);
                 if hold.claimed(term, epoch) {
-                    tracing::info!(%shard, %term, %epoch, "this node now owns the shard");
+                    tracing::info!(
+                        shard = shard.0,
+                        term = term.0,
+                        epoch = epoch.0,
+                        "this node now owns the shard"
+                    );
                 }
                 return;
             }
             Err(error) if has_stopped(&error) => return shared.fail(&error.to_string()),
             Err(error) => {
-                tracing::debug!(%shard, %term, %error, "failed to claim the shard; will retry")
+                tracing::debug!(shard = shard.0, term = term.0, %error, "failed to claim the shard; will retry")
             }
         }
         sleep(pause).await;

@@ -118,7 +118,7 @@ impl Replica {
         let replica = self.clone();
         tokio::spawn(async move {
             if let Err(error) = members::finish(&replica).await {
-                tracing::debug!(shard = %replica.shard, %error, "failed to complete a pending voter change");
+                tracing::debug!(shard = replica.shard.0, %error, "failed to complete a pending voter change");
             }
         });
     }

@@ -92,7 +92,7 @@ impl Content {
         let Parts { cut, what } = *self.0;
         match (what, cut) {
             (What::Staged(staged), Some(cut)) => {
-                tracing::info!(shard = %log.shard(), at = ?cut.at, "installing a checkpoint");
+                tracing::info!(shard = log.shard().0, at = ?cut.at, "installing a checkpoint");
                 log.install(*staged).await
             }
             // A local checkpoint needs no installation.
@@ -122,7 +122,7 @@ pub(crate) async fn send(
             Err(Failure::Link(error)) if sending.tries < RETRIES => {
                 sending.tries += 1;
                 let tries = sending.tries;
-                tracing::debug!(%shard, %to, %error, tries, "checkpoint transfer interrupted; retrying");
+                tracing::debug!(shard = shard.0, %to, %error, tries, "checkpoint transfer interrupted; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(Failure::Link(error)) => return Err(error.to_string()),
@@ -197,7 +197,7 @@ impl Sending<'_> {
     /// Opens the image once the receiver has accepted the checkpoint.
     async fn open(&mut self) -> Result<Image, JournalError> {
         let (shard, to, at) = (self.shard, self.to, self.cut.at);
-        tracing::info!(%shard, %to, ?at, "sending a checkpoint");
+        tracing::info!(shard = shard.0, %to, ?at, "sending a checkpoint");
         self.log.image(at, self.cut.epoch).await
     }
 

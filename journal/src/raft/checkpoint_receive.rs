@@ -13,7 +13,7 @@ use super::{
 use crate::{error::JournalError, log::format::entry::LogId, transport::Member};
 
 fn refused(replica: &Replica, began: Instant, error: &JournalError) -> Answer {
-    tracing::warn!(shard = %replica.shard, %error, "failed to receive a checkpoint");
+    tracing::warn!(shard = replica.shard.0, %error, "failed to receive a checkpoint");
     replica.log.not_taken(error, began.elapsed());
     Answer::Refused(error.to_string())
 }
@@ -55,7 +55,7 @@ pub(crate) async fn begin(
             "disk space is low and other checkpoints are ahead of this one".into(),
         );
     };
-    tracing::info!(shard = %replica.shard, %from, ?at, "receiving a checkpoint");
+    tracing::info!(shard = replica.shard.0, %from, ?at, "receiving a checkpoint");
     let began = Instant::now();
     match replica.log.intake(at, cut.epoch) {
         Ok(intake) => {

@@ -78,7 +78,7 @@ async fn take(
     if !entries.entries.is_empty()
         && let Err(error) = replica.log.admit(bytes)
     {
-        tracing::debug!(shard = %replica.shard, %error, "temporarily rejecting replicated entries");
+        tracing::debug!(shard = replica.shard.0, %error, "temporarily rejecting replicated entries");
         return Some(None);
     }
     let prev = entries.prev_log_id;

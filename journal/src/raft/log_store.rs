@@ -7,6 +7,7 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
 };
 use tokio::{
+    runtime::{Handle, RuntimeFlavor},
     sync::{mpsc, oneshot},
     time::Instant,
 };
@@ -216,6 +217,12 @@ impl RaftLogStorage<Group> for Store {
             self.lease.doubt();
         }
         let tags: Vec<(u64, u64)> = entries.iter().filter_map(tag).collect();
+        // The entry that creates a group is written in term 0. If its flush is reported after the
+        // first election, openraft logs a warning, so wait for that one flush. A current-thread
+        // runtime already reports the two in order.
+        let may_be_overtaken = entries.last().is_some_and(|entry| entry.id.term == 0)
+            && Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
+        let (flushed, wait) = may_be_overtaken.then(oneshot::channel::<()>).unzip();
         let proposals = self.proposals.clone();
         self.log.append(
             entries,
@@ -224,8 +231,12 @@ impl RaftLogStorage<Group> for Store {
                     tags.into_iter().for_each(|(tag, index)| proposals.durable(tag, index));
                 }
                 callback.io_completed(result.map_err(to_io));
+                drop(flushed);
             }),
         );
+        if let Some(wait) = wait {
+            let _ = wait.await;
+        }
         Ok(())
     }
 

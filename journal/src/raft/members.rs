@@ -140,7 +140,11 @@ pub(crate) async fn finish(replica: &Replica) -> Result<(), JournalError> {
     let (found, agreed) = now(replica).await.map_err(|_| stopped(replica.shard))?;
     match found.get_joint_config().as_slice() {
         [_, .., wanted] if agreed => {
-            tracing::info!(shard = %replica.shard, ?wanted, "completing an interrupted voter change");
+            tracing::info!(
+                shard = replica.shard.0,
+                ?wanted,
+                "completing an interrupted voter change"
+            );
             apply(replica, ChangeMembers::ReplaceAllVoters(wanted.clone()), true).await
         }
         _ => Ok(()),

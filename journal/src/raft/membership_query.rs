@@ -33,8 +33,11 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
         let asked = Instant::now();
         if let Some(outside) = ask(&replica).await {
             if outside && !standing.is_outside() {
-                tracing::info!(shard = %replica.shard, "this replica has been removed from its \
-                                                        Raft group");
+                tracing::info!(
+                    shard = replica.shard.0,
+                    "this replica has been removed from its \
+                                                        Raft group"
+                );
             }
             standing.found(outside, asked);
         }

@@ -236,7 +236,7 @@ impl Peers {
     fn request(&self, request: Inbound) {
         let shard = request.header.shard;
         if shard.0 >= self.shards {
-            tracing::error!(from = %request.from, %shard, "received a journal message for a \
+            tracing::error!(from = %request.from, shard = shard.0, "received a journal message for a \
                                                            shard that does not exist");
             return;
         }

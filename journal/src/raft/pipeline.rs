@@ -411,7 +411,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             }
             Err(StreamAppendError::Conflict(at)) if behind.lacks(to, term, at.index) => {
                 let shard = self.side.log.shard();
-                tracing::error!(%shard, member = %to, "member's disk has lost entries that it \
+                tracing::error!(shard = shard.0, member = %to, "member's disk has lost entries that it \
                                                        had acknowledged");
             }
             _ => {}

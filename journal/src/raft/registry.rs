@@ -127,7 +127,7 @@ impl Hub {
             return;
         }
         slot.ownership = ownership;
-        tracing::debug!(%shard, ?ownership, "shard ownership changed");
+        tracing::debug!(shard = shard.0, ?ownership, "shard ownership changed");
         state.owners.retain(|owner| owner.send((shard, ownership)).is_ok());
         drop(state);
         self.moved.notify_waiters();

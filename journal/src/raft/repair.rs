@@ -47,7 +47,7 @@ pub(crate) async fn replace(log: &GroupLog, peers: &Peers) -> Result<(), String>
             Ok((staged, term)) => {
                 promise(log, peers.me(), term).await.map_err(|error| error.to_string())?;
                 log.install(staged).await.map_err(|error| error.to_string())?;
-                tracing::warn!(shard = %log.shard(), from = %peer, "replaced damaged shard files from another replica");
+                tracing::warn!(shard = log.shard().0, from = %peer, "replaced damaged shard files from another replica");
                 return Ok(());
             }
             Err(error) => why = format!("{peer}: {error}"),

@@ -72,9 +72,12 @@ impl Mender {
             }
             let again = last.filter(|last| last.ended.elapsed() < PAUSE.1);
             let pause = again.map_or(PAUSE.0, |last| (last.pause * 2).min(PAUSE.1));
-            tracing::error!(%shard, "shard files are damaged; replacing them from another replica");
+            tracing::error!(
+                shard = shard.0,
+                "shard files are damaged; replacing them from another replica"
+            );
             if let Err(error) = self.repair(shard).await {
-                tracing::error!(%shard, error, "failed to replace damaged shard files");
+                tracing::error!(shard = shard.0, error, "failed to replace damaged shard files");
             }
             repairs.insert(shard, Last { ended: Instant::now(), pause });
             unread.remove(&shard);

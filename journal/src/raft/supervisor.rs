@@ -114,7 +114,7 @@ impl State {
                 life.now = Now::Runs(replica);
             }
             Err(error) => {
-                tracing::error!(%shard, %error, "failed to start a replica");
+                tracing::error!(shard = shard.0, %error, "failed to start a replica");
                 common.hub.failed(shard, error.to_string());
                 self.later(myself, shard);
             }
@@ -248,11 +248,13 @@ impl Actor for Supervisor {
             _ if state.common.hub.is_closing() => {}
             Ok(()) if awaited => state.repair(&myself, shard),
             Ok(()) => {
-                tracing::error!(%shard, why, "replica failed and will be restarted");
+                tracing::error!(shard = shard.0, why, "replica failed and will be restarted");
                 state.later(&myself, shard);
             }
             Err(JournalError::Closed) => {}
-            Err(error) => tracing::error!(%shard, %error, "replica stopped because the log failed"),
+            Err(error) => {
+                tracing::error!(shard = shard.0, %error, "replica stopped because the log failed")
+            }
         }
         Ok(())
     }

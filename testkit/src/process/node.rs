@@ -2,7 +2,7 @@
 //!
 //! See [`whole`](super::whole) for nodes that also have cluster membership and entities.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, io::IsTerminal, sync::Arc};
 
 use duractor::link::{LinkConfig, Links, Security, TlsFiles};
 use duractor_journal::{
@@ -64,7 +64,9 @@ pub(super) async fn begin(config: &str) -> Result<(NodeConfig, TcpStream), Failu
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     // Log only if RUST_LOG is set, because killed nodes make the others very noisy.
     if let Ok(filter) = EnvFilter::try_from_default_env() {
-        let printed = tracing_subscriber::fmt().with_env_filter(filter);
+        let printed = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_ansi(std::io::stderr().is_terminal());
         // Keep the application's subscriber if it has one.
         let _ = printed.with_writer(std::io::stderr).try_init();
     }

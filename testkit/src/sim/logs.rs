@@ -1,6 +1,6 @@
 //! Node logs for a replayed seed.
 
-use std::{cell::Cell, fmt};
+use std::{cell::Cell, fmt, io::IsTerminal};
 
 use tokio::time::Instant;
 use tracing_subscriber::{
@@ -22,7 +22,11 @@ pub(super) fn show() {
     if std::env::var_os(EnvFilter::DEFAULT_ENV).is_some() {
         let printed = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
         // Keep an existing subscriber.
-        let _ = printed.with_timer(Elapsed).with_test_writer().try_init();
+        let _ = printed
+            .with_ansi(std::io::stdout().is_terminal())
+            .with_timer(Elapsed)
+            .with_test_writer()
+            .try_init();
     }
 }
 

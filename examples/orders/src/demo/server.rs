@@ -15,11 +15,13 @@ const START: Duration = Duration::from_secs(30);
 const STOP: Duration = Duration::from_secs(60);
 /// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes,
 /// which are expected here, but keeps [`LEFT`].
-const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,openraft=off,\
-                   ractor_cluster=off";
+const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,\
+                   duractor::cluster::execute=warn,duractor::net::link::dialer=error,\
+                   openraft=off,ractor_cluster=off";
 /// The message that a node logs if it stops while still leading shards that other nodes could have
-/// taken.
-const LEFT: &str = "not everything could be handed over in time";
+/// taken, in this release and in 0.1.0.
+const LEFT: [&str; 2] =
+    ["not all leaderships were transferred", "not everything could be handed over in time"];
 
 /// A running server. It is killed when dropped.
 pub(crate) struct Server {
@@ -108,7 +110,7 @@ impl Server {
 async fn pass_on(log: ChildStderr) -> bool {
     let (mut lines, mut left) = (BufReader::new(log).lines(), false);
     while let Ok(Some(line)) = lines.next_line().await {
-        left |= line.contains(LEFT);
+        left |= LEFT.iter().any(|message| line.contains(message));
         eprintln!("{line}");
     }
     left

@@ -50,7 +50,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &
     if !shared.begin(shard, UnderWay { to: receivers(group, &order), handing }) {
         return;
     }
-    tracing::info!(%shard, %leader, ?order, "changing a shard's Raft group");
+    tracing::info!(shard = shard.0, %leader, ?order, "changing a shard's Raft group");
     let ours = shared.clone();
     shared.spawn(async move {
         let wait = Duration::from_millis(ours.config.timing.operation_timeout_ms);
@@ -193,7 +193,11 @@ pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
         if group.role == Role::Leader && !group.changing && !group.learners.is_empty() {
             let (voters, learners) = (group.voters.into_iter().collect(), Vec::new());
             let dropped = run(&ours, shard, Order::Members { voters, learners }, None).await;
-            tracing::info!(%shard, ?dropped, "dropping the new replicas of a cancelled change");
+            tracing::info!(
+                shard = shard.0,
+                ?dropped,
+                "dropping the new replicas of a cancelled change"
+            );
         }
     });
 }
@@ -301,7 +305,7 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
                     continue;
                 }
                 let handed = run(shared, shard, Order::Transfer { to }, None).await;
-                tracing::info!(%shard, %to, ?handed, "attempted a leadership transfer before \
+                tracing::info!(shard = shard.0, %to, ?handed, "attempted a leadership transfer before \
                                                       shutdown");
                 *given.entry(to).or_default() += 1;
             }

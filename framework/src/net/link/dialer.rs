@@ -69,7 +69,7 @@ pub(crate) async fn keep(core: Arc<Core>, address: String) {
                     backoff = Backoff::new(&core);
                 }
                 Err(Failed::Unreachable(error)) if failures == 0 => {
-                    tracing::info!(
+                    tracing::warn!(
                         address,
                         error,
                         "peer address is unreachable; will keep retrying"

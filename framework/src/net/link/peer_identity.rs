@@ -19,7 +19,7 @@ pub(crate) fn is_client(member: Member) -> bool {
 
 /// The incarnation used by a process that is asking to join. It has no incarnation yet, so it uses
 /// the highest value.
-pub(crate) const ASKING: u32 = u32::MAX;
+pub(crate) const ASKING: u32 = Member::JOINING;
 
 /// Generates a unique client id with 62 random bits. Among 10,000 clients, the probability of a
 /// collision is about 1 in 10^11.

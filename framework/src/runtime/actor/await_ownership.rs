@@ -74,7 +74,7 @@ impl<E: EventSourced> Incarnation<E> {
         if matches!(self.end, End::Deposed | End::Crash(_)) {
             return false;
         }
-        tracing::debug!(entity = %self.slot.id, %epoch, "deposed");
+        tracing::debug!(entity = %self.slot.id, epoch = epoch.0, "deposed");
         self.end = End::Deposed;
         self.timers.clear();
         self.stop_errands();

@@ -381,7 +381,7 @@ async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
                     AskError::ShuttingDown | AskError::NodeFailed { .. },
                 )) => return inner.close(),
                 Err(error) => {
-                    tracing::debug!(%shard, %error, "lease renewal failed; retrying");
+                    tracing::debug!(shard = shard.0, %error, "lease renewal failed; retrying");
                     // The lease may have expired in the meantime.
                     inner.changed.notify_waiters();
                     drop(inner);

@@ -83,12 +83,15 @@ pub(crate) async fn renew(
     drop(queue);
     match written.await {
         Ok(Ok(())) => {
-            tracing::info!(%shard, "rewrote unapplied entries so that their segments can be \
-                                    sealed");
+            tracing::info!(
+                shard = shard.0,
+                "rewrote unapplied entries so that their segments can be \
+                                    sealed"
+            );
             true
         }
         Ok(Err(error)) => {
-            tracing::debug!(%shard, %error, "failed to rewrite unapplied entries; they stay in \
+            tracing::debug!(shard = shard.0, %error, "failed to rewrite unapplied entries; they stay in \
                                              their segments");
             false
         }

@@ -8,7 +8,7 @@ mod tally;
 mod what;
 mod worker;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
 use clap::Parser;
 
@@ -140,6 +140,7 @@ fn main() -> ExitCode {
     }
     if args.trace {
         tracing_subscriber::fmt()
+            .with_ansi(std::io::stderr().is_terminal())
             .with_env_filter(std::env::var("RUST_LOG").unwrap_or_else(|_| {
                 "warn,duractor=debug,duractor_journal=debug,duractor_snapshot=debug".into()
             }))
