@@ -46,7 +46,7 @@ impl Visit for Reason {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         match field.name() {
             "reason" => self.0 = Some(format!("{value:?}")),
-            "message" => self.1 = format!("{value:?}") == "a connection is refused",
+            "message" => self.1 = format!("{value:?}") == "connection rejected",
             _ => {}
         }
     }

@@ -51,7 +51,7 @@ fn all_errors_are_reported_together() {
     );
     for line in [
         "cluster.shards = 0 (a.toml): allowed are 1 to 256",
-        "cluster.nmae (a.toml): there is no such key; is cluster.name meant?",
+        "cluster.nmae (a.toml): unknown key; did you mean cluster.name?",
         "node.number = 3 (a.toml): allowed are 1 to 2147483647",
         "log.queue_bytes = 1.5 (a.toml): allowed are",
         "timing.heartbeat_ms = soon (the variable DURACTOR_TIMING_HEARTBEAT_MS): allowed are 5 to",
@@ -72,7 +72,7 @@ fn legacy_seed_settings_are_rejected() {
             .variables([("DURACTOR_SEEDS", "n1:7400")]),
     );
     assert!(why.contains("DURACTOR_SEEDS (the environment): there is no key"), "{why}");
-    assert!(why.contains("discovery.seeds, or DURACTOR_DISCOVERY_SEEDS, has the seeds"), "{why}");
+    assert!(why.contains("set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"), "{why}");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn inconsistent_values_are_rejected() {
     for line in [
         "timing.election_min_ms = 200 (a.toml): must be at least three heartbeats, 300 or more",
         "timing.election_max_ms = 200 (a.toml): must be more than timing.election_min_ms",
-        "tls.ca, tls.cert and tls.key go together",
+        "tls.ca, tls.cert and tls.key must be set together",
         "net.insecure = true",
         "net.advertise = 0.0.0.0:1",
     ] {

@@ -98,7 +98,7 @@ async fn drain_that_would_break_quorum_is_rejected() {
     match &error {
         Err(ClusterError::Refused(why @ Refusal::WouldBreakQuorum { node, shards })) => {
             assert_eq!((*node, shards.len()), (NodeId(2), 6));
-            assert!(why.to_string().contains("or resume those that are drained"), "{why}");
+            assert!(why.to_string().contains("or resume drained nodes"), "{why}");
         }
         other => panic!("{other:?}"),
     }
@@ -248,7 +248,7 @@ async fn new_node_gets_no_replicas_while_rebalancing_is_paused() {
     assert_eq!(kept(&place, new), 0);
     let plan = clusters[1].plan().await.unwrap();
     assert!(!plan.moves.is_empty());
-    assert!(plan.to_string().contains("held back, but for what must be: the auditors are here"));
+    assert!(plan.to_string().contains("only essential moves are executed: the auditors are here"));
     let balance = clusters[0].status().balance.unwrap();
     assert!(!balance.waiting.is_empty() && balance.moving.is_empty(), "{balance:?}");
     // Explicitly requested moves still proceed.

@@ -285,7 +285,7 @@ async fn node_cannot_leave_before_another_has_joined() {
     *place.world.failing.lock().unwrap() = u32::MAX;
     let second = Cluster::start_with(place.parts(2)).await.unwrap();
     let error = first.leave().await.expect_err("the other node has no data yet").to_string();
-    assert!(error.contains("no other node has what node 1 has"), "{error}");
+    assert!(error.contains("no other node has the data of node 1"), "{error}");
     assert_eq!(phase(&first, first.me()), Some(Phase::Joined));
     stop_all(vec![first, second]).await;
 }
@@ -390,7 +390,7 @@ async fn empty_disk_replaces_old_incarnation() {
         .await
         .expect_err("a replaced incarnation should be rejected")
         .to_string();
-    assert!(refused.contains("2.2 took the place of 2.1"), "{refused}");
+    assert!(refused.contains("2.1 was replaced by 2.2"), "{refused}");
     back.shutdown().await;
     stop_all(clusters).await;
 }
@@ -461,7 +461,7 @@ async fn directory_of_another_node_is_rejected() {
     let mut config = place.config(2);
     config.node.data_dir = place.data(1);
     let Err(error) = Cluster::start_with(place.parts_of(config)).await else { panic!("started") };
-    assert!(error.to_string().contains("it belongs to node 1, and node.number is 2"), "{error}");
+    assert!(error.to_string().contains("it belongs to node 1, but node.number is 2"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -479,7 +479,7 @@ async fn damaged_disk_is_set_aside_and_node_rejoins() {
     assert_eq!(std::fs::read_to_string(aside.join("log/META")).unwrap(), "2.1");
     assert!(aside.join("identity").exists());
     let audit = std::fs::read_to_string(place.data(2).join("audit.log")).unwrap();
-    assert!(audit.contains("a flipped bit") && audit.contains("goes on as 2.2"), "{audit}");
+    assert!(audit.contains("a flipped bit") && audit.contains("continues as 2.2"), "{audit}");
     place.settled(3).await;
     clusters.push(second);
     stop_all(clusters).await;
@@ -568,7 +568,10 @@ async fn new_cluster_can_be_forced_from_last_node() {
         })
         .await;
     let audit = std::fs::read_to_string(place.data(2).join("audit.log")).unwrap();
-    assert!(audit.contains("2.1 is made the only node") && audit.contains(&before), "{audit}");
+    assert!(
+        audit.contains("forcing 2.1 to be the only node") && audit.contains(&before),
+        "{audit}"
+    );
     // A lost node that reappears is rejected.
     let mut third = parts(3);
     third.discovery =
@@ -579,7 +582,7 @@ async fn new_cluster_can_be_forced_from_last_node() {
         .await
         .expect_err("a node of the old cluster should be rejected")
         .to_string();
-    assert!(refused.contains("there are two clusters of this name"), "{refused}");
+    assert!(refused.contains("two clusters have this name"), "{refused}");
     assert!(second.transport().peers().is_empty());
     third.shutdown().await;
     second.shutdown().await;
@@ -606,7 +609,7 @@ async fn failed_replica_is_reported_as_problem() {
     let clusters = place.cluster(3).await;
     let leader = place.world.group_of(1).leader.unwrap();
     let node = clusters.iter().find(|cluster| cluster.me() != leader).unwrap();
-    let what = "the replica of shard 1: the engine has stopped".to_owned();
+    let what = "replica of shard 1: the engine has stopped".to_owned();
     assert!(node.status().ready && !node.status().problems.contains(&what));
     place.world.broken.lock().unwrap().insert((node.me(), ShardId(1)));
     let status = node.status();
@@ -629,7 +632,8 @@ async fn former_cluster_leader_clears_leaderless_shard_problem() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = place.world.group_of(0).leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
-    let says = || clusters[at].status().problems.iter().any(|what| what.contains("nobody reports"));
+    let says =
+        || clusters[at].status().problems.iter().any(|what| what.contains("no node reports"));
     let all: Vec<_> = clusters.iter().map(|cluster| (cluster.me(), ShardId(1))).collect();
     place.world.broken.lock().unwrap().extend(all);
     place.until("the problem to be reported", says).await;

@@ -104,7 +104,9 @@ async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     // The new cluster leader reaches the same conclusion.
     let says = || clusters.iter().filter_map(|cluster| sight(cluster, sick)?.sick).count();
     place.until("all nodes to see it as unhealthy", || says() == clusters.len()).await;
-    let what = format!("node {sick}: leads nothing until it is well: its log is slow");
+    let what = format!(
+        "node {sick}: unhealthy and will not lead shards until it recovers: its log is slow"
+    );
     let told = |cluster: &Cluster| cluster.status().problems.contains(&what);
     place.until("all nodes to report the problem", || clusters.iter().all(told)).await;
     let moved = transfers();

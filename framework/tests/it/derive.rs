@@ -351,7 +351,7 @@ fn decode_error_names_the_field() {
     };
     assert!(reason(&[1]).contains("field `1`"), "{}", reason(&[1]));
     assert!(reason(&[]).contains("field `0`"), "{}", reason(&[]));
-    assert_eq!(reason(&[1, 1, 1, 1]), "2 bytes are left over after the last field");
+    assert_eq!(reason(&[1, 1, 1, 1]), "2 trailing bytes after the last field");
 }
 
 #[derive(Serialize, Deserialize)]

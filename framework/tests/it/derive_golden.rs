@@ -54,8 +54,8 @@ fn matching_rows_pass() {
 #[test]
 fn changed_bytes_suggest_a_new_version() {
     let text = failure(&[(ADDED.0, "Added", 2, "06"), ADDED_V1, RESET]);
-    assert!(text.contains("\"Added\" version 2: it is stored as \"04\" now, and was as \"06\""));
-    assert!(text.contains("set `version = 3`, write `since = 3` on the fields"), "{text}");
+    assert!(text.contains("\"Added\" version 2: it is now stored as \"04\", but was \"06\""));
+    assert!(text.contains("set `version = 3`, write `since = 3` on the new fields"), "{text}");
     assert!(text.contains("name it in `upcast(2 = ...)`"), "{text}");
 }
 
@@ -87,9 +87,9 @@ fn undecodable_events_are_detected() {
     let text = failure(&[ADDED, ADDED_V1, RESET, (ADDED.0, "Added", 3, "04")]);
     assert!(text.contains("the newest version is 2. Was it lowered?"), "{text}");
     let text = failure(&[ADDED, (ADDED.0, "Added", 1, "0202"), RESET]);
-    assert!(text.contains("it must have just those fields"), "{text}");
+    assert!(text.contains("it must have exactly the stored fields"), "{text}");
     let text = failure(&[ADDED, (ADDED.0, "Added", 1, "0x"), RESET]);
-    assert!(text.contains("\"0x\" is no hexadecimal text"), "{text}");
+    assert!(text.contains("\"0x\" is not valid hexadecimal"), "{text}");
 }
 
 #[derive(Command)]
@@ -116,8 +116,8 @@ fn commands_are_checked_like_events() {
     assert!(text.contains("\"Add\" version 2: has no row"), "{text}");
     assert!(!text.contains("version 1"), "{text}");
     let text = failure(&[(two, 3, "06"), (two, 2, "03")]);
-    assert!(text.contains("is stored as \"04\" now, and was as \"06\""), "{text}");
-    assert!(text.contains("the bytes decode to 06, and the row says 04"), "{text}");
+    assert!(text.contains("is now stored as \"04\", but was \"06\""), "{text}");
+    assert!(text.contains("the bytes decode to 06, but the row expects 04"), "{text}");
 }
 
 struct Account;
@@ -162,12 +162,12 @@ fn states_are_checked_like_events() {
     assert!(failure(&[(old, 1, "04")]).contains("version 2: has no row"));
     // Simulates reordered fields.
     let text = failure(&[(new, 2, "0104")]);
-    assert!(text.contains("is stored as \"0401\" now, and was as \"0104\""), "{text}");
+    assert!(text.contains("is now stored as \"0401\", but was \"0104\""), "{text}");
     assert!(text.contains("set `state_version(3)`"), "{text}");
     let text = failure(&[(new, 2, ""), (new, 1, "04")]);
     assert!(text.contains("its bytes are \"0401\""), "{text}");
-    assert!(text.contains("read as \"0400\", and the row says \"0401\""), "{text}");
+    assert!(text.contains("read as \"0400\", but the row expects \"0401\""), "{text}");
     let text = failure(&[(new, 2, "0401"), (old, 1, ""), (new, 3, "")]);
-    assert!(text.contains("version 1: `upgrade_state` does not take it"), "{text}");
+    assert!(text.contains("version 1: `upgrade_state` returned `None`"), "{text}");
     assert!(text.contains("version 3: the newest version is 2"), "{text}");
 }

@@ -550,7 +550,7 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
     assert_eq!((left.deliveries.len(), left.dead), (0, 1));
     let (letter, reason) = &left.dead_letters[0];
     assert_eq!((letter.to.kind(), letter.command.as_str()), ("quiet", "Shout"));
-    assert!(reason.contains("no command"), "{reason}");
+    assert!(reason.contains("does not accept the command"), "{reason}");
     finish(node).await;
 }
 

@@ -270,7 +270,10 @@ async fn reason_for_unreachable_peer_is_recorded() {
     let says = |what: &str| one.unreached(&address).is_some_and(|why| why.contains(what));
     assert_eq!(one.unreached(&address), None);
     one.reach(&address);
-    wait_until("the foreign certificate is reported", || says("no certificate of our CA")).await;
+    wait_until("the foreign certificate is reported", || {
+        says("no certificate from the cluster's CA")
+    })
+    .await;
     stranger.shutdown().await;
     wait_until("the closed port is reported", || says("Connection refused")).await;
     one.shutdown().await;

@@ -448,7 +448,10 @@ async fn different_shard_count_is_rejected() {
     let mut other = config(dir.path());
     other.shards = 3;
     let refused = LogJournal::open(other, env()).await.err().expect("refused");
-    assert!(refused.to_string().contains("made with 2 shards, and 3 are configured"), "{refused}");
+    assert!(
+        refused.to_string().contains("created with 2 shards, but 3 are configured"),
+        "{refused}"
+    );
 }
 
 #[tokio::test]

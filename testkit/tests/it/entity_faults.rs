@@ -208,7 +208,7 @@ fn event_must_decode_to_itself() {
     // An event that cannot be decoded at all is not written.
     let mut kit = EntityTestKit::new(HandMade::default());
     let refused = kit.run(Add { by: 8 }).error().to_string();
-    assert!(refused.contains("would not decode again"), "{refused}");
+    assert!(refused.contains("cannot be decoded"), "{refused}");
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]

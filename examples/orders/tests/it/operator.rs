@@ -70,11 +70,11 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
     );
 
     let refused = [
-        ("drain", "1", "a new disk", "nobody could take over what node 1 has"),
+        ("drain", "1", "a new disk", "no node can take over the shards of node 1"),
         ("drain", "9", "a new disk", "the cluster has no node 9"),
         ("resume", "9", "done", "the cluster has no node 9"),
         ("drain", "1", " ", "reason: must not be empty"),
-        ("decommission", "1", "sold", "nobody could take over what node 1 has"),
+        ("decommission", "1", "sold", "no node can take over the shards of node 1"),
         ("remove", "1", "sold", "node 1 is up: stop it first"),
         ("remove", "9", "sold", "the cluster has no node 9"),
     ];
@@ -121,7 +121,7 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
         "the preference can be cleared"
     );
     for (shard, number, why) in
-        [("3", "9", "node 9 has no vote in shard 3"), ("99", "1", "the cluster has no shard 99")]
+        [("3", "9", "node 9 is not a voter in shard 3"), ("99", "1", "the cluster has no shard 99")]
     {
         let arguments = [&lead[..], &[shard, "--node", number], &at[..]].concat();
         let (code, _, error) = run(&arguments).await;
@@ -212,7 +212,7 @@ async fn exit_code_says_whether_command_may_have_taken_effect() {
     let nobody = format!("http://{}", free_addresses(1).unwrap()[0]);
     let (code, _, error) = change("drain", "1", "a new disk", &nobody).await;
     assert_eq!(code, Some(1), "{error}");
-    assert!(error.contains("cannot be reached"), "{error}");
+    assert!(error.contains("unreachable"), "{error}");
 
     // A server that accepts the request and then closes the connection.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
