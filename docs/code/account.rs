@@ -1,4 +1,4 @@
-// What the examples of transactions.md and clusters.md stand on.
+// Shared code for the examples about transactions and clusters.
 use duractor::prelude::*;
 
 #[derive(Event)]

@@ -1,4 +1,4 @@
-// What the examples of messages.md stand on.
+// Shared code for the examples in messages.md and sagas.md.
 use duractor::{Outcome, prelude::*};
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub struct Moved {
     cents: u64,
 }
 
-/// Says yes to everything.
+/// Accepts every command.
 pub struct Wallet;
 
 impl EventSourced for Wallet {
