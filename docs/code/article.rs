@@ -1,6 +1,6 @@
 use duractor::prelude::*;
 
-// Debug and PartialEq are for tests.
+// `Debug` and `PartialEq` are needed only by the tests.
 #[derive(Event, Debug, PartialEq)]
 pub enum Stocked {
     Arrived { pieces: u32 },
@@ -13,14 +13,14 @@ pub struct Arrive {
     pub pieces: u32,
 }
 
-/// Answers whether there were enough.
+/// Replies with whether there was enough stock.
 #[derive(Command)]
 #[command(reply = bool)]
 pub struct Sell {
     pub pieces: u32,
 }
 
-/// A kind of goods in the shop.
+/// An article in the shop. Its state is the number of pieces in stock.
 pub struct Article;
 
 impl EventSourced for Article {
@@ -44,8 +44,8 @@ impl Handle<Arrive> for Article {
 }
 
 impl Handle<Sell> for Article {
-    fn handle(&self, there: &u32, Sell { pieces }: Sell, _: &Context) -> Effect<Self, bool> {
-        if *there < pieces {
+    fn handle(&self, stock: &u32, Sell { pieces }: Sell, _: &Context) -> Effect<Self, bool> {
+        if *stock < pieces {
             return Effect::reply(false);
         }
         Self::persist(Stocked::Sold { pieces }).reply_with(true)

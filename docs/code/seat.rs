@@ -19,7 +19,7 @@ pub struct Hold {
     pub by: String,
 }
 
-/// A refusal is a reply, too.
+/// A business rejection is a reply, not an error.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Taken {
     pub by: String,
@@ -29,7 +29,7 @@ pub struct Taken {
 #[command(reply = Option<String>)]
 pub struct Holder;
 
-/// What all seats share, as settings or clients of other systems. Often nothing.
+/// Holds anything that all seats share, such as configuration or API clients. Often empty.
 pub struct Seats;
 
 impl EventSourced for Seats {

@@ -169,9 +169,9 @@ fn pages_match_included_example_code() {
 fn all_entity_settings_are_listed() {
     let known = format!("{:#?}", EntitySettings::default());
     let known = known.lines().filter_map(|line| line.trim_end_matches(',').trim().split_once(": "));
-    let rows = table("docs/entities.md", "## Settings");
+    let rows = table("docs/entity-settings.md", "## Settings");
     let listed: Vec<_> = rows.iter().map(|row| (code(&row[0])[0], code(&row[1])[0])).collect();
-    assert_eq!(listed, known.collect::<Vec<_>>(), "docs/entities.md");
+    assert_eq!(listed, known.collect::<Vec<_>>(), "docs/entity-settings.md");
 }
 
 #[test]
@@ -182,9 +182,9 @@ fn all_command_errors_are_listed() {
     let variants = lines.filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
     let name = |line: &str| line.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
     let known: BTreeSet<_> = variants.map(name).collect();
-    let rows = table("docs/entities.md", "## Errors");
+    let rows = table("docs/sending-commands.md", "### Error reference");
     let listed = rows.iter().flat_map(|row| code(&row[0])).map(str::to_owned).collect();
-    assert_eq!(known, listed, "docs/entities.md");
+    assert_eq!(known, listed, "docs/sending-commands.md");
 }
 
 #[test]
