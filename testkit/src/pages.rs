@@ -27,6 +27,7 @@ pages! {
     ProcessTests: "process-tests.md",
     ContractSuites: "contract-suites.md",
     Clusters: "clusters.md",
+    Clients: "clients.md",
     Operations: "operations.md",
     Performance: "performance.md",
 }

@@ -189,7 +189,8 @@ fn all_command_errors_are_listed() {
 
 #[test]
 fn all_configuration_keys_are_listed() {
-    let mut table = String::from("| key | default | may be | |\n|---|---|---|---|\n");
+    let mut table =
+        String::from("| Key | Default | Allowed values | Description |\n|---|---|---|---|\n");
     for key in KEYS {
         let default = match key.default {
             "" => String::new(),
