@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
-# A night of simulations. Needs cargo alone.
+# Runs all simulation scenarios for several hours and writes a report.
 set -euo pipefail
 
 usage() {
     cat <<'END'
 Usage: testkit/nightly.sh [--profiled] HOURS [OUT_DIR]
 
-Builds `sim` with `--features planted`, so that rare ways are taken often, and runs all of its scenarios
-for so many hours, on all cores, over seeds that no night before had. Ends with 1 where there were
-violations.
+Builds `sim` with `--features planted`, which exercises rare code paths, and runs all scenarios on
+all cores for HOURS hours. The first seed is derived from the current time, so each run tests new
+seeds. Exits with status 1 if a violation was found.
 
-With --profiled it is built twice, the second time to be fast at what 200 seeds of each scenario did. This
-needs `rustup component add llvm-tools`.
+--profiled uses profile-guided optimization: it builds `sim`, profiles 200 seeds of each scenario,
+and builds it again. This needs `rustup component add llvm-tools`.
 
-OUT_DIR is target/nightly/DATE unless given. It gets:
-  report.md     what was done and found
-  failures.txt  seeds that failed, as SCENARIO:SEED; absent where none did
-  bin/sim       the program, which runs them again: bin/sim --replay SCENARIO:SEED. It prints every step of
-                the simulation; what the nodes log is left out of it (`--features quiet`)
+OUT_DIR defaults to target/nightly/DATE. It receives:
+  report.md     the coverage and the violations
+  failures.txt  the failed seeds, as SCENARIO:SEED; created only if a seed failed
+  bin/sim       the binary that replays them: bin/sim --replay SCENARIO:SEED. It prints every step
+                of the simulation, but not the nodes' logs (it is built with `--features quiet`)
 END
 }
 
@@ -30,7 +30,7 @@ if [[ "${1:-}" == --profiled ]]; then
     shift
     profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
     if [[ ! -x "$profdata" ]]; then
-        echo "There is no llvm-profdata: rustup component add llvm-tools" >&2
+        echo "llvm-profdata not found; install it with: rustup component add llvm-tools" >&2
         exit 2
     fi
 fi
@@ -41,7 +41,7 @@ fi
 
 hours=$1
 date=$(date -u +%Y%m%d%H%M)
-# Far more seeds than a night takes lie between those of two days.
+# The first seeds of consecutive days are much further apart than the number that one night uses.
 first_seed=${date}000000
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 out=${2:-$root/target/nightly/$date}
@@ -53,8 +53,8 @@ if [[ -n "$(ls -A "$out")" ]]; then
 fi
 cd "$root"
 
-# A copy of its own: builds of the next hours must not change what runs, and seeds mean the same only to the
-# same program.
+# Install a private copy, so that later builds cannot replace the running binary. A seed reproduces
+# a run only with the same binary.
 build() {
     cargo install --locked --path testkit --bin sim --features planted,quiet \
         --root "$out" --no-track --force "$@"
@@ -64,16 +64,16 @@ if [[ -z "$profdata" ]]; then
 else
     profile=$root/target/profile
     rm -rf "$profile"
-    # With a target named, the flags are not for what only runs during the build.
+    # With an explicit target, RUSTFLAGS does not apply to build scripts and procedural macros.
     target=$(rustc --print host-tuple)
     RUSTFLAGS="-Cprofile-generate=$profile" build --target "$target"
-    # What it finds, the night finds as well.
+    # This run only collects the profile. Finding violations is left to the main run.
     "$out/bin/sim" --seeds 200 || true
     "$profdata" merge -o "$profile/merged" "$profile"
     RUSTFLAGS="-Cprofile-use=$profile/merged" build --target "$target"
 fi
 
-echo "All scenarios for $hours hours, from seed $first_seed on."
+echo "Running all scenarios for $hours hours, starting at seed $first_seed."
 status=0
 "$out/bin/sim" --hours "$hours" --seed "$first_seed" \
     --report "$out/report.md" --failures "$out/failures.txt" || status=$?
@@ -81,7 +81,7 @@ status=0
 echo
 echo "Report: $out/report.md"
 if [[ -e "$out/failures.txt" ]]; then
-    echo "Seeds that failed: $out/failures.txt"
-    echo "Run one again, every step printed: $out/bin/sim --replay SCENARIO:SEED"
+    echo "Failed seeds: $out/failures.txt"
+    echo "Replay one with a full trace: $out/bin/sim --replay SCENARIO:SEED"
 fi
 exit "$status"

@@ -225,18 +225,20 @@ fn bugs() -> BTreeSet<(String, String)> {
 }
 
 fn catalogue() -> Vec<(String, String)> {
-    let rows = table("docs/how-tested.md", "## Planted bugs");
+    let rows = table("docs/planted-bugs.md", "## Catalogue");
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
 }
 
-/// Returns the number of seeds within which a scenario must detect a bug for the catalogue's median
-/// to be plausible. The margin is wide because the median of a few samples is imprecise:
+/// Returns the number of seeds within which a scenario must detect a bug for the recorded median to
+/// be plausible. The margin is wide because the median of a few samples is imprecise:
 /// `leftover-tail` has a median of 52, but is first detected after 600 seeds.
 pub(crate) fn patience(bug: &str, scenario: &str) -> u64 {
-    let rows = table("docs/how-tested.md", "## Planted bugs");
-    let row = rows.iter().find(|row| code(&row[0]) == [bug]).expect(bug);
-    let (scenarios, medians) = (row[1].split(", "), row[row.len() - 1].split(", "));
-    let (_, median) = scenarios.zip(medians).find(|(name, _)| *name == scenario).expect(bug);
+    let median = include_str!("../planted-bug-medians.txt").lines().find_map(|line| {
+        let mut fields = line.split_whitespace();
+        (fields.next()? == bug && fields.next()? == scenario).then(|| fields.next())?
+    });
+    let median =
+        median.unwrap_or_else(|| panic!("planted-bug-medians.txt lacks {bug} in {scenario}"));
     20 * median.parse::<u64>().unwrap() + 50
 }
 
@@ -245,7 +247,7 @@ fn catalogue_lists_exactly_the_planted_bugs() {
     let mut listed: Vec<_> = catalogue().into_iter().map(|(name, _)| name).collect();
     listed.sort_unstable();
     let known: BTreeSet<_> = bugs().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "docs/how-tested.md");
+    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "docs/planted-bugs.md");
 }
 
 #[test]
@@ -254,7 +256,7 @@ fn catalogue_lists_detecting_scenarios() {
     for (name, scenarios) in catalogue() {
         listed.extend(scenarios.split(", ").map(|scenario| (name.clone(), scenario.to_owned())));
     }
-    assert_eq!(listed, bugs(), "docs/how-tested.md");
+    assert_eq!(listed, bugs(), "docs/planted-bugs.md");
 }
 
 /// A fault can expose a bug only if a scenario that detects the bug injects that fault.
@@ -262,7 +264,7 @@ fn catalogue_lists_detecting_scenarios() {
 fn fault_table_lists_exposed_bugs() {
     let (known, mut named) = (bugs(), BTreeSet::new());
     let scenarios = ["log", "snapshot", "flips", "journal", "cluster"];
-    for row in table("docs/how-tested.md", "## Faults") {
+    for row in table("docs/tested-faults.md", "## Faults") {
         let drawn = scenarios.iter().zip(&row[2..]).filter(|(_, how)| *how == "x");
         let drawn: Vec<&str> = drawn.map(|(name, _)| *name).collect();
         for bug in code(&row[row.len() - 1]) {
@@ -272,5 +274,5 @@ fn fault_table_lists_exposed_bugs() {
         }
     }
     let all: BTreeSet<_> = known.into_iter().map(|(name, _)| name).collect();
-    assert_eq!(named, all, "docs/how-tested.md");
+    assert_eq!(named, all, "docs/tested-faults.md");
 }

@@ -350,8 +350,8 @@ fn help(of: &[&str]) -> String {
 }
 
 #[test]
-fn performance_page_lists_all_benchmarks_and_flags() {
-    let page = include_str!("../../../docs/performance.md");
+fn benchmarking_page_lists_all_benchmarks_and_flags() {
+    let page = include_str!("../../../docs/benchmarking.md");
     let help_of_all = help(&[]);
     let commands = help_of_all.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = commands.take_while(|line| !line.is_empty()).filter_map(|line| {
@@ -374,7 +374,7 @@ fn performance_page_lists_all_benchmarks_and_flags() {
             }
         }
     }
-    assert!(missing.is_empty(), "docs/performance.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/benchmarking.md lacks {missing:?}");
 }
 
 #[test]
