@@ -291,14 +291,20 @@ mod tests {
         let entity = EntityId::new("order", "17").unwrap();
         let limit = AskError::LimitReached { entity, what: "stashed commands".into(), limit: 4 };
         let full = AskError::Journal(JournalError::DiskFull { message: "f".into() });
+        // Messages are only displayed, so their wording is not part of the protocol.
+        let worded = |error: &AskError, text: &str| {
+            let mut rejection = Refusal::from(error);
+            text.clone_into(&mut rejection.text);
+            Frame::Answer { id: 7, answer: Err(rejection) }
+        };
         let frames: [(Frame, &[u8]); 9] = [
             (
-                Frame::Answer { id: 7, answer: Err(Refusal::from(&limit)) },
+                worded(&limit, "order/17 refused the command: more than 4 stashed commands"),
                 b"\x01\x02\x07\x01\x00\x00\x3aorder/17 refused the command: \
                   more than 4 stashed commands\x13\x0c\x10stashed commands\x04",
             ),
             (
-                Frame::Answer { id: 7, answer: Err(Refusal::from(&full)) },
+                worded(&full, "the disk is full: f"),
                 b"\x01\x02\x07\x01\x00\x01\x13the disk is full: f\x00",
             ),
             (
@@ -319,7 +325,7 @@ mod tests {
                 b"\x01\x02\x07\x00\x01\x02",
             ),
             (
-                Frame::Answer { id: 7, answer: Err(Refusal::from(&not_owner)) },
+                worded(&not_owner, "this node does not own shard 3; 2.1 does"),
                 b"\x01\x02\x07\x01\x00\x01\x28this node does not own shard 3; 2.1 does\
                   \x07\x08\x01\x81\x80\x80\x80\x20",
             ),
