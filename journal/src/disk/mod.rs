@@ -11,6 +11,9 @@
 //! - Creating, renaming or removing a file is durable after [`Disk::sync_dir`] on its directory.
 //! - After a failed sync, data written since the last successful sync may or may not be lost.
 
+#[cfg(any(test, feature = "contract"))]
+#[doc(hidden)]
+pub mod crash;
 mod std_disk;
 
 use std::{io, path::Path, sync::Arc};

@@ -3,13 +3,16 @@
 
 use std::panic;
 
-use duractor_journal::Seq;
+use duractor_journal::{
+    Seq,
+    disk::crash::{CrashDisk, Fault},
+};
 use duractor_snapshot::{
     Compression, Criteria, OnDamage, RedbSnapshots, Retention, Snapshot, SnapshotError,
     SnapshotOptions, SnapshotStore,
 };
 
-use crate::support::{Fault, MemDisk, Random, id, open, open_with, path, snap};
+use crate::support::{Random, id, open, open_with, path, snap};
 
 /// Key counts: `KEYS` is small enough to be fast, and `DEEP_KEYS` is large enough for a three-level
 /// tree.
@@ -28,7 +31,7 @@ fn quiet_redb() {
 
 /// Returns the bytes of a store that has a few snapshots for each key.
 async fn stored(keys: u64, clean: bool) -> Vec<u8> {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     for round in 1..=5 {
         let batch = (0..keys).map(|k| snap(&k.to_string(), round * 3 + k)).collect();
@@ -106,7 +109,7 @@ async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>
         let how = kinds[random.below(kinds.len() as u64) as usize];
         let while_open = random.below(2) == 0;
         let what = format!("seed {seed}, {how:?}, while open: {while_open}");
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         disk.put(&path(), bytes.clone());
         if !while_open {
             disk.change(&path(), |bytes| damage(bytes, how, &mut random));
@@ -159,7 +162,7 @@ async fn any_damage_never_yields_wrong_state_extended() {
 async fn invalid_file_is_set_aside_and_kept() {
     quiet_redb();
     for junk in [Vec::new(), b"junk".to_vec(), vec![0; 1 << 16], vec![0xaa; 1 << 16]] {
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         for n in 1..=2 {
             disk.put(&path(), junk.clone());
             let store = open(&disk).await.expect("opens");
@@ -176,7 +179,7 @@ async fn invalid_file_is_set_aside_and_kept() {
 #[tokio::test]
 async fn damaged_file_is_rejected_if_configured() {
     quiet_redb();
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     disk.put(&path(), vec![0xaa; 1 << 16]);
     let options = || SnapshotOptions { on_damage: OnDamage::Refuse, ..SnapshotOptions::default() };
     let refused = open_with(&disk, options()).await.map(drop);
@@ -188,7 +191,7 @@ async fn damaged_file_is_rejected_if_configured() {
 /// A damaged value is skipped, counted, and removed by the next save's retention.
 #[tokio::test]
 async fn damaged_value_falls_back_to_older_snapshot() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     // These states are non-empty and below the compression threshold.
     for seq in [8, 15] {
@@ -218,7 +221,7 @@ async fn damaged_value_falls_back_to_older_snapshot() {
 #[tokio::test]
 async fn valid_snapshots_are_salvaged_from_damaged_file() {
     quiet_redb();
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     for seq in [8, 15] {
         let batch = (0..KEYS).map(|k| snap(&k.to_string(), seq)).collect();
@@ -260,7 +263,7 @@ async fn salvage_stops_immediately_on_full_disk() {
     for keys in [8, 24] {
         let options =
             || SnapshotOptions { compression: Compression::None, ..SnapshotOptions::default() };
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         let store = open_with(&disk, options()).await.expect("opens");
         for key in 0..keys {
             let state = vec![if key == 0 { 8 } else { 7 }; 1 << 20].into();
@@ -272,7 +275,7 @@ async fn salvage_stops_immediately_on_full_disk() {
             let of_first = |page: &&mut [u8]| page.iter().all(|byte| *byte == 8);
             bytes.chunks_mut(4096).filter(of_first).for_each(|page| page[0] = 9);
         });
-        disk.set_fault(Fault::Capacity(disk.used() + (2 << 20)));
+        disk.set_fault(Fault::Capacity(disk.allocated() + (2 << 20)));
         let error = open_with(&disk, options()).await.map(drop).expect_err("the disk is full");
         let SnapshotError::DiskFull { message } = &error else { panic!("{error}") };
         assert!(
@@ -291,7 +294,7 @@ async fn salvage_stops_immediately_on_full_disk() {
 #[tokio::test]
 async fn failed_reads_return_errors_and_recover() {
     quiet_redb();
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     for cache_bytes in [0, 64 << 20] {
         // After a repair, redb's cache is empty.
         disk.put(&path(), stored(KEYS, false).await);

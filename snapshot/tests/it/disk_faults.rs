@@ -1,15 +1,18 @@
 //! Tests of crashes at every step, a full disk, failed writes and syncs, and concurrent opens.
 
-use duractor_journal::{Effect, Env, Seq};
+use duractor_journal::{
+    Effect, Env, Seq,
+    disk::crash::{CrashDisk, Fault},
+};
 use duractor_snapshot::{
     Criteria, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
 };
 
-use crate::support::{self, Fault, MemDisk, Random, id, open, snap};
+use crate::support::{self, Random, crashed, id, open, snap};
 
 /// Returns the number of mutating disk operations needed to create a store.
 async fn steps_of_creation() -> u64 {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     let steps = disk.operations();
     drop(store);
@@ -22,10 +25,10 @@ async fn store_opens_after_crash_at_any_creation_step() {
     assert!(steps > 5, "{steps} steps");
     for step in 1..=steps {
         for seed in 0..20 {
-            let disk = MemDisk::default();
+            let disk = CrashDisk::default();
             disk.set_fault(Fault::CrashAt(step));
             let _ = open(&disk).await;
-            let disk = disk.crashed(&mut Random(seed));
+            let disk = crashed(&disk, &mut Random(seed));
             let store = open(&disk).await.unwrap_or_else(|e| panic!("step {step} {seed}: {e}"));
             assert_eq!(disk.names(), ["snapshots.redb"], "step {step} {seed}: no leftover files");
             store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
@@ -37,7 +40,7 @@ async fn store_opens_after_crash_at_any_creation_step() {
 #[tokio::test]
 async fn failed_creation_step_returns_error_and_retry_succeeds() {
     for step in 1..=steps_of_creation().await {
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         disk.set_fault(Fault::FailAt(step));
         match open(&disk).await {
             Ok(_) => panic!("step {step}: the failure was not reported"),
@@ -52,7 +55,7 @@ async fn failed_creation_step_returns_error_and_retry_succeeds() {
 }
 
 /// Saves until the crash and returns the last acknowledged sequence number of each key.
-async fn save_until_crash(disk: &MemDisk, from: u64) -> Vec<u64> {
+async fn save_until_crash(disk: &CrashDisk, from: u64) -> Vec<u64> {
     let mut acked = vec![0; 5];
     let Ok(store) = open(disk).await else { return acked };
     for seq in from..from + 12 {
@@ -68,7 +71,7 @@ async fn save_until_crash(disk: &MemDisk, from: u64) -> Vec<u64> {
 }
 
 /// Checks that each key has its acknowledged snapshot or a newer one that was submitted.
-async fn check_acked(disk: &MemDisk, acked: &[u64], what: &str) {
+async fn check_acked(disk: &CrashDisk, acked: &[u64], what: &str) {
     let store = open(disk).await.unwrap_or_else(|e| panic!("{what}: {e}"));
     for (key, acked) in acked.iter().enumerate() {
         let key = key.to_string();
@@ -87,16 +90,16 @@ async fn check_acked(disk: &MemDisk, acked: &[u64], what: &str) {
 async fn acknowledged_saves_survive_a_crash_at_any_step() {
     for seed in 0..400 {
         let mut random = Random(seed);
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         let step = 1 + random.below(400);
         // In every other run, a single operation fails and the power loss comes afterwards.
         disk.set_fault(if seed % 2 == 0 { Fault::CrashAt(step) } else { Fault::FailAt(step) });
         let acked = save_until_crash(&disk, 1).await;
-        let disk = disk.crashed(&mut random);
+        let disk = crashed(&disk, &mut random);
         // Crash again during or after recovery.
         disk.set_fault(Fault::CrashAt(1 + random.below(100)));
         let again = save_until_crash(&disk, 13).await;
-        let disk = disk.crashed(&mut random);
+        let disk = crashed(&disk, &mut random);
         let acked: Vec<_> = acked.iter().zip(&again).map(|(a, b)| *a.max(b)).collect();
         check_acked(&disk, &acked, &format!("seed {seed}")).await;
     }
@@ -119,10 +122,10 @@ async fn fill(store: &RedbSnapshots, from: u64) -> (u64, SnapshotError) {
 #[tokio::test]
 async fn full_disk_rejects_saves_serves_loads_and_recovers() {
     for extra in (100_000..500_000).step_by(20_011) {
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         let store = open(&disk).await.expect("opens");
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
-        disk.set_fault(Fault::Capacity(disk.used() + extra));
+        disk.set_fault(Fault::Capacity(disk.allocated() + extra));
         let (last, error) = fill(&store, 1).await;
         assert!(matches!(error, SnapshotError::DiskFull { .. }), "{extra}: {error}");
         for _ in 0..3 {
@@ -153,12 +156,12 @@ async fn full_disk_rejects_saves_serves_loads_and_recovers() {
 async fn crash_on_full_disk_keeps_acknowledged_saves() {
     for seed in 0..60 {
         let mut random = Random(seed);
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         let store = open(&disk).await.expect("opens");
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
-        disk.set_fault(Fault::Capacity(disk.used() + random.below(500_000) as usize));
+        disk.set_fault(Fault::Capacity(disk.allocated() + random.below(500_000) as usize));
         let (last, _) = fill(&store, 1).await;
-        let disk = disk.crashed(&mut random);
+        let disk = crashed(&disk, &mut random);
         let store = open(&disk).await.expect("opens");
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))), "{seed}");
         for seq in 1..last {
@@ -171,7 +174,7 @@ async fn crash_on_full_disk_keeps_acknowledged_saves() {
 #[tokio::test]
 async fn failed_sync_or_write_stops_saves_but_not_loads() {
     for fault in [Fault::FailSyncs, Fault::FailAt(1), Fault::FailAt(2)] {
-        let disk = MemDisk::default();
+        let disk = CrashDisk::default();
         let store = open(&disk).await.expect("opens");
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
         disk.set_fault(fault);
@@ -213,7 +216,7 @@ async fn second_open_fails_with_locked() {
 /// A store that is dropped without a shutdown completes its accepted saves and releases its lock.
 #[tokio::test]
 async fn dropped_store_completes_its_saves() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     let save = store.save(vec![snap("1", 5)], Retention::All);
     drop(store);
@@ -227,7 +230,7 @@ async fn dropped_store_completes_its_saves() {
 /// An empty store serves loads without reading the disk.
 #[tokio::test]
 async fn empty_store_is_not_read() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     disk.set_fault(Fault::FailReads);
     assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(None));
@@ -237,7 +240,7 @@ async fn empty_store_is_not_read() {
 /// Saves that are queued together share a transaction, so they need few syncs.
 #[tokio::test]
 async fn queued_saves_share_a_sync() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     disk.set_fault(Fault::None);
     store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
@@ -258,7 +261,7 @@ async fn queued_saves_share_a_sync() {
 /// Saves beyond the queue limit are rejected immediately, and later ones are accepted.
 #[tokio::test]
 async fn saves_beyond_queue_limit_are_rejected() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let options = SnapshotOptions { max_queued_bytes: 4096, ..SnapshotOptions::default() };
     let store = support::open_with(&disk, options).await.expect("opens");
     let saves: Vec<_> =

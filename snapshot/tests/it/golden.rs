@@ -1,15 +1,16 @@
 //! Backward compatibility: a store written by an earlier build must always open.
 
+use duractor_journal::disk::crash::CrashDisk;
 use duractor_snapshot::{Criteria, Retention, SnapshotStore};
 
-use crate::support::{MemDisk, id, open, path, snap};
+use crate::support::{id, open, path, snap};
 
 /// A file in format 1, compressed with lz4 because it is mostly zeros.
 const GOLDEN: &[u8] = include_bytes!("../golden/snapshots-1.redb.lz4");
 
 #[tokio::test]
 async fn format_1_store_opens() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     disk.put(&path(), lz4_flex::block::decompress_size_prepended(GOLDEN).expect("unpacks"));
     let store = open(&disk).await.expect("opens");
     for (key, newest) in [("1", 16), ("2", 12), ("ключ", 6)] {
@@ -25,7 +26,7 @@ async fn format_1_store_opens() {
 #[tokio::test]
 #[ignore = "writes the golden file"]
 async fn make() {
-    let disk = MemDisk::default();
+    let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     for (key, seq) in [("1", 5), ("1", 16), ("2", 12), ("ключ", 6)] {
         store.save(vec![snap(key, seq)], Retention::All).await.expect("saves");

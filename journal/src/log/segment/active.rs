@@ -167,7 +167,7 @@ fn zero(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{id::Term, log::tests::disk::CrashDisk};
+    use crate::{disk::crash::CrashDisk, id::Term};
 
     /// Cause: iterating over a segment's entities held the index lock throughout. Consequence: with
     /// many entities, each iteration stalled writes for tens of milliseconds. Fix: the lock is held

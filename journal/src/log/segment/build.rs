@@ -401,11 +401,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        disk::Disk,
+        disk::{Disk, crash::CrashDisk},
         log::{
             format::layout::FileKind,
             segment::{read_mode::Access, sealed::Sealed},
-            tests::disk::CrashDisk,
         },
     };
 

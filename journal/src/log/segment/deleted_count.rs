@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        disk::Disk,
+        disk::{Disk, crash::CrashDisk},
         id::{Position, ShardId, Term},
         log::{
             format::{
@@ -111,7 +111,6 @@ mod tests {
                 layout::{FileHeader, FileKind},
             },
             segment::{build::Builder, file_set::Files},
-            tests::disk::CrashDisk,
         },
     };
 

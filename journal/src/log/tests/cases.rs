@@ -18,14 +18,15 @@ use super::{
         group_log::GroupLog,
         node_log::{NodeLog, Wish},
     },
-    append, config,
-    disk::{CrashDisk, Keep},
-    env,
+    append, config, env,
     model::{Op, entity, logged},
     open, vote,
 };
 use crate::{
-    disk::Disk,
+    disk::{
+        Disk,
+        crash::{CrashDisk, Keep},
+    },
     env::{Env, Offload},
     error::JournalError,
     id::ShardId,

@@ -9,11 +9,11 @@ use tokio::time::timeout;
 use super::{
     super::{group_log::GroupLog, node_log::NodeLog},
     append,
-    disk::{CrashDisk, Keep},
     model::{Applied, Logged, Op, Verdict, entity, logged},
     open, release, vote,
 };
 use crate::{
+    disk::crash::{CrashDisk, Fault, Keep},
     error::JournalError,
     id::{Position, ShardId},
     journal::ReplayRange,
@@ -374,7 +374,7 @@ async fn history(seed: u64) {
         let what = format!("seed {seed}, lifetime {life}");
         let early = 1 + rng.below(12);
         let n = [early, rng.below(60), rng.below(400), u64::MAX / 2][rng.below(4) as usize];
-        disk.crash_at(n.max(1));
+        disk.set_fault(Fault::TearAt(n.max(1)));
         let steps = 1 + rng.below(60);
         live(&disk, &mut rng, &mut groups, steps, &what).await;
         let keep = [Keep::Nothing, Keep::Everything, Keep::Sectors][rng.below(3) as usize];

@@ -2,7 +2,6 @@
 //! which files are read.
 
 use std::{
-    io,
     path::Path,
     sync::{Arc, Mutex, mpsc as threads},
     time::Duration,
@@ -12,14 +11,15 @@ use futures_util::{StreamExt, TryStreamExt, future::BoxFuture};
 use tokio::sync::mpsc;
 
 use super::{
-    append, config,
-    disk::{CrashDisk, Keep},
-    env,
+    append, config, env,
     model::{Op, entity, logged},
     vote,
 };
 use crate::{
-    disk::{Disk, DiskFile, DiskLock},
+    disk::{
+        Disk, DiskFile,
+        crash::{CrashDisk, Keep, Operation},
+    },
     env::{Env, Offload},
     error::JournalError,
     id::{Seq, ShardId},
@@ -223,7 +223,7 @@ async fn listing_deletions_skips_files_without_any() {
     let mut kept = Kept::new(0).await;
     kept.events(0, 50).await;
     kept.log.maintain().await.unwrap();
-    kept.disk.wear_out(".sealed");
+    kept.disk.make_unreadable(".sealed");
     assert!(kept.group.deletions().await.next().await.is_none());
 }
 
@@ -388,75 +388,37 @@ async fn unapplied_entries_do_not_pin_segments() {
     other.apply(&left).await.unwrap();
 }
 
-/// A disk that waits for permission before creating a sealed file and before renaming a merged one.
-struct Held {
-    disk: CrashDisk,
-    /// Reports each sealed file that is about to be created.
-    begun: mpsc::UnboundedSender<String>,
-    may_go_on: Mutex<threads::Receiver<()>>,
-    /// Reports the target of each rename.
-    named: mpsc::UnboundedSender<String>,
-}
+type Paths = mpsc::UnboundedReceiver<String>;
 
-type Heard = mpsc::UnboundedReceiver<String>;
-
-/// Returns an environment with such a disk, a receiver of created files, a sender that lets one
-/// operation proceed, and a receiver of rename targets.
-fn held(disk: &CrashDisk, env: Env) -> (Env, Heard, threads::Sender<()>, Heard) {
-    let (begun, begins) = mpsc::unbounded_channel();
-    let (hold, may_go_on) = threads::channel();
-    let (named, names) = mpsc::unbounded_channel();
-    let held = Held { disk: disk.clone(), begun, may_go_on: Mutex::new(may_go_on), named };
-    (Env { disk: Arc::new(held), ..env }, begins, hold, names)
-}
-
-impl Disk for Held {
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(dir)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        if path.to_string_lossy().ends_with(".sealed.tmp") {
-            let _ = self.begun.send(path.display().to_string());
+/// Makes `disk` wait for permission before creating a sealed file and before renaming a merged one.
+///
+/// Returns an environment with that disk, a receiver of the sealed files about to be created, a
+/// sender that lets one operation proceed, and a receiver of rename targets.
+fn gate(disk: &CrashDisk) -> (Env, Paths, threads::Sender<()>, Paths) {
+    let (creating, creations) = mpsc::unbounded_channel();
+    let (renaming, renames) = mpsc::unbounded_channel();
+    let (permit, permits) = threads::channel();
+    let permits = Mutex::new(permits);
+    disk.set_hook(move |operation| {
+        let waits = match operation {
+            Operation::Create(path) => {
+                let is_sealed = path.to_string_lossy().ends_with(".sealed.tmp");
+                if is_sealed {
+                    let _ = creating.send(path.display().to_string());
+                }
+                is_sealed
+            }
+            Operation::RenameTo(path) => {
+                let _ = renaming.send(path.display().to_string());
+                path.to_string_lossy().contains(".g2.")
+            }
+        };
+        if waits {
             // An error means that the test dropped the sender and no longer blocks the disk.
-            let _ = self.may_go_on.lock().unwrap().recv();
+            let _ = permits.lock().unwrap().recv();
         }
-        self.disk.create(path)
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.open(path)
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let name = to.display().to_string();
-        let is_merged = name.contains(".g2.");
-        let _ = self.named.send(name);
-        if is_merged {
-            let _ = self.may_go_on.lock().unwrap().recv();
-        }
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove(path)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.disk.sync_dir(dir)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.disk.lock(path)
-    }
-
-    fn check_room(&self, dir: &Path, bytes: u64) -> io::Result<()> {
-        self.disk.check_room(dir, bytes)
-    }
+    });
+    (Env { disk: Arc::new(disk.clone()), ..Env::production() }, creations, permit, renames)
 }
 
 /// Cause: segments were preallocated only between file rewrites. Consequence: during a long merge,
@@ -465,7 +427,7 @@ impl Disk for Held {
 #[tokio::test]
 async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, mut names) = held(&disk, Env::production());
+    let (env, mut begins, hold, mut names) = gate(&disk);
     let mut kept = Kept::open_with(disk, env, 0).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
@@ -489,7 +451,7 @@ async fn segments_are_preallocated_during_rewrites() {
 #[tokio::test]
 async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, mut names) = held(&disk, Env::production());
+    let (env, mut begins, hold, mut names) = gate(&disk);
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
@@ -523,7 +485,7 @@ async fn segments_are_sealed_during_rewrites() {
 #[tokio::test]
 async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, _names) = held(&disk, Env::production());
+    let (env, mut begins, hold, _names) = gate(&disk);
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;

@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod cases;
-pub(crate) mod disk;
 mod history;
 mod maintenance;
 mod model;
@@ -16,7 +15,6 @@ use std::{path::Path, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use self::disk::CrashDisk;
 use super::{
     format::entry::Entry,
     group_log::GroupLog,
@@ -24,6 +22,7 @@ use super::{
     state::options::LogConfig,
 };
 use crate::{
+    disk::crash::CrashDisk,
     env::{Entropy, Env, Offload},
     error::JournalError,
 };

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    disk::Disk,
+    disk::{Disk, crash::Keep},
     log::{
         format::{
             entry::{Body, Entry, LogId, OpsBuilder},
@@ -21,7 +21,6 @@ use crate::{
         },
         group_log::GroupLog,
         node_log::NodeLog,
-        tests::disk::Keep,
     },
     raft::{
         checkpoint::{self, Content},

@@ -24,7 +24,8 @@ use super::{
 use crate::{
     Ack, AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, NewEvent, Ownership,
     ReplayRange, Seq, ShardId, Term, Timestamp,
-    log::tests::{disk::CrashDisk, env},
+    disk::crash::CrashDisk,
+    log::tests::env,
     transport::{Channel, Class, Event, Member, Receiver, SendError, Transport},
 };
 
@@ -414,7 +415,7 @@ async fn follower_with_read_errors_is_repaired() {
     // After a restart, the follower must read the entity's last event from disk.
     follower.shutdown().await;
     cluster.nodes[place] = cluster.open(place as u32 + 1, &disks[place], 9).await;
-    disks[place].wear_out(".sealed");
+    disks[place].make_unreadable(".sealed");
 
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
     until(&cluster.nodes[place], |group| group.problem.is_some()).await;

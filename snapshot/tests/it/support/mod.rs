@@ -1,18 +1,9 @@
-//! An in-memory disk with fault injection that tracks durable and unsynced data separately and can
-//! simulate crashes, and an environment that runs everything on the test's thread.
-use std::{
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
-};
+//! Test data, and an environment with an in-memory disk that runs everything on the test's thread.
+
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use duractor_journal::{
-    EntityId, Env, Seq, Timestamp,
-    disk::{Disk, DiskFile, DiskLock},
-    env::Offload,
-};
+use duractor_journal::{EntityId, Env, Seq, Timestamp, disk::crash::CrashDisk, env::Offload};
 use duractor_snapshot::{RedbSnapshots, Snapshot, SnapshotError, SnapshotOptions};
 use futures_util::future::BoxFuture;
 
@@ -33,290 +24,10 @@ impl Random {
     }
 }
 
-#[derive(Clone, Default)]
-struct Inode {
-    now: Vec<u8>,
-    durable: Vec<u8>,
-    /// Unsynced changes in order. `None` as the data means a length change.
-    log: Vec<(u64, Option<Vec<u8>>)>,
-}
-
-impl Inode {
-    fn change(bytes: &mut Vec<u8>, (at, data): &(u64, Option<Vec<u8>>)) {
-        let at = *at as usize;
-        match data {
-            None => bytes.resize(at, 0),
-            Some(data) => {
-                bytes.resize(bytes.len().max(at + data.len()), 0);
-                bytes[at..at + data.len()].copy_from_slice(data);
-            }
-        }
-    }
-}
-
-/// The fault to inject. Operation counts include only mutating operations.
-#[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) enum Fault {
-    #[default]
-    None,
-    /// The n-th operation and all later ones fail, as if the machine had crashed.
-    CrashAt(u64),
-    /// Only the n-th operation fails.
-    FailAt(u64),
-    /// All files together may use at most this many bytes.
-    Capacity(usize),
-    /// Reads fail.
-    FailReads,
-    /// Syncs fail.
-    FailSyncs,
-}
-
-#[derive(Default)]
-struct State {
-    inodes: Vec<Inode>,
-    names: BTreeMap<PathBuf, usize>,
-    durable_names: BTreeMap<PathBuf, usize>,
-    locked: Vec<PathBuf>,
-    fault: Fault,
-    operations: u64,
-    used: usize,
-}
-
-#[derive(Clone, Default)]
-pub(crate) struct MemDisk(Arc<Mutex<State>>);
-
-impl MemDisk {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("not poisoned")
-    }
-
-    pub(crate) fn set_fault(&self, fault: Fault) {
-        let mut state = self.state();
-        state.fault = fault;
-        state.operations = 0;
-    }
-
-    pub(crate) fn operations(&self) -> u64 {
-        self.state().operations
-    }
-
-    /// Returns the number of bytes in use, counting every page that was ever written.
-    pub(crate) fn used(&self) -> usize {
-        self.state().used
-    }
-
-    pub(crate) fn names(&self) -> Vec<String> {
-        let name = |path: &PathBuf| path.file_name().map(|n| n.to_string_lossy().into_owned());
-        self.state().names.keys().filter_map(name).collect()
-    }
-
-    pub(crate) fn read(&self, path: &Path) -> Vec<u8> {
-        let state = self.state();
-        state.inodes[state.names[path]].now.clone()
-    }
-
-    /// Durably creates a file with the given contents.
-    pub(crate) fn put(&self, path: &Path, bytes: Vec<u8>) {
-        let mut state = self.state();
-        state.inodes.push(Inode { durable: bytes.clone(), now: bytes, log: Vec::new() });
-        let inode = state.inodes.len() - 1;
-        state.names.insert(path.into(), inode);
-        state.durable_names.insert(path.into(), inode);
-    }
-
-    /// Modifies a file in place, even while it is open.
-    pub(crate) fn change(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-        let mut state = self.state();
-        let inode = state.names[path];
-        change(&mut state.inodes[inode].now);
-    }
-
-    /// Returns the disk as it is after a crash, with each unsynced change randomly kept or lost.
-    pub(crate) fn crashed(&self, random: &mut Random) -> MemDisk {
-        let state = self.state();
-        let mut after = State { inodes: state.inodes.clone(), ..State::default() };
-        let keep = random.below(3);
-        let mut kept = || keep == 0 || keep == 1 && random.below(2) == 0;
-        for inode in &mut after.inodes {
-            for change in std::mem::take(&mut inode.log) {
-                if kept() {
-                    Inode::change(&mut inode.durable, &change);
-                }
-            }
-            inode.now = inode.durable.clone();
-        }
-        after.names = state.durable_names.clone();
-        for (path, inode) in &state.names {
-            if !after.names.contains_key(path) && kept() {
-                after.names.insert(path.clone(), *inode);
-            }
-        }
-        after.durable_names = after.names.clone();
-        MemDisk(Arc::new(Mutex::new(after)))
-    }
-}
-
-impl State {
-    /// Counts a mutating operation and fails it if the injected fault applies.
-    fn step(&mut self) -> io::Result<()> {
-        self.operations += 1;
-        match self.fault {
-            Fault::CrashAt(n) if self.operations >= n => Err(io::Error::other("crashed")),
-            Fault::FailAt(n) if self.operations == n => Err(io::Error::other("injected failure")),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Disk for MemDisk {
-    fn create_dir_all(&self, _dir: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.state();
-        let inside = state.names.keys().filter(|path| path.parent() == Some(dir));
-        let name = |path: &PathBuf| path.file_name().map(|n| n.to_string_lossy().into_owned());
-        Ok(inside.filter_map(name).collect())
-    }
-
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.state();
-        state.step()?;
-        if state.names.contains_key(path) {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
-        state.inodes.push(Inode::default());
-        let inode = state.inodes.len() - 1;
-        state.names.insert(path.into(), inode);
-        Ok(Arc::new(MemFile { disk: self.clone(), inode }))
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let state = self.state();
-        let inode = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(MemFile { disk: self.clone(), inode }))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        state.step()?;
-        let inode = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
-        state.names.insert(to.into(), inode);
-        Ok(())
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        if !state.names.contains_key(path) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        state.step()?;
-        state.names.remove(path);
-        Ok(())
-    }
-
-    fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        state.step()?;
-        state.durable_names = state.names.clone();
-        Ok(())
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        let mut state = self.state();
-        if state.locked.iter().any(|locked| locked == path) {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        state.locked.push(path.into());
-        Ok(Box::new(MemLock { disk: self.clone(), path: path.into() }))
-    }
-}
-
-struct MemLock {
-    disk: MemDisk,
-    path: PathBuf,
-}
-
-impl DiskLock for MemLock {}
-
-impl Drop for MemLock {
-    fn drop(&mut self) {
-        let path = &self.path;
-        self.disk.state().locked.retain(|locked| locked != path);
-    }
-}
-
-struct MemFile {
-    disk: MemDisk,
-    inode: usize,
-}
-
-impl MemFile {
-    fn change(&self, at: u64, data: Option<&[u8]>) -> io::Result<()> {
-        let mut state = self.disk.state();
-        state.step()?;
-        let inode = &state.inodes[self.inode];
-        let end = at as usize + data.map_or(0, <[u8]>::len);
-        // A length change alone uses no disk space, as in a sparse file.
-        let grown = if data.is_some() { end.saturating_sub(inode.now.len().min(end)) } else { 0 };
-        let fresh = match data {
-            Some(data)
-                if inode.now.get(at as usize..end).is_some_and(|b| b.iter().all(|b| *b == 0)) =>
-            {
-                data.len()
-            }
-            _ => grown,
-        };
-        if let Fault::Capacity(most) = state.fault
-            && state.used + fresh > most
-        {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        state.used += fresh;
-        let change = (at, data.map(<[u8]>::to_vec));
-        let inode = &mut state.inodes[self.inode];
-        Inode::change(&mut inode.now, &change);
-        inode.log.push(change);
-        Ok(())
-    }
-}
-
-impl DiskFile for MemFile {
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        let state = self.disk.state();
-        if state.fault == Fault::FailReads {
-            return Err(io::Error::other("injected failure"));
-        }
-        let bytes = state.inodes[self.inode].now.get(offset as usize..).unwrap_or_default();
-        let n = bytes.len().min(buf.len());
-        buf[..n].copy_from_slice(&bytes[..n]);
-        Ok(n)
-    }
-
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.change(offset, Some(data))
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.disk.state();
-        state.step()?;
-        if state.fault == Fault::FailSyncs {
-            return Err(io::Error::other("injected failure"));
-        }
-        let inode = &mut state.inodes[self.inode];
-        inode.durable = inode.now.clone();
-        inode.log.clear();
-        Ok(())
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(len, None)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.state().inodes[self.inode].now.len() as u64)
-    }
+/// Returns the disk as it is after a crash, with each unsynced change randomly kept or lost.
+pub(crate) fn crashed(disk: &CrashDisk, random: &mut Random) -> CrashDisk {
+    let keep = random.below(3);
+    disk.copy_with(|| keep == 0 || keep == 1 && random.below(2) == 0)
 }
 
 /// Runs jobs inline and workers as tasks.
@@ -336,12 +47,12 @@ pub(crate) fn path() -> PathBuf {
     PathBuf::from("/data/snapshots.redb")
 }
 
-pub(crate) async fn open(disk: &MemDisk) -> Result<Arc<RedbSnapshots>, SnapshotError> {
+pub(crate) async fn open(disk: &CrashDisk) -> Result<Arc<RedbSnapshots>, SnapshotError> {
     open_with(disk, SnapshotOptions { cache_bytes: 1 << 20, ..SnapshotOptions::default() }).await
 }
 
 pub(crate) async fn open_with(
-    disk: &MemDisk,
+    disk: &CrashDisk,
     options: SnapshotOptions,
 ) -> Result<Arc<RedbSnapshots>, SnapshotError> {
     let env = Env { disk: Arc::new(disk.clone()), offload: Arc::new(Inline), ..Env::production() };
