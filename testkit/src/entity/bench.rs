@@ -18,7 +18,7 @@ use super::{
     checks::{self, Check, Off},
     observe::{Observer, Seen, decode_state},
     result::{Happened, Ran},
-    stores::{Live, Stores},
+    stores::{Access, StoreHandle, Stores},
 };
 use crate::simulator::env::SimEnv;
 
@@ -244,7 +244,8 @@ async fn start<E: EventSourced>(
     sim: &SimEnv,
     kinds: &[Register],
 ) -> Result<(Node, EntityRef<E>), String> {
-    let live = || Arc::new(Live(observer.stores.clone()));
+    let live =
+        || Arc::new(StoreHandle { stores: observer.stores.clone(), access: Access::ReadWrite });
     let builder = Node::builder("").env(sim.env()).journal(live()).snapshots(live());
     let builder = kinds.iter().fold(builder, |builder, register| register(builder));
     let started = builder.start().await;

@@ -10,7 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use super::{
-    stores::{Stores, View},
+    stores::{Access, StoreHandle, Stores},
     tree::{Tree, difference},
 };
 
@@ -50,7 +50,8 @@ impl<E: EventSourced> Observer<E> {
 
     /// Returns the state that a separate node recovers, with or without snapshots.
     pub(super) async fn recover(&self, snapshots: bool) -> Result<Seen, String> {
-        let view = || Arc::new(View { stores: self.stores.clone(), snapshots });
+        let access = Access::ReadOnly { snapshots };
+        let view = || Arc::new(StoreHandle { stores: self.stores.clone(), access });
         let builder =
             quiet(Node::builder("")).env(self.env.clone()).journal(view()).snapshots(view());
         let started = register_shared(builder, self.entity.clone()).start().await;

@@ -1,8 +1,9 @@
 //! Data that outlives the kit's nodes: an in-memory journal and snapshot store, and the scheduled
 //! faults.
 //!
-//! The node under test accesses the stores through [`Live`], which injects the faults. The kit's
-//! own reads bypass it, as do the separate nodes that it starts to test recovery.
+//! Nodes access the stores through a [`StoreHandle`], which injects the faults for the node under
+//! test. The kit's own reads see no faults, nor do the separate nodes that it starts to test
+//! recovery.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -151,56 +152,92 @@ impl Stores {
     }
 }
 
-/// The stores as the node under test sees them. Shutdown is a no-op, so that the next node can
-/// reuse them.
-pub(super) struct Live(pub(super) Arc<Stores>);
+/// How a node may use the stores.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Access {
+    /// Reads and writes with injected faults, for the node under test.
+    ReadWrite,
+    /// Reads without faults, for a separate node. It does not fence the node under test.
+    ReadOnly {
+        /// Whether snapshots are visible.
+        snapshots: bool,
+    },
+}
 
-impl Journal for Live {
+/// The stores as one node sees them. Shutdown is a no-op, so that the next node can reuse them.
+pub(super) struct StoreHandle {
+    pub(super) stores: Arc<Stores>,
+    pub(super) access: Access,
+}
+
+impl StoreHandle {
+    fn is_read_only(&self) -> bool {
+        self.access != Access::ReadWrite
+    }
+
+    /// Returns the pending faults, unless this node is exempt from them.
+    fn faults(&self) -> Option<MutexGuard<'_, Faults>> {
+        (!self.is_read_only()).then(|| self.stores.faults())
+    }
+}
+
+impl Journal for StoreHandle {
     fn limits(&self) -> Limits {
-        self.0.journal.limits()
+        self.stores.journal.limits()
     }
 
     fn shards(&self) -> u16 {
-        self.0.journal.shards()
+        self.stores.journal.shards()
     }
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        self.0.journal.claim(shard)
+        if self.is_read_only() {
+            // Any nonzero term works. With term 0 the shard would have no owner and its entities
+            // would not run.
+            return Box::pin(ready(Ok(Term(1))));
+        }
+        self.stores.journal.claim(shard)
     }
 
     fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
-        let (stores, copy) = (self.0.clone(), batch.clone());
+        if self.is_read_only() {
+            return done(Err(JournalError::Closed));
+        }
+        let (stores, copy) = (self.stores.clone(), batch.clone());
         let kept = move |result: Result<Appended, JournalError>| {
             if let Ok(appended) = &result {
                 stores.keep(&copy, *appended);
             }
             done(result);
         };
-        self.0.journal.submit(batch, Box::new(kept));
+        self.stores.journal.submit(batch, Box::new(kept));
     }
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
-        let (stores, copies) = (self.0.clone(), batches.clone());
+        if self.is_read_only() {
+            return done(Err(JournalError::Closed));
+        }
+        let (stores, copies) = (self.stores.clone(), batches.clone());
         let kept = move |result: Result<Vec<Appended>, JournalError>| {
             for (copy, appended) in copies.iter().zip(result.iter().flatten()) {
                 stores.keep(copy, *appended);
             }
             done(result);
         };
-        self.0.journal.submit_all(batches, Box::new(kept));
+        self.stores.journal.submit_all(batches, Box::new(kept));
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        match self.0.faults().replays.pop_front() {
+        match self.faults().and_then(|mut faults| faults.replays.pop_front()) {
             Some(error) => stream::iter([Err(error)]).boxed(),
-            None => self.0.journal.replay(entity, range),
+            None => self.stores.journal.replay(entity, range),
         }
     }
 
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-        match self.0.faults().heads.pop_front() {
+        match self.faults().and_then(|mut faults| faults.heads.pop_front()) {
             Some(error) => Box::pin(ready(Err(error))),
-            None => self.0.journal.head(entity),
+            None => self.stores.journal.head(entity),
         }
     }
 
@@ -210,121 +247,10 @@ impl Journal for Live {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.0.journal.delete_to(entity, to, epoch)
-    }
-
-    fn deletions(&self, shard: ShardId) -> Deletions {
-        self.0.journal.deletions(shard)
-    }
-
-    fn entities(
-        &self,
-        shard: ShardId,
-        after: Option<&EntityId>,
-        max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        self.0.journal.entities(shard, after, max)
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        self.0.journal.tail(shard, after)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        Box::pin(ready(()))
-    }
-}
-
-fn planted(doing: &'static str) -> SnapshotError {
-    let (path, message) = ("(simulated)".into(), "injected by the test".to_owned());
-    SnapshotError::Io { doing, path, message }
-}
-
-impl SnapshotStore for Live {
-    fn save(
-        &self,
-        snapshots: Vec<Snapshot>,
-        retention: Retention,
-    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        let left = &mut self.0.faults().saves;
-        if *left > 0 {
-            *left -= 1;
-            return Box::pin(ready(Err(planted("saving"))));
+        if self.is_read_only() {
+            return Box::pin(ready(Err(JournalError::Closed)));
         }
-        self.0.snapshots.save(snapshots, retention)
-    }
-
-    fn load(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        let left = &mut self.0.faults().loads;
-        if *left > 0 {
-            *left -= 1;
-            return Box::pin(ready(Err(planted("loading"))));
-        }
-        self.0.snapshots.load(entity, criteria)
-    }
-
-    fn delete(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        self.0.snapshots.delete(entity, criteria)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        Box::pin(ready(()))
-    }
-}
-
-/// A read-only view of the stores for a separate node. It does not fence the node under test.
-pub(super) struct View {
-    pub(super) stores: Arc<Stores>,
-    /// Whether snapshots are visible.
-    pub(super) snapshots: bool,
-}
-
-impl Journal for View {
-    fn limits(&self) -> Limits {
-        self.stores.journal.limits()
-    }
-
-    fn shards(&self) -> u16 {
-        self.stores.journal.shards()
-    }
-
-    fn claim(&self, _: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        // Any nonzero term works. With term 0 the shard would have no owner and its entities would
-        // not run.
-        Box::pin(ready(Ok(Term(1))))
-    }
-
-    fn submit_with(&self, _: AppendBatch, _: Ack, done: AppendDone) {
-        done(Err(JournalError::Closed));
-    }
-
-    fn submit_all(&self, _: Vec<AppendBatch>, done: AllDone) {
-        done(Err(JournalError::Closed));
-    }
-
-    fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        self.stores.journal.replay(entity, range)
-    }
-
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-        self.stores.journal.head(entity)
-    }
-
-    fn delete_to(
-        &self,
-        _: &EntityId,
-        _: Seq,
-        _: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        Box::pin(ready(Err(JournalError::Closed)))
+        self.stores.journal.delete_to(entity, to, epoch)
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
@@ -349,13 +275,26 @@ impl Journal for View {
     }
 }
 
-impl SnapshotStore for View {
+fn planted(doing: &'static str) -> SnapshotError {
+    let (path, message) = ("(simulated)".into(), "injected by the test".to_owned());
+    SnapshotError::Io { doing, path, message }
+}
+
+impl SnapshotStore for StoreHandle {
     fn save(
         &self,
-        _: Vec<Snapshot>,
-        _: Retention,
+        snapshots: Vec<Snapshot>,
+        retention: Retention,
     ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        Box::pin(ready(Err(SnapshotError::Closed)))
+        if self.is_read_only() {
+            return Box::pin(ready(Err(SnapshotError::Closed)));
+        }
+        let left = &mut self.stores.faults().saves;
+        if *left > 0 {
+            *left -= 1;
+            return Box::pin(ready(Err(planted("saving"))));
+        }
+        self.stores.snapshots.save(snapshots, retention)
     }
 
     fn load(
@@ -363,14 +302,27 @@ impl SnapshotStore for View {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        if self.snapshots {
-            return self.stores.snapshots.load(entity, criteria);
+        if self.access == (Access::ReadOnly { snapshots: false }) {
+            return Box::pin(ready(Ok(None)));
         }
-        Box::pin(ready(Ok(None)))
+        if let Some(mut faults) = self.faults()
+            && faults.loads > 0
+        {
+            faults.loads -= 1;
+            return Box::pin(ready(Err(planted("loading"))));
+        }
+        self.stores.snapshots.load(entity, criteria)
     }
 
-    fn delete(&self, _: &EntityId, _: Criteria) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        Box::pin(ready(Err(SnapshotError::Closed)))
+    fn delete(
+        &self,
+        entity: &EntityId,
+        criteria: Criteria,
+    ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
+        if self.is_read_only() {
+            return Box::pin(ready(Err(SnapshotError::Closed)));
+        }
+        self.stores.snapshots.delete(entity, criteria)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
