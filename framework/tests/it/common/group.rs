@@ -27,6 +27,9 @@ use tokio::sync::{mpsc, oneshot};
 
 pub const SHARDS: u16 = 4;
 
+/// The completion callback of a write.
+type Callback<T> = Box<dyn FnOnce(Result<T, JournalError>) + Send>;
+
 /// The journal that all nodes share.
 pub struct Group {
     pub memory: Arc<MemoryJournal>,
@@ -175,6 +178,21 @@ impl View {
         self.seen().outside = true;
     }
 
+    /// Returns the callback with which to submit a write, or `None` after failing the write.
+    fn admit_write<T: 'static>(&self, shard: ShardId, done: Callback<T>) -> Option<Callback<T>> {
+        let seen = self.seen();
+        let (error, mute) = (seen.writes.clone(), seen.mute);
+        drop(seen);
+        if mute && error.is_none() {
+            return Some(Box::new(|_| {}));
+        }
+        if let Some(error) = error.or_else(|| self.not_leader(shard).err()) {
+            done(Err(error));
+            return None;
+        }
+        Some(done)
+    }
+
     fn not_leader(&self, shard: ShardId) -> Result<(), JournalError> {
         match self.group.lock().leader {
             Some(leader) if leader == self.me => Ok(()),
@@ -210,37 +228,15 @@ impl Journal for View {
     }
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
-        let seen = self.seen();
-        if let Some(error) = seen.writes.clone() {
-            drop(seen);
-            return done(Err(error));
-        }
-        let mute = seen.mute;
-        drop(seen);
-        if mute {
-            return self.group.memory.submit_all(batches, Box::new(|_| {}));
-        }
         let shard = batches.first().map_or(ShardId(0), |batch| batch.entity.shard(SHARDS));
-        match self.not_leader(shard) {
-            Ok(()) => self.group.memory.submit_all(batches, done),
-            Err(error) => done(Err(error)),
+        if let Some(done) = self.admit_write(shard, done) {
+            self.group.memory.submit_all(batches, done);
         }
     }
 
     fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
-        let seen = self.seen();
-        if let Some(error) = seen.writes.clone() {
-            drop(seen);
-            return done(Err(error));
-        }
-        let mute = seen.mute;
-        drop(seen);
-        if mute {
-            return self.group.memory.submit(batch, Box::new(|_| {}));
-        }
-        match self.not_leader(batch.entity.shard(SHARDS)) {
-            Ok(()) => self.group.memory.submit(batch, done),
-            Err(error) => done(Err(error)),
+        if let Some(done) = self.admit_write(batch.entity.shard(SHARDS), done) {
+            self.group.memory.submit(batch, done);
         }
     }
 
