@@ -20,7 +20,8 @@
 //! | `journal` | journal target: the worker writes, and the parent reads |
 //! | `commands` | entity target: the expected state and its comparison |
 //! | `entity` | entity target: the worker writes, and the parent retries and reads |
-//! | `trials` | the parent process: start, kill, verify |
+//! | `trials` | the trial loop that all scenarios share, and its report |
+//! | `single_node` | the parent process: start, kill, verify |
 //! | `transfer/`, `replicated/` | the same on clusters of real processes, for transfers between entities and for the journal |
 
 mod cli;
@@ -34,6 +35,7 @@ mod mark;
 mod order;
 mod place;
 mod replicated;
+mod single_node;
 mod streams;
 mod transfer;
 mod transfer_order;
@@ -46,6 +48,9 @@ use duractor_testkit::process::wire::NodeConfig;
 use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Args, Mode, Scenario, Target, Worker};
+use replicated::trials::JournalCluster;
+use single_node::SingleNode;
+use transfer::trials::TransferCluster;
 
 /// An error that aborts the program.
 type Failure = Box<dyn Error + Send + Sync>;
@@ -121,9 +126,14 @@ fn attack(args: &Args) -> Result<ExitCode, Failure> {
 
 async fn trials(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     match (args.nodes, args.scenario) {
-        (1, Scenario::Write) => trials::run(args, dir).await,
+        (1, Scenario::Write) => trials::run::<SingleNode>(args, dir).await,
         (1, _) => Err("the transfer scenario requires a cluster; use --nodes 3".into()),
-        (_, Scenario::Transfer) => transfer::trials::run(args, dir).await,
-        _ => replicated::trials::run(args, dir).await,
+        (_, Scenario::Transfer) => trials::run::<TransferCluster>(args, dir).await,
+        _ if args.target == Target::Entity => {
+            Err("--target entity requires a single node; clusters \
+                                                   are tested with --target journal"
+                .into())
+        }
+        _ => trials::run::<JournalCluster>(args, dir).await,
     }
 }

@@ -1,70 +1,123 @@
-//! The parent process: start, kill, verify.
+//! The trial loop that all scenarios share, and its report.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    process::{ExitCode, Stdio},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, path::Path, process::ExitCode, time::Duration};
 
 use duractor_journal::Env;
-use duractor_testkit::Rng;
+use duractor_testkit::{
+    Rng,
+    process::{Cluster, Setup},
+};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::{
-    io::AsyncReadExt,
-    process::Command,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::Instant;
 
-use crate::{
-    Failure,
-    cli::{Args, Target},
-    commands::Commands,
-    entity,
-    findings::Findings,
-    journal,
-    lines::Line,
-    streams::Streams,
-};
+use crate::{Failure, cli::Args, findings::Findings};
 
-/// A worker that has printed nothing after this time is killed anyway.
-const STARTS_WITHIN: Duration = Duration::from_secs(30);
+/// A system under test and its expected contents. It is reused for `--rounds` trials.
+pub(crate) trait Fixture: Sized {
+    /// The name of the fixture's directory.
+    const DIR: &str;
 
-/// Runs all trials and prints the result.
-pub(crate) async fn run(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
+    /// Sets the system up in an empty directory.
+    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure>;
+
+    /// Runs trial number `run`. An error counts as a violation.
+    async fn trial(
+        &mut self,
+        args: &Args,
+        run: u32,
+        rng: &mut Rng,
+        results: &mut Results,
+    ) -> Result<(), Failure>;
+
+    /// Returns the fixture's cluster, if it has one.
+    fn cluster(&self) -> Option<&Cluster> {
+        None
+    }
+}
+
+/// The results of all trials so far. Only `findings` applies to a single node.
+#[derive(Default)]
+pub(crate) struct Results {
+    pub findings: Findings,
+    /// Number of times that each fault was injected.
+    pub faults: BTreeMap<&'static str, u64>,
+    /// Longest time from healing until the cluster was available again.
+    pub slowest: Duration,
+    /// Whether no replicas differed, or `None` if the scenario does not compare them.
+    pub replicas_equal: Option<bool>,
+}
+
+/// Runs trials until all have passed or one finds a violation, and prints the result.
+///
+/// The last fixture's directory is left in `dir` for the caller to remove.
+pub(crate) async fn run<F: Fixture>(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
     let seed = args.seed.unwrap_or_else(|| Env::production().entropy.next_u64() >> 16);
     if !args.json {
         println!("seed {seed}");
     }
-    let bar = progress(args.trials);
-    let (began, mut rng, mut findings) = (Instant::now(), Rng::new(seed), Findings::default());
-    let mut folder: Option<Folder> = None;
+    let (bar, dir) = (progress(args.trials), dir.join(F::DIR));
+    let (began, mut rng, mut results) = (Instant::now(), Rng::new(seed), Results::default());
     let mut trials = 0;
-    while trials < args.trials && findings.is_clean() {
-        let mut current = match folder.take() {
-            Some(folder) => folder,
-            None => Folder::new(dir.join("node"), rng.next_u64())?,
-        };
-        if let Err(failure) = current.trial(args, trials as u32, &mut rng, &mut findings).await {
-            findings.other(|| format!("trial {trials}: {failure}"));
+    while trials < args.trials && results.findings.is_clean() {
+        if trials > 0 {
+            fs::remove_dir_all(&dir)?;
         }
-        trials += 1;
-        current.trials += 1;
-        if current.trials < args.rounds {
-            folder = Some(current);
-        } else {
-            fs::remove_dir_all(&current.dir)?;
+        fs::create_dir(&dir)?;
+        let mut fixture = F::start(args, &dir, &mut rng).await?;
+        let end = args.trials.min(trials.saturating_add(args.rounds.max(1)));
+        while trials < end && results.findings.is_clean() {
+            let outcome = fixture.trial(args, trials as u32, &mut rng, &mut results).await;
+            record(trials, outcome, fixture.cluster(), &mut results.findings).await;
+            trials += 1;
+            bar.set_message(format!("{} acknowledged", results.findings.acked));
+            bar.inc(1);
         }
-        bar.set_message(format!("{} acknowledged", findings.acked));
-        bar.inc(1);
+        if let Some(cluster) = fixture.cluster()
+            && let Err(failure) = cluster.shutdown().await
+        {
+            results.findings.other(|| format!("shutting down the cluster: {failure}"));
+        }
     }
     bar.finish_and_clear();
-    report(args, seed, trials, &findings, began.elapsed(), None);
-    Ok(if findings.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    report(args, seed, trials, &results, began.elapsed());
+    Ok(if results.findings.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(crate) fn progress(trials: u64) -> ProgressBar {
+/// Records a trial's failure, and the nodes that exited on their own during it.
+async fn record(
+    trial: u64,
+    outcome: Result<(), Failure>,
+    cluster: Option<&Cluster>,
+    findings: &mut Findings,
+) {
+    if let Err(failure) = outcome {
+        let statuses = match cluster {
+            Some(cluster) => cluster.statuses().await,
+            None => String::new(),
+        };
+        findings.other(|| format!("trial {trial}: {failure}{statuses}"));
+    }
+    if let Some(cluster) = cluster {
+        for (node, how) in cluster.fallen().await {
+            findings.other(|| format!("trial {trial}: node {node} exited on its own with {how}"));
+        }
+    }
+}
+
+/// Returns the setup of a cluster with a random shard count and random log settings.
+pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Setup, Failure> {
+    let mut setup = Setup::new(dir)?;
+    setup.nodes = args.nodes;
+    setup.shards = 1 + rng.below(6) as u16;
+    setup.proxied = true;
+    let random_kib = 64 << (2 * rng.below(4));
+    setup.segment_bytes = Some(args.segment_kib.unwrap_or(random_kib) << 10);
+    setup.fan_in = Some(2 + rng.index(3));
+    setup.plant = args.plant.map(|plant| plant.name().to_owned());
+    Ok(setup)
+}
+
+fn progress(trials: u64) -> ProgressBar {
     // Draws nothing if stderr is not a terminal.
     let bar = ProgressBar::with_draw_target(Some(trials), ProgressDrawTarget::stderr());
     let template = "{spinner} {pos}/{len} kills [{bar:30}] {elapsed}, {msg}";
@@ -74,22 +127,9 @@ pub(crate) fn progress(trials: u64) -> ProgressBar {
     bar
 }
 
-/// Results that only apply to clusters.
-pub(crate) struct OfCluster<'a> {
-    pub replicas_equal: bool,
-    /// Number of times that each fault was injected.
-    pub faults: &'a BTreeMap<&'static str, u64>,
-    pub slowest_ms: u64,
-}
-
-pub(crate) fn report(
-    args: &Args,
-    seed: u64,
-    trials: u64,
-    findings: &Findings,
-    took: Duration,
-    cluster: Option<&OfCluster<'_>>,
-) {
+fn report(args: &Args, seed: u64, trials: u64, results: &Results, took: Duration) {
+    let Results { findings, faults, slowest, replicas_equal } = results;
+    let (is_cluster, slowest_ms) = (args.nodes != 1, slowest.as_millis() as u64);
     let Findings { acked, lost, duplicated, other, notes } = findings;
     let seconds = (took.as_secs_f64() * 10.0).round() / 10.0;
     let target = args.target.name();
@@ -98,21 +138,25 @@ pub(crate) fn report(
             "target": target, "nodes": args.nodes, "trials": trials, "acked": acked, "lost": lost,
             "duplicated": duplicated, "other": other, "seed": seed, "seconds": seconds,
         });
-        if let Some(OfCluster { replicas_equal, faults, slowest_ms }) = cluster {
+        if is_cluster {
             result["scenario"] = args.scenario.name().into();
             result["replicas_equal"] = (*replicas_equal).into();
             result["faults"] = serde_json::json!(faults);
-            result["slowest_ms"] = (*slowest_ms).into();
+            result["slowest_ms"] = slowest_ms.into();
         }
         println!("{result}");
     } else {
-        let what = if cluster.is_some() { "trials" } else { "kills" };
+        let what = if is_cluster { "trials" } else { "kills" };
         println!(
             "{trials} {what} in {seconds} s: {acked} events acknowledged, {lost} lost, \
              {duplicated} duplicated, {other} other violations"
         );
-        if let Some(OfCluster { replicas_equal, faults, slowest_ms }) = cluster {
-            let equal = if *replicas_equal { "equal" } else { "NOT EQUAL" };
+        if is_cluster {
+            let equal = match replicas_equal {
+                Some(true) => "equal",
+                Some(false) => "NOT EQUAL",
+                None => "not compared",
+            };
             println!("replicas {equal}; available again after at most {slowest_ms} ms; {faults:?}");
         }
     }
@@ -129,80 +173,5 @@ pub(crate) fn report(
             "crash: run again with: crash --target {target} --scenario {scenario} --nodes \
              {nodes} --trials {trials} --rounds {rounds} --seed {seed}{segments}{plant}"
         );
-    }
-}
-
-/// A data directory that is reused for several trials, and its expected contents.
-struct Folder {
-    dir: PathBuf,
-    seed: u64,
-    trials: u64,
-    streams: Streams,
-    commands: Commands,
-}
-
-impl Folder {
-    fn new(dir: PathBuf, seed: u64) -> Result<Self, Failure> {
-        fs::create_dir(&dir)?;
-        let (streams, commands) = (Streams::new(), Commands::new());
-        Ok(Self { dir, seed, trials: 0, streams, commands })
-    }
-
-    async fn trial(
-        &mut self,
-        args: &Args,
-        run: u32,
-        rng: &mut Rng,
-        findings: &mut Findings,
-    ) -> Result<(), Failure> {
-        let printed = Line::read(&self.killed(args, run, rng).await?)?;
-        match args.target {
-            Target::Journal => {
-                self.streams.printed(&printed, findings);
-                let read = journal::read(&self.dir, self.seed, findings).await?;
-                self.streams.compare(run, &read, findings);
-            }
-            Target::Entity => {
-                self.commands.printed(&printed, findings);
-                let commands = &mut self.commands;
-                entity::verify(&self.dir, self.seed, rng, commands, findings).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Starts a worker, kills it at a random time, and returns its output.
-    async fn killed(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
-        let mut worker = Command::new(std::env::current_exe()?);
-        worker.arg("worker").arg(&self.dir).args(["--target", args.target.name()]);
-        worker.args(["--folder-seed", &self.seed.to_string()]);
-        worker.args(["--seed", &rng.next_u64().to_string(), "--run", &run.to_string()]);
-        if let Some(plant) = args.plant {
-            worker.args(["--plant", plant.name()]);
-        }
-        let part = rng.below(1_000_000) as f64 / 1e6;
-        let delay = Duration::from_secs_f64(0.002 + 0.198 * part * part);
-        let mut worker =
-            worker.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut pipe = worker.stdout.take().ok_or("the worker has no stdout pipe")?;
-        let mut printed = Vec::new();
-        // One kill in four comes within 15 ms of the start, while the worker is still recovering.
-        // The others wait for its first output, however busy the machine is.
-        if part >= 0.25 {
-            let _ = timeout(STARTS_WITHIN, pipe.read_buf(&mut printed)).await;
-        }
-        let reading = pipe.read_to_end(&mut printed);
-        let kill = async {
-            sleep(delay).await;
-            // This fails if the worker has already exited, which the status check below reports.
-            let _ = worker.start_kill();
-        };
-        let ((), read) = tokio::join!(kill, reading);
-        read?;
-        let status = worker.wait().await?;
-        match std::os::unix::process::ExitStatusExt::signal(&status) {
-            Some(9) => Ok(printed),
-            _ => Err(format!("the worker exited on its own with {status}").into()),
-        }
     }
 }

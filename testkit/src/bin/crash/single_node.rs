@@ -1,0 +1,105 @@
+//! Trials on a single node: start a worker, kill it, verify its data directory.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use duractor_testkit::Rng;
+use tokio::{
+    io::AsyncReadExt,
+    process::Command,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    Failure,
+    cli::{Args, Target},
+    commands::Commands,
+    entity, journal,
+    lines::Line,
+    streams::Streams,
+    trials::{Fixture, Results},
+};
+
+/// A worker that has printed nothing after this time is killed anyway.
+const STARTS_WITHIN: Duration = Duration::from_secs(30);
+
+/// A data directory that is reused for several trials, and its expected contents.
+pub(crate) struct SingleNode {
+    dir: PathBuf,
+    seed: u64,
+    streams: Streams,
+    commands: Commands,
+}
+
+impl Fixture for SingleNode {
+    const DIR: &str = "node";
+
+    async fn start(_: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure> {
+        let (streams, commands) = (Streams::new(), Commands::new());
+        Ok(Self { dir: dir.to_owned(), seed: rng.next_u64(), streams, commands })
+    }
+
+    async fn trial(
+        &mut self,
+        args: &Args,
+        run: u32,
+        rng: &mut Rng,
+        results: &mut Results,
+    ) -> Result<(), Failure> {
+        let findings = &mut results.findings;
+        let printed = Line::read(&self.killed(args, run, rng).await?)?;
+        match args.target {
+            Target::Journal => {
+                self.streams.printed(&printed, findings);
+                let read = journal::read(&self.dir, self.seed, findings).await?;
+                self.streams.compare(run, &read, findings);
+            }
+            Target::Entity => {
+                self.commands.printed(&printed, findings);
+                let commands = &mut self.commands;
+                entity::verify(&self.dir, self.seed, rng, commands, findings).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SingleNode {
+    /// Starts a worker, kills it at a random time, and returns its output.
+    async fn killed(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
+        let mut worker = Command::new(std::env::current_exe()?);
+        worker.arg("worker").arg(&self.dir).args(["--target", args.target.name()]);
+        worker.args(["--folder-seed", &self.seed.to_string()]);
+        worker.args(["--seed", &rng.next_u64().to_string(), "--run", &run.to_string()]);
+        if let Some(plant) = args.plant {
+            worker.args(["--plant", plant.name()]);
+        }
+        let part = rng.below(1_000_000) as f64 / 1e6;
+        let delay = Duration::from_secs_f64(0.002 + 0.198 * part * part);
+        let mut worker =
+            worker.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+        let mut pipe = worker.stdout.take().ok_or("the worker has no stdout pipe")?;
+        let mut printed = Vec::new();
+        // One kill in four comes within 15 ms of the start, while the worker is still recovering.
+        // The others wait for its first output, however busy the machine is.
+        if part >= 0.25 {
+            let _ = timeout(STARTS_WITHIN, pipe.read_buf(&mut printed)).await;
+        }
+        let reading = pipe.read_to_end(&mut printed);
+        let kill = async {
+            sleep(delay).await;
+            // This fails if the worker has already exited, which the status check below reports.
+            let _ = worker.start_kill();
+        };
+        let ((), read) = tokio::join!(kill, reading);
+        read?;
+        let status = worker.wait().await?;
+        match std::os::unix::process::ExitStatusExt::signal(&status) {
+            Some(9) => Ok(printed),
+            _ => Err(format!("the worker exited on its own with {status}").into()),
+        }
+    }
+}
