@@ -35,5 +35,6 @@ mod routing;
 mod schedules;
 mod singletons;
 mod snapshots;
+mod stored_data;
 mod transactions;
 mod undecodable;

@@ -1,0 +1,160 @@
+//! Tests that data directories written by a released version still open with everything in them.
+//!
+//! `README.md` in this directory describes the fixture.
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+mod app;
+mod archive;
+mod writer;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use duractor::{CoordinationError, Node, Seq, cluster::Cluster};
+use futures_util::future::join_all;
+use tempfile::TempDir;
+use tokio::{sync::mpsc::UnboundedReceiver, time::timeout};
+
+use self::app::{
+    Account, Activity, App, CountApplied, Counter, DELIVERED_INCREMENT, DEPOSITS, Deposit,
+    Deposited, FUTURE_AT, INCREMENTS, Increment, Mode, OPENED_AT, REMINDER_CENTS, TIMEOUT,
+    WRITTEN_AT, request_id,
+};
+
+#[tokio::test]
+async fn released_standalone_directory_opens() {
+    let root = unpack_fixture();
+    let dir = root.path().join("standalone");
+    assert_has_sealed_and_active_files(&dir);
+    let (app, mut activity) = App::new(Mode::Read);
+    let node = app.node(&dir).start().await.unwrap();
+    check_contents(std::slice::from_ref(&node), &mut activity).await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn released_cluster_directories_open() {
+    let root = unpack_fixture();
+    let (app, mut activity) = App::new(Mode::Read);
+    let start = async |number| {
+        let dir = member_dir(root.path(), number);
+        assert_has_sealed_and_active_files(&dir);
+        let cluster = Cluster::start_with(app.member(&dir, number)).await.unwrap();
+        cluster.wait_ready(TIMEOUT).await.unwrap();
+        // A node that discarded its directory would rejoin as a new incarnation.
+        assert_eq!(cluster.me().incarnation, 1);
+        app.node(&dir).cluster(&cluster).start().await.unwrap()
+    };
+    let nodes = join_all((1..=3).map(start)).await;
+    let groups = nodes[0].cluster().unwrap().status().groups;
+    assert!(groups.iter().all(|group| group.voters.len() == 3), "{groups:?}");
+    check_contents(&nodes, &mut activity).await;
+    shut_down(&nodes).await;
+}
+
+async fn check_contents(nodes: &[Node], activity: &mut UnboundedReceiver<Activity>) {
+    // This comes first, because the work must resume without a command to wake its entity.
+    timeout(TIMEOUT, check_background_work(activity))
+        .await
+        .expect("the overdue reminder, the pending delivery or the projection did not resume");
+    for node in nodes {
+        check_events(node).await;
+    }
+    check_account(&nodes[0]).await;
+    check_counters(&nodes[0]).await;
+    check_lock(&nodes[0]).await;
+}
+
+/// Waits until the delivery has arrived and the overdue reminder's deposit has been projected.
+async fn check_background_work(activity: &mut UnboundedReceiver<Activity>) {
+    let (mut delivered, mut reminded) = (false, false);
+    while !(delivered && reminded) {
+        match activity.recv().await.unwrap() {
+            Activity::Delivered => delivered = true,
+            Activity::Projected { cents, timestamp } => {
+                assert!(timestamp >= OPENED_AT, "the projection did not resume at its cursor");
+                assert_eq!(cents, REMINDER_CENTS);
+                reminded = true;
+            }
+        }
+    }
+}
+
+/// Reads the events from the node's own sealed files and segments.
+async fn check_events(node: &Node) {
+    let account = node.entity::<Account>("alice").unwrap();
+    let history = account.history(Seq(1), DEPOSITS).await.unwrap();
+    assert_eq!(history.len() as u64, DEPOSITS);
+    for (n, recorded) in (1..).zip(history) {
+        assert_eq!((recorded.seq, recorded.request_id), (Seq(n), Some(request_id(n))));
+        assert_eq!(recorded.event, Deposited::new(n));
+        assert!((WRITTEN_AT..OPENED_AT).contains(&recorded.timestamp));
+    }
+}
+
+async fn check_account(node: &Node) {
+    let account = node.entity::<Account>("alice").unwrap();
+    let applied = account.ask(CountApplied).once().await.unwrap();
+    assert!(applied < DEPOSITS, "the account did not recover from its snapshot");
+
+    // The first request id is in the snapshot, and the last one is in the events after it.
+    let balance_after = |n| n * (n + 1) / 2;
+    for n in [1, DEPOSITS] {
+        let reply = account.ask(Deposit(n)).request_id(request_id(n)).await.unwrap();
+        assert_eq!(reply, balance_after(n), "request {n} was not recognized as a duplicate");
+    }
+    let balance = account.ask(Deposit(1)).once().await.unwrap();
+    assert_eq!(balance, balance_after(DEPOSITS) + REMINDER_CENTS + 1);
+
+    let pending = account.follow_ups().await.unwrap();
+    let reminders: Vec<_> = pending.reminders.iter().map(|it| (it.name.as_str(), it.due)).collect();
+    assert_eq!((reminders, pending.dead), (vec![("future", FUTURE_AT)], 0));
+}
+
+async fn check_counters(node: &Node) {
+    // Only the snapshot holds this counter's value and request ids.
+    let visits = node.entity::<Counter>("visits").unwrap();
+    assert!(visits.history(Seq(1), 1).await.unwrap().is_empty(), "deleted events came back");
+    assert_eq!(visits.ask(Increment(1)).request_id(request_id(1)).await.unwrap(), 1);
+    assert_eq!(visits.ask(Increment(1)).once().await.unwrap(), INCREMENTS + 1);
+
+    let receiver = node.entity::<Counter>("receiver").unwrap();
+    assert_eq!(receiver.ask(Increment(1)).once().await.unwrap(), DELIVERED_INCREMENT + 1);
+}
+
+/// Checks that the writer's session still holds the lock. Its lease restarts with the node.
+async fn check_lock(node: &Node) {
+    let lock = node.lock("report").unwrap();
+    let holder = lock.holder().await.unwrap().expect("the lock is not held");
+    assert_eq!((holder.label.as_str(), holder.token), ("writer", 1));
+    let attempt = lock.try_acquire(Duration::ZERO).await;
+    assert!(matches!(attempt, Err(CoordinationError::Timeout { .. })), "the lock was acquired");
+}
+
+fn unpack_fixture() -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    archive::unpack(include_bytes!("b8b50e1.bin"), root.path());
+    root
+}
+
+fn member_dir(root: &Path, number: u32) -> PathBuf {
+    root.join(format!("node-{number}"))
+}
+
+fn assert_has_sealed_and_active_files(dir: &Path) {
+    let files: Vec<_> =
+        fs::read_dir(dir.join("log")).unwrap().map(|it| it.unwrap().path()).collect();
+    for extension in ["sealed", "log"] {
+        let found = files.iter().any(|file| file.extension().is_some_and(|it| it == extension));
+        assert!(found, "no .{extension} file among {files:?}");
+    }
+}
+
+/// Shuts down all nodes before their cluster members, so that a quorum lasts until the end.
+async fn shut_down(nodes: &[Node]) {
+    join_all(nodes.iter().map(Node::shutdown)).await;
+    join_all(nodes.iter().filter_map(Node::cluster).map(Cluster::shutdown)).await;
+}

@@ -1,0 +1,88 @@
+//! The generator of the fixture. See `README.md` in this directory.
+
+use std::{fs, path::Path, time::Duration};
+
+use duractor::{Guard, Node, Seq, SessionOptions, cluster::Cluster};
+use duractor_journal::{LogConfig, LogJournal};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    app::{
+        Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
+        SHARDS, StartWork, TIMEOUT, request_id,
+    },
+    archive, assert_has_sealed_and_active_files, member_dir, shut_down,
+};
+
+#[tokio::test]
+#[ignore = "writes a new fixture to the file named by DURACTOR_FIXTURE"]
+async fn write_fixture() {
+    let Some(output) = std::env::var_os("DURACTOR_FIXTURE") else {
+        return eprintln!("DURACTOR_FIXTURE is not set; no fixture was written");
+    };
+    let root = tempfile::tempdir().unwrap();
+    timeout(TIMEOUT, write_standalone(&root.path().join("standalone"))).await.unwrap();
+    timeout(TIMEOUT, write_cluster(root.path())).await.unwrap();
+    fs::write(output, archive::pack(root.path())).unwrap();
+}
+
+async fn write_standalone(dir: &Path) {
+    let (app, _activity) = App::new(Mode::Write);
+    let mut config = LogConfig::new(dir.join("log"));
+    config.shards = SHARDS;
+    config.segment_bytes = SEGMENT_BYTES;
+    config.unsealed_segments = 1;
+    let journal = LogJournal::open(config, app.env.clone()).await.unwrap();
+    let node = app.node(dir).journal(journal).start().await.unwrap();
+    let _guard = populate(&node).await;
+    node.shutdown().await;
+    assert_has_sealed_and_active_files(dir);
+}
+
+async fn write_cluster(root: &Path) {
+    let (app, _activity) = App::new(Mode::Write);
+    let mut nodes = Vec::new();
+    for number in 1..=3 {
+        let dir = member_dir(root, number);
+        let member = app.member(&dir, number);
+        let cluster = match number {
+            1 => Cluster::bootstrap_with(member).await.unwrap(),
+            _ => Cluster::start_with(member).await.unwrap(),
+        };
+        cluster.wait_ready(TIMEOUT).await.unwrap();
+        nodes.push(app.node(&dir).cluster(&cluster).start().await.unwrap());
+    }
+    let cluster = nodes[0].cluster().unwrap();
+    while cluster.status().groups.iter().any(|group| group.voters.len() < 3) {
+        sleep(Duration::from_millis(50)).await;
+    }
+    let _guard = populate(&nodes[0]).await;
+    shut_down(&nodes).await;
+    for number in 1..=3 {
+        assert_has_sealed_and_active_files(&member_dir(root, number));
+    }
+}
+
+/// Writes the fixture's contents. The caller must keep the guard until the node has shut down.
+async fn populate(node: &Node) -> Guard {
+    let counter = node.entity::<Counter>("visits").unwrap();
+    for n in 1..=INCREMENTS {
+        counter.ask(Increment(1)).request_id(request_id(n)).await.unwrap();
+    }
+    while !counter.history(Seq(1), 1).await.unwrap().is_empty() {
+        sleep(Duration::from_millis(50)).await;
+    }
+
+    let account = node.entity::<Account>("alice").unwrap();
+    for n in 1..=DEPOSITS {
+        account.ask(Deposit(n)).request_id(request_id(n)).await.unwrap();
+    }
+    account.ask(StartWork).once().await.unwrap();
+
+    let options = SessionOptions::default().ttl(Duration::from_secs(3_600)).label("writer");
+    let guard = node.open_session(options).lock("report").unwrap().acquire().await.unwrap();
+
+    // Projection cursors are saved after a second, and segments are sealed in the background.
+    sleep(Duration::from_secs(3)).await;
+    guard
+}
