@@ -45,7 +45,7 @@ pub async fn inspect<E: EventSourced, T: Send + 'static>(
     entity: &EntityRef<E>,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
 ) -> Result<T, AskError> {
-    look(&entity.kind, &entity.id, read).await
+    look::<E, T>(&entity.kind, &entity.id, read).await
 }
 
 /// Returns whether the entity is in memory and accepts commands, or is about to.
@@ -139,19 +139,20 @@ pub fn decide<E: Handle<C>, C: Command>(
     let follow_ups = !intent.wishes.is_empty();
     let writes = |wish: &Wish| !matches!(wish, Wish::CancelReminder { .. });
     let writes = !intent.events.is_empty() || intent.wishes.iter().any(writes);
+    let events = intent.events.into_typed::<E::Event>();
     let reply = match answer {
         Answer::Ready(reply) => reply,
         Answer::From(reply) => {
             let mut after = decode_state::<E>(&encode_state::<E>(state)?)?;
-            intent.events.iter().for_each(|event| E::apply(&mut after, event));
+            events.iter().for_each(|event| E::apply(&mut after, event));
             reply(&after)
         }
         Answer::Later(_) => {
-            return Ok(Decided { events: intent.events, reply: None, follow_ups, writes });
+            return Ok(Decided { events, reply: None, follow_ups, writes });
         }
     };
     let reply = Some(encode_reply::<C>(&reply)?);
-    Ok(Decided { events: intent.events, reply, follow_ups, writes })
+    Ok(Decided { events, reply, follow_ups, writes })
 }
 
 /// Creates a handler context.
@@ -174,7 +175,7 @@ pub fn settings<E: EventSourced>(entity: &EntityRef<E>) -> &EntitySettings {
 /// Returns the value that all entities of the kind share.
 #[must_use]
 pub fn shared<E: EventSourced>(entity: &EntityRef<E>) -> Arc<E> {
-    entity.kind.rules.entity.clone()
+    entity.kind.rules.entity.typed::<E>().clone()
 }
 
 /// Returns all of an entity's records, including framework events, once this node has everything

@@ -1,7 +1,12 @@
 //! Waiting for a condition.
 
-use std::pin::pin;
+use std::{
+    pin::{Pin, pin},
+    sync::{Mutex, PoisonError},
+    task::{Context, Poll},
+};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 /// Waits until `look` returns `Some`. Calls it immediately and again after every notification.
@@ -14,5 +19,31 @@ pub async fn until<T>(changed: &Notify, look: impl Fn() -> Option<T>) -> T {
             return found;
         }
         changed.await;
+    }
+}
+
+/// A boxed future that keeps a large `async fn` from being compiled in its callers' crates.
+///
+/// The body of an `async fn`, and everything it awaits, is compiled again in every crate that polls
+/// it. If a non-generic `#[inline(never)]` function returns the future as a `Boxed`, the body is
+/// compiled once, in the crate that defines it.
+///
+/// Unlike [`BoxFuture`], this type is `Sync`, so awaiting it does not remove that auto trait from
+/// the caller's future. The mutex is there only for that purpose and is never locked.
+#[must_use = "futures do nothing unless they are awaited"]
+pub struct Boxed<'a, T>(Mutex<BoxFuture<'a, T>>);
+
+impl<'a, T> Boxed<'a, T> {
+    /// Boxes `future`.
+    pub fn new(future: impl Future<Output = T> + Send + 'a) -> Self {
+        Self(Mutex::new(Box::pin(future)))
+    }
+}
+
+impl<T> Future for Boxed<'_, T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        self.get_mut().0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
     }
 }

@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use duractor_journal::{EntityId, Env};
+use duractor_journal::{EntityId, Env, wait::Boxed};
 use futures_util::future::{self, BoxFuture};
 use tokio::sync::{mpsc, oneshot};
 
@@ -62,6 +62,23 @@ impl RedbSnapshots {
     /// file system error or an unsupported file version. A damaged file is an error only with
     /// [`OnDamage::Refuse`](crate::OnDamage::Refuse).
     pub async fn open(
+        path: impl Into<PathBuf>,
+        options: SnapshotOptions,
+        env: Env,
+    ) -> Result<Arc<Self>, SnapshotError> {
+        Self::open_boxed(path, options, env).await
+    }
+
+    #[inline(never)]
+    fn open_boxed(
+        path: impl Into<PathBuf>,
+        options: SnapshotOptions,
+        env: Env,
+    ) -> Boxed<'static, Result<Arc<Self>, SnapshotError>> {
+        Boxed::new(Self::open_inner(path, options, env))
+    }
+
+    async fn open_inner(
         path: impl Into<PathBuf>,
         options: SnapshotOptions,
         env: Env,

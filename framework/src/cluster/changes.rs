@@ -1,6 +1,6 @@
 //! The cluster's change history in human-readable form.
 
-use duractor_journal::{Seq, Timestamp};
+use duractor_journal::{Seq, Timestamp, wait::Boxed};
 use serde::Serialize;
 
 use super::{
@@ -37,6 +37,19 @@ impl Cluster {
     /// - [`ClusterError::Journal`] if the changes cannot be read.
     /// - [`ClusterError::State`] if a change was written by a newer release.
     pub async fn history(&self, from: u64, max: u64) -> Result<Vec<ClusterChange>, ClusterError> {
+        self.history_boxed(from, max).await
+    }
+
+    #[inline(never)]
+    fn history_boxed(
+        &self,
+        from: u64,
+        max: u64,
+    ) -> Boxed<'_, Result<Vec<ClusterChange>, ClusterError>> {
+        Boxed::new(self.history_inner(from, max))
+    }
+
+    async fn history_inner(&self, from: u64, max: u64) -> Result<Vec<ClusterChange>, ClusterError> {
         let changes = changes(&*self.shared.groups, Seq(from.max(1)), max).await?;
         Ok(changes.iter().map(ClusterChange::of).collect())
     }

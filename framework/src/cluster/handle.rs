@@ -9,7 +9,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Env, Journal, JournalError, Member, NodeId, ShardId, Transport, transport::Channel,
+    Env, Journal, JournalError, Member, NodeId, ShardId, Transport, transport::Channel, wait::Boxed,
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use ractor::{Actor, ActorRef};
@@ -164,6 +164,21 @@ impl Cluster {
         parts: Parts,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
+        Self::force_new_cluster_with_boxed(parts, confirm).await
+    }
+
+    #[inline(never)]
+    fn force_new_cluster_with_boxed(
+        parts: Parts,
+        confirm: &str,
+    ) -> Boxed<'_, Result<Vec<ShardId>, ClusterError>> {
+        Boxed::new(Self::force_new_cluster_with_inner(parts, confirm))
+    }
+
+    async fn force_new_cluster_with_inner(
+        parts: Parts,
+        confirm: &str,
+    ) -> Result<Vec<ShardId>, ClusterError> {
         parts.force(confirm).await
     }
 
@@ -261,6 +276,15 @@ impl Cluster {
     /// - [`Refusal::Unfinished`] if the target did not take over in time. Whichever node then leads
     ///   the shard serves it.
     pub async fn hand_over(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
+        self.hand_over_boxed(shard, to).await
+    }
+
+    #[inline(never)]
+    fn hand_over_boxed(&self, shard: ShardId, to: NodeId) -> Boxed<'_, Result<(), ClusterError>> {
+        Boxed::new(self.hand_over_inner(shard, to))
+    }
+
+    async fn hand_over_inner(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
         hand_over(&self.shared, shard, to, HOPS).await.map_err(ClusterError::Refused)
     }
 
@@ -366,6 +390,15 @@ impl Cluster {
 
     /// Stops the node gracefully. Its entities must be stopped first.
     pub async fn shutdown(&self) {
+        self.shutdown_boxed().await
+    }
+
+    #[inline(never)]
+    fn shutdown_boxed(&self) -> Boxed<'_, ()> {
+        Boxed::new(self.shutdown_inner())
+    }
+
+    async fn shutdown_inner(&self) {
         // An error means that the actor has already stopped.
         let _ = self.manager.stop_and_wait(None, None).await;
         self.shared.abort_tasks();
@@ -391,7 +424,16 @@ impl Cluster {
     }
 
     /// Sends a request to the leader of shard 0, retrying until it responds or the timeout expires.
-    pub(super) async fn ask_leader(
+    #[inline(never)]
+    pub(super) fn ask_leader(
+        &self,
+        what: &'static str,
+        request: Request,
+    ) -> Boxed<'_, Result<Reply, ClusterError>> {
+        Boxed::new(self.ask_leader_inner(what, request))
+    }
+
+    async fn ask_leader_inner(
         &self,
         what: &'static str,
         request: Request,

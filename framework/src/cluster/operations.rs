@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{NodeId, ShardId};
+use duractor_journal::{NodeId, ShardId, wait::Boxed};
 use tokio::time::Instant;
 
 use super::{
@@ -51,6 +51,25 @@ impl Cluster {
     /// After [`ClusterError::TimedOut`], the drain continues. Call this method again to keep
     /// waiting, or [`resume`](Self::resume) to cancel it.
     pub async fn drain(
+        &self,
+        node: NodeId,
+        mode: DrainMode,
+        reason: &str,
+    ) -> Result<DrainStatus, ClusterError> {
+        self.drain_boxed(node, mode, reason).await
+    }
+
+    #[inline(never)]
+    fn drain_boxed<'f>(
+        &'f self,
+        node: NodeId,
+        mode: DrainMode,
+        reason: &'f str,
+    ) -> Boxed<'f, Result<DrainStatus, ClusterError>> {
+        Boxed::new(self.drain_inner(node, mode, reason))
+    }
+
+    async fn drain_inner(
         &self,
         node: NodeId,
         mode: DrainMode,
@@ -106,6 +125,15 @@ impl Cluster {
     /// Shutting down a [`Node`](crate::Node) calls this automatically, unless
     /// `cluster.hand_over_ms` is 0.
     pub async fn step_down(&self, within: Duration) {
+        self.step_down_boxed(within).await
+    }
+
+    #[inline(never)]
+    fn step_down_boxed(&self, within: Duration) -> Boxed<'_, ()> {
+        Boxed::new(self.step_down_inner(within))
+    }
+
+    async fn step_down_inner(&self, within: Duration) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         hand_over_all(&self.shared, within).await;
     }

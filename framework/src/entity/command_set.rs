@@ -12,9 +12,10 @@ use crate::{
     entity::{
         effect::Handle,
         envelope::{Away, away},
+        erased::DynEntity,
         erased_effect::{BoxEnvelope, Options, panic_text},
         error::AskError,
-        event_sourced::{CommandSet, EventSourced},
+        event_sourced::CommandSet,
     },
 };
 
@@ -28,9 +29,9 @@ pub(crate) struct Raw {
 
 /// A function that decodes a command. On failure it sends the error to the caller and returns
 /// `None`.
-pub(crate) type Door<E> = fn(Raw) -> Option<BoxEnvelope<E>>;
+pub(crate) type Door = fn(Raw) -> Option<BoxEnvelope>;
 
-fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope<E>> {
+fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope> {
     let Raw { version, payload, options, reply } = raw;
     // Decoding can run user code, such as an upcast, on the task that reads a link.
     let decoded = catch_unwind(|| C::decode(version, &payload)).unwrap_or_else(|panic| {
@@ -47,8 +48,8 @@ fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope<E>> {
 }
 
 /// Returns the decoder for the command with this name.
-pub(crate) fn door<E: EventSourced>(name: &str) -> Option<Door<E>> {
-    E::Commands::door(name)?.downcast::<Door<E>>().ok().map(|door| *door)
+pub(crate) fn door(entity: &dyn DynEntity, name: &str) -> Option<Door> {
+    entity.door(name)?.downcast::<Door>().ok().map(|door| *door)
 }
 
 macro_rules! command_sets {
@@ -67,7 +68,7 @@ macro_rules! command_sets {
 
             fn door(name: &str) -> Option<Box<dyn Any>> {
                 $(if name == $command::NAME {
-                    return Some(Box::new(read::<E, $command> as Door<E>));
+                    return Some(Box::new(read::<E, $command> as Door));
                 })*
                 None
             }
@@ -113,7 +114,8 @@ mod tests {
         let entity = EntityId::new("sum", "a").expect("valid");
         let reply = Away::new(entity, move |answer| drop(said.send(answer)));
         let (payload, options) = (Bytes::new(), Options::default());
-        let read = door::<Sum>("Add").expect("a known command");
+        let read =
+            door(&*crate::entity::erased::erase(Sum.into()), "Add").expect("a known command");
         assert!(read(Raw { version: 13, payload, options, reply }).is_none());
         let heard = heard.recv().expect("a reply");
         let Err(AskError::Codec(CodecError::Malformed { reason, .. })) = heard else {

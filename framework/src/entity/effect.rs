@@ -5,9 +5,13 @@
 //! the reply, and becomes an effect only through a method such as [`reply`](Unanswered::reply) or
 //! [`no_reply`](Unanswered::no_reply). A handler that forgets to reply therefore fails to compile.
 
+use std::marker::PhantomData;
+
 use crate::{
     codec::command::Command,
-    entity::{context::Context, erased_effect::Intent, event_sourced::EventSourced},
+    entity::{
+        context::Context, erased::Events, erased_effect::Intent, event_sourced::EventSourced,
+    },
 };
 
 /// A handler for one command type of an entity.
@@ -29,7 +33,7 @@ pub trait Handle<C: Command>: EventSourced {
 /// The result of a command handler: the events to persist, the reply, and any other actions.
 #[must_use = "an effect does nothing until a handler returns it"]
 pub struct Effect<E: EventSourced, R> {
-    pub(crate) intent: Intent<E>,
+    pub(crate) intent: Intent,
     pub(crate) answer: Answer<E, R>,
 }
 
@@ -62,13 +66,13 @@ impl<E: EventSourced> Effect<E, ()> {
     /// If the closure passed to `reply` needs to know the state's type, use `Self::persist` instead
     /// (see [`Persist`]).
     pub fn persist(event: E::Event) -> Unanswered<E> {
-        Self::persist_all(vec![event])
+        Unanswered::new(Events::one(event))
     }
 
     /// Starts an effect that persists several events atomically. An empty list is equivalent to
     /// [`nothing`](Self::nothing).
     pub fn persist_all(events: Vec<E::Event>) -> Unanswered<E> {
-        Unanswered { intent: Intent { events, ..Intent::default() } }
+        Unanswered::new(Events::many(events))
     }
 
     /// Starts an effect without events, for a command that only has side effects, timers or similar
@@ -132,10 +136,15 @@ impl<E: EventSourced, R> Effect<E, R> {
 /// A builder for an [`Effect`] that still needs its reply.
 #[must_use = "finish it with `reply` or `no_reply` and return it"]
 pub struct Unanswered<E: EventSourced> {
-    pub(crate) intent: Intent<E>,
+    pub(crate) intent: Intent,
+    entity: PhantomData<fn() -> E>,
 }
 
 impl<E: EventSourced> Unanswered<E> {
+    fn new(events: Events) -> Self {
+        Self { intent: Intent { events, ..Intent::default() }, entity: PhantomData }
+    }
+
     /// Finishes the effect with a reply computed from the state after the events.
     pub fn reply<R>(self, reply: impl FnOnce(&E::State) -> R + Send + 'static) -> Effect<E, R> {
         Effect { intent: self.intent, answer: Answer::From(Box::new(reply)) }

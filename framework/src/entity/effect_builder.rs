@@ -228,7 +228,7 @@ macro_rules! parts {
             E: Handle<C>,
             C: Command,
         {
-            let command = told(command);
+            let command = told::<E, C>(command);
             let change = TimerChange::Set { name: name.into(), after, command };
             self.intent.after.timers.push(change);
             self

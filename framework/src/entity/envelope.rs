@@ -14,6 +14,7 @@ use crate::{
     entity::{
         context::Context,
         effect::{Answer, Effect, Handle, Redo},
+        erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent},
         error::AskError,
     },
@@ -85,8 +86,12 @@ pub(crate) fn asked<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
     reply: oneshot::Sender<Result<C::Reply, AskError>>,
-) -> BoxEnvelope<E> {
-    Box::new(Delivery { stage: Stage::Fresh(command), options, reply: Some(Reply::Here(reply)) })
+) -> BoxEnvelope {
+    Box::new(Delivery::<E, C> {
+        stage: Stage::Fresh(command),
+        options,
+        reply: Some(Reply::Here(reply)),
+    })
 }
 
 /// Wraps a command whose caller waits on another node.
@@ -94,14 +99,18 @@ pub(crate) fn away<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
     reply: Away,
-) -> BoxEnvelope<E> {
-    Box::new(Delivery { stage: Stage::Fresh(command), options, reply: Some(Reply::Away(reply)) })
+) -> BoxEnvelope {
+    Box::new(Delivery::<E, C> {
+        stage: Stage::Fresh(command),
+        options,
+        reply: Some(Reply::Away(reply)),
+    })
 }
 
 /// Wraps a command that has no caller waiting for a reply.
-pub(crate) fn told<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope<E> {
+pub(crate) fn told<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
     let options = Options::default();
-    Box::new(Delivery { stage: Stage::Fresh(command), options, reply: None })
+    Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
 }
 
 impl<E: Handle<C>, C: Command> Delivery<E, C> {
@@ -122,7 +131,7 @@ impl<E: Handle<C>, C: Command> Delivery<E, C> {
     }
 }
 
-impl<E: Handle<C>, C: Command> Envelope<E> for Delivery<E, C> {
+impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     fn name(&self) -> &'static str {
         C::NAME
     }
@@ -131,7 +140,13 @@ impl<E: Handle<C>, C: Command> Envelope<E> for Delivery<E, C> {
         &self.options
     }
 
-    fn handle(&mut self, entity: &E, state: &E::State, context: &Context) -> Intent<E> {
+    fn handle(
+        &mut self,
+        entity: &dyn DynEntity,
+        state: &dyn DynState,
+        context: &Context,
+    ) -> Intent {
+        let (entity, state) = (entity.typed::<E>(), state.typed::<E>());
         context.note();
         let Some(Effect { mut intent, answer }) = self.decide(entity, state, context) else {
             return Intent::default();
@@ -144,7 +159,8 @@ impl<E: Handle<C>, C: Command> Envelope<E> for Delivery<E, C> {
         intent
     }
 
-    fn settle(&mut self, state: &E::State) {
+    fn settle(&mut self, state: &dyn DynState) {
+        let state = state.typed::<E>();
         match mem::replace(&mut self.stage, Stage::Empty) {
             Stage::Decided(Answer::Ready(reply)) => self.stage = Stage::Settled(Ok(reply)),
             Stage::Decided(Answer::From(reply)) => self.stage = Stage::Settled(Ok(reply(state))),

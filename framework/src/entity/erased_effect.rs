@@ -12,8 +12,8 @@ use crate::{
     codec::CodecError,
     entity::{
         context::{Context, SideContext},
+        erased::{DynEntity, DynState, Events},
         error::AskError,
-        event_sourced::EventSourced,
         system_state::{Given, Meta, Origin, Wish},
         txn::{Readies, TxId},
     },
@@ -47,11 +47,11 @@ impl Options {
 }
 
 /// A transaction step at one participant. See [`step`](crate::entity::txn) for their purposes.
-pub(crate) enum Step<E: EventSourced> {
+pub(crate) enum Step {
     /// Handles the command without writing, and locks the entity.
-    Consider { command: BoxEnvelope<E>, ready: Readies },
+    Consider { command: BoxEnvelope, ready: Readies },
     /// Handles the command, persists the prepared result, and locks the entity.
-    Prepare { tx: TxId, command: BoxEnvelope<E>, patience_ms: u64 },
+    Prepare { tx: TxId, command: BoxEnvelope, patience_ms: u64 },
     /// Applies the decision. With a `number`, it applies only to that prepare.
     Decide { tx: TxId, number: Option<u64>, commit: bool },
 }
@@ -62,7 +62,7 @@ pub(crate) enum Step<E: EventSourced> {
 /// the command is stashed); then [`settle`](Envelope::settle), [`recall`](Envelope::recall) or
 /// [`refuse`](Envelope::refuse) to set the reply; and finally [`send`](Envelope::send) to return it
 /// to the caller.
-pub(crate) trait Envelope<E: EventSourced>: Send {
+pub(crate) trait Envelope: Send {
     /// Returns the command's stable name.
     fn name(&self) -> &'static str;
 
@@ -92,16 +92,17 @@ pub(crate) trait Envelope<E: EventSourced>: Send {
     }
 
     /// Takes the step. Later calls return `None`.
-    fn take_step(&mut self) -> Option<Step<E>> {
+    fn take_step(&mut self) -> Option<Step> {
         None
     }
 
     /// Runs the handler. May panic, because the handler is user code.
-    fn handle(&mut self, entity: &E, state: &E::State, context: &Context) -> Intent<E>;
+    fn handle(&mut self, entity: &dyn DynEntity, state: &dyn DynState, context: &Context)
+    -> Intent;
 
     /// Computes the reply from the state after the events. May panic, because the closure is user
     /// code.
-    fn settle(&mut self, state: &E::State);
+    fn settle(&mut self, state: &dyn DynState);
 
     /// Encodes the settled reply, to be stored with the request id.
     fn encode_reply(&self) -> Result<Bytes, CodecError>;
@@ -121,7 +122,7 @@ pub(crate) trait Envelope<E: EventSourced>: Send {
     fn send(self: Box<Self>) -> Option<Sent>;
 }
 
-pub(crate) type BoxEnvelope<E> = Box<dyn Envelope<E>>;
+pub(crate) type BoxEnvelope = Box<dyn Envelope>;
 
 /// The channel that receives the result of a framework command.
 pub(crate) type Tell = oneshot::Sender<Result<(), AskError>>;
@@ -136,8 +137,8 @@ pub(crate) enum Sent {
 }
 
 /// The actions that a handler requested, without the reply.
-pub(crate) struct Intent<E: EventSourced> {
-    pub(crate) events: Vec<E::Event>,
+pub(crate) struct Intent {
+    pub(crate) events: Events,
     /// Changes to the system state, persisted in the same batch as the events.
     pub(crate) wishes: Vec<Wish>,
     /// Whether to abort the transaction that contains this command.
@@ -148,18 +149,18 @@ pub(crate) struct Intent<E: EventSourced> {
     pub(crate) unstash: bool,
     /// Whether to passivate the entity once this command completes.
     pub(crate) passivate: bool,
-    pub(crate) after: After<E>,
+    pub(crate) after: After,
 }
 
-impl<E: EventSourced> Default for Intent<E> {
+impl Default for Intent {
     fn default() -> Self {
         let after = After { sides: Vec::new(), timers: Vec::new(), kept: None };
-        let (events, wishes) = (Vec::new(), Vec::new());
+        let (events, wishes) = (Events::default(), Vec::new());
         Self { events, wishes, veto: false, stash: false, unstash: false, passivate: false, after }
     }
 }
 
-impl<E: EventSourced> Intent<E> {
+impl Intent {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
         let Self { events, wishes, veto: _, stash, unstash, passivate, after } = self;
@@ -169,15 +170,15 @@ impl<E: EventSourced> Intent<E> {
 }
 
 /// The actions that run once everything that the command depends on is committed.
-pub(crate) struct After<E: EventSourced> {
+pub(crate) struct After {
     /// The side effects, each with its command's span for logging.
     pub(crate) sides: Vec<(Span, Side)>,
-    pub(crate) timers: Vec<TimerChange<E>>,
+    pub(crate) timers: Vec<TimerChange>,
     /// Set if system state was persisted: deliveries and reminders up to these numbers are decided.
     pub(crate) kept: Option<Given>,
 }
 
-impl<E: EventSourced> After<E> {
+impl After {
     /// Returns whether there are no side effects or timer changes.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { sides, timers, kept: _ } = self;
@@ -200,8 +201,8 @@ pub(crate) enum Side {
     Call(Box<SideCall>),
 }
 
-pub(crate) enum TimerChange<E: EventSourced> {
-    Set { name: String, after: Duration, command: BoxEnvelope<E> },
+pub(crate) enum TimerChange {
+    Set { name: String, after: Duration, command: BoxEnvelope },
     Cancel { name: String },
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod durable_state;
 pub(crate) mod effect;
 pub(crate) mod effect_builder;
 pub(crate) mod envelope;
+pub(crate) mod erased;
 pub(crate) mod erased_effect;
 pub(crate) mod error;
 pub(crate) mod event_sourced;

@@ -18,33 +18,33 @@ use crate::{
     entity::{
         context::Context,
         envelope::Away,
+        erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent, Step},
         error::AskError,
-        event_sourced::EventSourced,
     },
 };
 
 /// A transaction step with its reply handle.
-pub(crate) struct Stepping<E: EventSourced> {
-    step: Option<Step<E>>,
+pub(crate) struct Stepping {
+    step: Option<Step>,
     name: &'static str,
     options: Options,
     answer: Option<Result<Bytes, AskError>>,
     reply: Option<Away>,
 }
 
-impl<E: EventSourced> Stepping<E> {
+impl Stepping {
     pub(crate) fn boxed(
-        step: Step<E>,
+        step: Step,
         name: &'static str,
         options: Options,
         reply: Option<Away>,
-    ) -> BoxEnvelope<E> {
+    ) -> BoxEnvelope {
         Box::new(Self { step: Some(step), name, options, answer: None, reply })
     }
 }
 
-impl<E: EventSourced> Envelope<E> for Stepping<E> {
+impl Envelope for Stepping {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -61,15 +61,15 @@ impl<E: EventSourced> Envelope<E> for Stepping<E> {
         matches!(self.step, Some(Step::Decide { .. }))
     }
 
-    fn take_step(&mut self) -> Option<Step<E>> {
+    fn take_step(&mut self) -> Option<Step> {
         self.step.take()
     }
 
-    fn handle(&mut self, _: &E, _: &E::State, _: &Context) -> Intent<E> {
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
         Intent::default()
     }
 
-    fn settle(&mut self, _: &E::State) {}
+    fn settle(&mut self, _: &dyn DynState) {}
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         Ok(Bytes::new())
@@ -101,7 +101,7 @@ impl<E: EventSourced> Envelope<E> for Stepping<E> {
 }
 
 /// Sets the reply to a step.
-pub(crate) fn answer<E: EventSourced, C: Command>(envelope: &mut BoxEnvelope<E>, reply: &C::Reply) {
+pub(crate) fn answer<C: Command>(envelope: &mut BoxEnvelope, reply: &C::Reply) {
     match encode_reply::<C>(reply) {
         Ok(bytes) => envelope.repeat(Some(bytes)),
         Err(error) => envelope.refuse(AskError::Codec(error)),

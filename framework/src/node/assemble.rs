@@ -19,6 +19,7 @@ use crate::{
     codec::{Schema, SchemaError, check_schemas, command::Command, event::Event},
     entity::{
         context::Kinds,
+        erased::erase,
         error::AskError,
         event_sourced::{CommandSet, EventSourced},
         system_state::is_reserved,
@@ -121,7 +122,7 @@ pub(super) async fn assemble(
     let mut kinds: Kinds = HashMap::new();
     let mut all: Vec<Arc<dyn AnyKind>> = Vec::new();
     let mut sweep = SWEEP;
-    let agenda = Kind::new(Arc::new(Agenda), shared.clone());
+    let agenda = Kind::new(erase(Arc::new(Agenda)), shared.clone());
     kinds.insert(TypeId::of::<Agenda>(), agenda.clone());
     all.push(agenda.clone());
     for entry in entries {
@@ -258,7 +259,14 @@ async fn follow(
 
 /// Validates the names of a kind, its events and its commands.
 pub(super) fn check<E: EventSourced>() -> Result<(), NodeError> {
-    let kind = E::KIND;
+    check_names(E::KIND, E::Event::schemas(), &E::Commands::schemas())
+}
+
+fn check_names(
+    kind: &'static str,
+    events: &[Schema],
+    commands: &[Schema],
+) -> Result<(), NodeError> {
     check_kind(kind)?;
     let schemas = |what, error| NodeError::Schemas { kind, what, error };
     let check = |what, known: &[Schema]| {
@@ -266,6 +274,6 @@ pub(super) fn check<E: EventSourced>() -> Result<(), NodeError> {
         let taken = taken.map_or(Ok(()), |taken| Err(SchemaError::Reserved { name: taken.name }));
         taken.and_then(|()| check_schemas(known)).map_err(|error| schemas(what, error))
     };
-    check("events", E::Event::schemas())?;
-    check("commands", &E::Commands::schemas())
+    check("events", events)?;
+    check("commands", commands)
 }

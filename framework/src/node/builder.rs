@@ -20,7 +20,10 @@ use super::{
 use crate::{
     cluster::Cluster,
     entity::{
-        event_sourced::EventSourced, system_state::is_reserved, txn_coordinator::Coordinator,
+        erased::{BoxEntity, erase},
+        event_sourced::EventSourced,
+        system_state::is_reserved,
+        txn_coordinator::Coordinator,
     },
     runtime::{error::NodeError, mailbox::Kind, node_context::Shared},
     services::{
@@ -103,15 +106,24 @@ impl NodeBuilder {
         Self { quiet: true, ..self }
     }
 
-    pub(crate) fn register_arc<E: EventSourced>(mut self, entity: Arc<E>) -> Self {
+    pub(crate) fn register_arc<E: EventSourced>(self, entity: Arc<E>) -> Self {
+        self.register_erased(erase(entity), TypeId::of::<E>(), check::<E>)
+    }
+
+    fn register_erased(
+        mut self,
+        entity: BoxEntity,
+        id: TypeId,
+        check: fn() -> Result<(), NodeError>,
+    ) -> Self {
+        let kind = entity.kind();
         let deletes_events = entity.settings().delete_events;
         let register: Registration = Box::new(move |shared| {
             let kind = Kind::new(entity, shared.clone());
             let idle_timeout = kind.settings().idle_timeout;
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
-        let (kind, id) = (E::KIND, TypeId::of::<E>());
-        self.kinds.push(Entry { kind, id, deletes_events, check: check::<E>, register });
+        self.kinds.push(Entry { kind, id, deletes_events, check, register });
         self
     }
 

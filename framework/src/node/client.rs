@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, Env, Member, RequestId, Seq, ShardId, env::Entropy};
+use duractor_journal::{EntityId, Env, Member, RequestId, Seq, ShardId, env::Entropy, wait::Boxed};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -126,6 +126,15 @@ impl Client {
     ///
     /// See [`connect`](Self::connect).
     pub async fn connect_with(parts: ClientParts) -> Result<Self, ClusterError> {
+        Self::connect_with_boxed(parts).await
+    }
+
+    #[inline(never)]
+    fn connect_with_boxed(parts: ClientParts) -> Boxed<'static, Result<Self, ClusterError>> {
+        Boxed::new(Self::connect_with_inner(parts))
+    }
+
+    async fn connect_with_inner(parts: ClientParts) -> Result<Self, ClusterError> {
         let env = parts.env.clone();
         let (visit, shards) = Visit::begin(parts).await?;
         let router = Router::start(visit.transport(), shards, &env);

@@ -14,7 +14,7 @@ pub use builder::NodeBuilder;
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::ShardId;
+use duractor_journal::{ShardId, wait::Boxed};
 use tokio::time::Instant;
 
 use crate::{
@@ -259,6 +259,15 @@ impl Node {
     /// so await it in its own task or at the end of `main`. Singletons, schedules and leader
     /// handlers must not await it, because it waits for them.
     pub async fn shutdown(&self) {
+        self.shutdown_boxed().await
+    }
+
+    #[inline(never)]
+    fn shutdown_boxed(&self) -> Boxed<'_, ()> {
+        Boxed::new(self.shutdown_inner())
+    }
+
+    async fn shutdown_inner(&self) {
         let began = Instant::now();
         let finish = self.shutdown_timeout / 2;
         let endings = self.end_singletons(finish);

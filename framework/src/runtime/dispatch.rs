@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, wait::Boxed};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
@@ -101,7 +101,12 @@ impl<'a> Letter<'a> {
     }
 
     /// Returns the reply, and whether an earlier attempt may have taken effect.
-    async fn run(mut self) -> Result<(Bytes, bool), AskError> {
+    #[inline(never)]
+    fn run(self) -> Boxed<'a, Result<(Bytes, bool), AskError>> {
+        Boxed::new(self.run_inner())
+    }
+
+    async fn run_inner(mut self) -> Result<(Bytes, bool), AskError> {
         loop {
             match self.attempt().await {
                 Ok(reply) => return Ok((reply, self.way.unknown())),

@@ -1,6 +1,6 @@
 //! Entity references, through which commands are sent.
 
-use std::{any::TypeId, future::IntoFuture, sync::Arc, time::Duration};
+use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, NodeId, RequestId, Seq, ShardId, env::Entropy};
@@ -40,13 +40,14 @@ const LOOK: Duration = Duration::from_millis(20);
 ///
 /// Obtain one from [`Node::entity`](crate::Node::entity).
 pub struct EntityRef<E: EventSourced> {
-    pub(crate) kind: Arc<Kind<E>>,
+    pub(crate) kind: Arc<Kind>,
     pub(crate) id: EntityId,
+    entity: PhantomData<fn() -> E>,
 }
 
 impl<E: EventSourced> Clone for EntityRef<E> {
     fn clone(&self) -> Self {
-        Self { kind: self.kind.clone(), id: self.id.clone() }
+        Self { kind: self.kind.clone(), id: self.id.clone(), entity: PhantomData }
     }
 }
 
@@ -54,7 +55,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// Returns a reference to the entity of kind `E` with this key.
     pub(crate) fn find(kinds: &Kinds, key: &str) -> Result<Self, AskError> {
         let kind = find_kind::<E>(kinds)?;
-        Ok(Self { kind, id: EntityId::new(E::KIND, key)? })
+        Ok(Self { kind, id: EntityId::new(E::KIND, key)?, entity: PhantomData })
     }
 
     /// Returns the entity's id.
@@ -147,7 +148,9 @@ impl<E: EventSourced> EntityRef<E> {
         check_known::<E, C>()?;
         let shard = self.id.shard(self.kind.shared.journal.shards());
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
-        let Some(router) = away else { return Ok(self.kind.offer(&self.id, told(command))?) };
+        let Some(router) = away else {
+            return Ok(self.kind.offer(&self.id, told::<E, C>(command))?);
+        };
         let unattended = router.unattended()?;
         // Timers need a runtime, and the caller may be an application thread without one.
         let without = tokio::runtime::Handle::try_current().is_err();
@@ -344,13 +347,13 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
 
     /// Sends the command and returns a future that waits for the reply.
     fn into_future(self) -> Self::IntoFuture {
-        let Ask { entity: EntityRef { kind, id }, command, timeout, mut options } = self;
+        let Ask { entity: EntityRef { kind, id, .. }, command, timeout, mut options } = self;
         let deadline = deadline(timeout);
         options.deadline = Some(deadline);
         if let Some(router) = kind.shared.router.clone() {
-            return Routed::begin(kind, router, id, command, (options, deadline));
+            return Routed::begin::<E, C>(kind, router, id, command, (options, deadline));
         }
-        let sent = offer(&kind, &id, command, options);
+        let sent = offer::<E, C>(&kind, &id, command, options);
         Box::pin(async move { answer(sent?, &id, deadline).await })
     }
 }
@@ -388,7 +391,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Ask { entity: EntityRef { kind, id }, command, timeout, options } = self.ask;
+        let Ask { entity: EntityRef { kind, id, .. }, command, timeout, options } = self.ask;
         let deadline = deadline(timeout);
         Box::pin(async move {
             check_known::<E, C>()?;
@@ -431,7 +434,7 @@ type Answer<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
 
 /// Puts a command in its entity's mailbox on this node.
 fn offer<E: Handle<C>, C: Command>(
-    kind: &Arc<Kind<E>>,
+    kind: &Arc<Kind>,
     id: &EntityId,
     command: C,
     options: Options,
@@ -455,8 +458,8 @@ async fn answer<R>(
 }
 
 /// A command that is being routed to its shard's leader in a cluster.
-struct Routed<E: EventSourced> {
-    kind: Arc<Kind<E>>,
+struct Routed {
+    kind: Arc<Kind>,
     id: EntityId,
     shard: ShardId,
     payload: Bytes,
@@ -465,25 +468,22 @@ struct Routed<E: EventSourced> {
     way: Way,
 }
 
-impl<E: EventSourced> Routed<E> {
+impl Routed {
     /// Starts routing. If this node runs the entity, the command is enqueued immediately to
     /// preserve command order.
-    fn begin<C: Command>(
-        kind: Arc<Kind<E>>,
+    fn begin<E: Handle<C>, C: Command>(
+        kind: Arc<Kind>,
         router: Arc<Router>,
         id: EntityId,
         command: C,
         (options, deadline): (Options, Instant),
-    ) -> BoxFuture<'static, Result<C::Reply, AskError>>
-    where
-        E: Handle<C>,
-    {
+    ) -> BoxFuture<'static, Result<C::Reply, AskError>> {
         let shard = id.shard(kind.shared.journal.shards());
         let payload = command.encode();
         // Reject an unencodable command even locally, so that an encoding error always means that
         // it was not executed.
         let here = payload.is_ok() && kind.owns(shard);
-        let first = here.then(|| offer(&kind, &id, command, options.clone()));
+        let first = here.then(|| offer::<E, C>(&kind, &id, command, options.clone()));
         Box::pin(async move {
             check_known::<E, C>()?;
             let payload = payload.map_err(AskError::Codec)?;
@@ -492,21 +492,18 @@ impl<E: EventSourced> Routed<E> {
             let knows_repeats = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
             let repeatable = options.request_id.is_some() && knows_repeats;
             let way = Way::new(Some(router), shard, repeatable, deadline);
-            Self { kind, id, shard, payload, options, deadline, way }.run(first).await
+            Self { kind, id, shard, payload, options, deadline, way }.run::<E, C>(first).await
         })
     }
 
-    async fn run<C: Command>(
+    async fn run<E: Handle<C>, C: Command>(
         mut self,
         mut first: Option<Result<Answer<C>, AskError>>,
-    ) -> Result<C::Reply, AskError>
-    where
-        E: Handle<C>,
-    {
+    ) -> Result<C::Reply, AskError> {
         loop {
             let result = match first.take() {
                 Some(sent) => self.here::<C>(sent).await,
-                None => self.again::<C>().await,
+                None => self.again::<E, C>().await,
             };
             match result {
                 Ok(reply) => return Ok(reply),
@@ -524,13 +521,10 @@ impl<E: EventSourced> Routed<E> {
     }
 
     /// Makes another attempt on the node that currently runs the entity.
-    async fn again<C: Command>(&mut self) -> Result<C::Reply, AskError>
-    where
-        E: Handle<C>,
-    {
+    async fn again<E: Handle<C>, C: Command>(&mut self) -> Result<C::Reply, AskError> {
         if self.kind.owns(self.shard) {
             let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
-            let sent = offer(&self.kind, &self.id, command, self.options.clone());
+            let sent = offer::<E, C>(&self.kind, &self.id, command, self.options.clone());
             return self.here::<C>(sent).await;
         }
         let outgoing = Outgoing {
@@ -558,7 +552,7 @@ impl SideContext {
 }
 
 /// Returns the registry of the entity kind `E`.
-pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<Kind<E>>, AskError> {
+pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<Kind>, AskError> {
     let kind = kinds.get(&TypeId::of::<E>()).and_then(|kind| kind.clone().downcast().ok());
     kind.ok_or(AskError::NotRegistered { kind: E::KIND })
 }

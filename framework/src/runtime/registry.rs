@@ -19,7 +19,6 @@ use crate::{
         envelope::Away,
         erased_effect::{BoxEnvelope, Options, Step, Tell},
         error::{AskError, is_unreadable},
-        event_sourced::EventSourced,
         pending_work::FollowUps,
         settings::Eviction,
         system_state::{Judgement, Meta, Origin, is_reserved},
@@ -37,13 +36,13 @@ use crate::{
     support::task::{gradually, spawn},
 };
 
-impl<E: EventSourced> Kind<E> {
+impl Kind {
     /// Puts a command in its entity's mailbox.
     pub(crate) fn offer(
         self: &Arc<Self>,
         id: &EntityId,
-        mut envelope: BoxEnvelope<E>,
-    ) -> Result<(), Refused<E>> {
+        mut envelope: BoxEnvelope,
+    ) -> Result<(), Refused> {
         loop {
             if let Err(error) = self.shared.check_open() {
                 return Err(Refused { error, envelope });
@@ -66,7 +65,7 @@ impl<E: EventSourced> Kind<E> {
         self.shared.shard(shard).and_then(|shard| shard.hold.believed())
     }
 
-    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Slot<E>> {
+    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Slot> {
         // Clone it out immediately: a mailbox must never be locked while a directory lock is held.
         if let Some(slot) = self.slots.get(id) {
             return slot.clone();
@@ -75,7 +74,7 @@ impl<E: EventSourced> Kind<E> {
     }
 
     /// Returns the entity's mailbox, if it has one.
-    pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Slot<E>>> {
+    pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Slot>> {
         self.slots.get(id).map(|slot| slot.clone())
     }
 
@@ -85,7 +84,7 @@ impl<E: EventSourced> Kind<E> {
     }
 
     /// Records that an incarnation is ready, which makes it eligible for eviction.
-    pub(crate) fn activated(&self, slot: &Arc<Slot<E>>, now: u64) {
+    pub(crate) fn activated(&self, slot: &Arc<Slot>, now: u64) {
         slot.usage.touch(now);
         self.idle().insert(now, slot.clone());
         if self.excess() > 0 {
@@ -94,7 +93,7 @@ impl<E: EventSourced> Kind<E> {
     }
 
     /// Returns the mailboxes that match the predicate, ordered by entity id.
-    fn all(&self, wanted: impl Fn(&Slot<E>) -> bool) -> Vec<Arc<Slot<E>>> {
+    fn all(&self, wanted: impl Fn(&Slot) -> bool) -> Vec<Arc<Slot>> {
         let wanted = self.slots.iter().filter(|slot| wanted(slot));
         let mut ids: Vec<EntityId> = wanted.map(|slot| slot.id.clone()).collect();
         // Sort ids rather than mailboxes, to avoid monomorphizing the sort for each kind.
@@ -157,10 +156,10 @@ fn read_step(
 
 /// Decodes the command of one transaction participant. Its reply becomes part of the transaction's
 /// reply.
-fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelope<E>, AskError> {
+fn read_part(kind: &Kind, part: Part, options: &Options) -> Result<BoxEnvelope, AskError> {
     let Part { entity, command, version, payload } = part;
-    let Some(door) = door::<E>(&command) else {
-        return Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command });
+    let Some(door) = door(&*kind.rules.entity, &command) else {
+        return Err(AskError::UnknownCommand { kind: kind.name().to_owned(), command });
     };
     let (tell, mut said) = oneshot::channel();
     let reply = Away::new(entity.clone(), move |answer| {
@@ -175,12 +174,7 @@ fn read_part<E: EventSourced>(part: Part, options: &Options) -> Result<BoxEnvelo
 
 /// Wraps the reply handle of a delivery. A command that this release cannot decode may have been
 /// executed by another release. The sender then receives the original reply instead of a rejection.
-fn unless_repeated<E: EventSourced>(
-    kind: &Arc<Kind<E>>,
-    entity: &EntityId,
-    origin: Origin,
-    reply: Away,
-) -> Away {
+fn unless_repeated(kind: &Arc<Kind>, entity: &EntityId, origin: Origin, reply: Away) -> Away {
     let (kind, id) = (kind.clone(), entity.clone());
     Away::new(entity.clone(), move |answer: Result<Bytes, AskError>| match answer {
         Err(error) if is_unreadable(&error) => {
@@ -194,8 +188,8 @@ fn unless_repeated<E: EventSourced>(
 }
 
 /// Returns the reply to a delivery that was already executed, or `None` if it was not.
-async fn answered_before<E: EventSourced>(
-    kind: &Arc<Kind<E>>,
+async fn answered_before(
+    kind: &Arc<Kind>,
     id: &EntityId,
     origin: Origin,
 ) -> Result<Option<Bytes>, AskError> {
@@ -208,9 +202,9 @@ async fn answered_before<E: EventSourced>(
     }
 }
 
-impl<E: EventSourced> AnyKind for Kind<E> {
+impl AnyKind for Kind {
     fn name(&self) -> &'static str {
-        E::KIND
+        self.rules.entity.kind()
     }
 
     fn active(&self) -> usize {
@@ -229,8 +223,8 @@ impl<E: EventSourced> AnyKind for Kind<E> {
             Some(origin) => unless_repeated(&self, &entity, origin, reply),
             None => reply,
         };
-        let Some(door) = door::<E>(&command) else {
-            let kind = E::KIND.to_owned();
+        let Some(door) = door(&*self.rules.entity, &command) else {
+            let kind = self.name().to_owned();
             return reply.send(Err(AskError::UnknownCommand { kind, command }));
         };
         let Some(envelope) = door(Raw { version, payload, options, reply }) else { return };
@@ -241,7 +235,7 @@ impl<E: EventSourced> AnyKind for Kind<E> {
     }
 
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
-        let heat = |slot: Arc<Slot<E>>| (slot.usage.heat(now), slot.id.clone());
+        let heat = |slot: Arc<Slot>| (slot.usage.heat(now), slot.id.clone());
         let mut found: Vec<_> =
             self.all(|slot| slot.shard == shard).into_iter().map(heat).collect();
         found.sort_by_key(|hot| std::cmp::Reverse(hot.0));
@@ -277,11 +271,11 @@ impl<E: EventSourced> AnyKind for Kind<E> {
             RawStep::Decide { tx, number, commit } => {
                 (Decide::NAME, Step::Decide { tx, number, commit })
             }
-            RawStep::Consider { part, ready } => match read_part::<E>(part, &options) {
+            RawStep::Consider { part, ready } => match read_part(&self, part, &options) {
                 Ok(command) => (DoTogether::NAME, Step::Consider { command, ready }),
                 Err(error) => return reply.send(Err(error)),
             },
-            RawStep::Prepare { part, tx, patience_ms } => match read_part::<E>(part, &options) {
+            RawStep::Prepare { part, tx, patience_ms } => match read_part(&self, part, &options) {
                 Ok(command) => (Prepare::NAME, Step::Prepare { tx, command, patience_ms }),
                 Err(error) => return reply.send(Err(error)),
             },
@@ -321,7 +315,7 @@ impl<E: EventSourced> AnyKind for Kind<E> {
     }
 
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
-        let works = |slot: &Slot<E>| slot.working.load(SeqCst) || slot.is_busy();
+        let works = |slot: &Slot| slot.working.load(SeqCst) || slot.is_busy();
         for slot in self.all(|slot| slot.shard == shard && works(slot)) {
             slot.evict(refuse);
         }

@@ -14,7 +14,7 @@ use std::{
 use duractor_journal::{EntityId, Seq};
 use futures_util::future::BoxFuture;
 
-use crate::entity::{erased_effect::BoxEnvelope, event_sourced::EventSourced, state_machine::Core};
+use crate::entity::{erased_effect::BoxEnvelope, state_machine::Core};
 
 /// The maximum number of cached states per kind. Above it, the least recently used is evicted.
 const MAX: usize = 1024;
@@ -22,39 +22,39 @@ const MAX: usize = 1024;
 const KEEP_MS: u64 = 10_000;
 
 /// A replica state, locked by one reader at a time. `None` until it is first loaded.
-pub(crate) type Shadow<E> = Arc<tokio::sync::Mutex<Option<Box<Core<E>>>>>;
+pub(crate) type Shadow = Arc<tokio::sync::Mutex<Option<Box<Core>>>>;
 
 /// Operations on an entity's replica state.
-pub(crate) trait Shadowed<E: EventSourced> {
+pub(crate) trait Shadowed {
     /// Catches the state up with this node's replica.
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
     /// Runs a read-only command on the refreshed state and sends its reply. Returns the revision
     /// that it saw.
-    fn look(self: Arc<Self>, envelope: BoxEnvelope<E>) -> BoxFuture<'static, Seq>;
+    fn look(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq>;
 }
 
 /// The cached replica states of one kind.
-pub(crate) struct Shadows<E: EventSourced> {
-    entries: Mutex<BTreeMap<EntityId, Entry<E>>>,
+pub(crate) struct Shadows {
+    entries: Mutex<BTreeMap<EntityId, Entry>>,
 }
 
-struct Entry<E: EventSourced> {
-    shadow: Shadow<E>,
+struct Entry {
+    shadow: Shadow,
     used: u64,
 }
 
-impl<E: EventSourced> Shadows<E> {
+impl Shadows {
     pub(crate) fn new() -> Self {
         Self { entries: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<EntityId, Entry<E>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<EntityId, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
-    pub(crate) fn get(&self, id: &EntityId, now: u64) -> Shadow<E> {
+    pub(crate) fn get(&self, id: &EntityId, now: u64) -> Shadow {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(id) {
             entry.used = now;
@@ -66,13 +66,13 @@ impl<E: EventSourced> Shadows<E> {
             let oldest = oldest.0.clone();
             entries.remove(&oldest);
         }
-        let shadow = Shadow::<E>::default();
+        let shadow = Shadow::default();
         entries.insert(id.clone(), Entry { shadow: shadow.clone(), used: now });
         shadow
     }
 
     /// Removes an entity's replica state and returns it, unless it is being read.
-    pub(crate) fn take(&self, id: &EntityId) -> Option<Box<Core<E>>> {
+    pub(crate) fn take(&self, id: &EntityId) -> Option<Box<Core>> {
         let Entry { shadow, .. } = self.lock().remove(id)?;
         shadow.try_lock().ok()?.take()
     }

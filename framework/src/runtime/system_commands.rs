@@ -10,6 +10,7 @@ use crate::{
     codec::CodecError,
     entity::{
         context::Context,
+        erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent, Tell},
         error::AskError,
         event_sourced::EventSourced,
@@ -24,19 +25,19 @@ use crate::{
 /// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
 /// that is.
 pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
-    kind: &Arc<Kind<E>>,
+    kind: &Arc<Kind>,
     id: &EntityId,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
 ) -> Result<T, AskError> {
     let (tell, told) = oneshot::channel();
-    let read = Some(read);
+    let read = Some(move |state: &dyn DynState, seq| read(state.typed::<E>(), seq));
     kind.offer(id, Box::new(Look { read, seen: None, options: Options::default(), tell }))?;
     told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
 /// Reads the entity's system state, like [`look`].
-pub(crate) async fn look_at_meta<E: EventSourced, T: Send + 'static>(
-    kind: &Arc<Kind<E>>,
+pub(crate) async fn look_at_meta<T: Send + 'static>(
+    kind: &Arc<Kind>,
     id: &EntityId,
     read: impl FnOnce(&Meta) -> T + Send + 'static,
 ) -> Result<T, AskError> {
@@ -47,12 +48,12 @@ pub(crate) async fn look_at_meta<E: EventSourced, T: Send + 'static>(
 }
 
 /// Builds a command that loads the entity so that it checks for pending work.
-pub(crate) fn wake<E: EventSourced>(tell: Tell) -> BoxEnvelope<E> {
+pub(crate) fn wake(tell: Tell) -> BoxEnvelope {
     Box::new(Quiet { wake: true, options: Options::default(), refused: None, tell })
 }
 
 /// Builds a command that only records that the work identified by `origin` is complete.
-pub(crate) fn note<E: EventSourced>(origin: Origin, tell: Tell) -> BoxEnvelope<E> {
+pub(crate) fn note(origin: Origin, tell: Tell) -> BoxEnvelope {
     let options = Options { origin: Some(Box::new(origin)), ..Options::default() };
     Box::new(Quiet { wake: false, options, refused: None, tell })
 }
@@ -74,10 +75,9 @@ struct Look<F, T> {
     tell: oneshot::Sender<Result<T, AskError>>,
 }
 
-impl<E, F, T> Envelope<E> for Look<F, T>
+impl<F, T> Envelope for Look<F, T>
 where
-    E: EventSourced,
-    F: FnOnce(&E::State, Seq) -> T + Send,
+    F: FnOnce(&dyn DynState, Seq) -> T + Send,
     T: Send,
 {
     fn name(&self) -> &'static str {
@@ -92,12 +92,12 @@ where
         false
     }
 
-    fn handle(&mut self, _: &E, state: &E::State, context: &Context) -> Intent<E> {
+    fn handle(&mut self, _: &dyn DynEntity, state: &dyn DynState, context: &Context) -> Intent {
         self.seen = self.read.take().map(|read| Ok(read(state, context.revision())));
         Intent::default()
     }
 
-    fn settle(&mut self, _: &E::State) {}
+    fn settle(&mut self, _: &dyn DynState) {}
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         Err(not_stored("(look)"))
@@ -123,9 +123,8 @@ struct AtMeta<F, T> {
     tell: oneshot::Sender<Result<T, AskError>>,
 }
 
-impl<E, F, T> Envelope<E> for AtMeta<F, T>
+impl<F, T> Envelope for AtMeta<F, T>
 where
-    E: EventSourced,
     F: FnOnce(&Meta) -> T + Send,
     T: Send,
 {
@@ -145,11 +144,11 @@ where
         self.seen = self.read.take().map(|read| Ok(read(meta)));
     }
 
-    fn handle(&mut self, _: &E, _: &E::State, _: &Context) -> Intent<E> {
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
         Intent::default()
     }
 
-    fn settle(&mut self, _: &E::State) {}
+    fn settle(&mut self, _: &dyn DynState) {}
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         Err(not_stored("(look at meta)"))
@@ -175,7 +174,7 @@ struct Quiet {
     tell: Tell,
 }
 
-impl<E: EventSourced> Envelope<E> for Quiet {
+impl Envelope for Quiet {
     fn name(&self) -> &'static str {
         if self.wake { "(wake)" } else { "(note)" }
     }
@@ -192,11 +191,11 @@ impl<E: EventSourced> Envelope<E> for Quiet {
         self.wake
     }
 
-    fn handle(&mut self, _: &E, _: &E::State, _: &Context) -> Intent<E> {
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
         Intent::default()
     }
 
-    fn settle(&mut self, _: &E::State) {}
+    fn settle(&mut self, _: &dyn DynState) {}
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         Err(not_stored("(note)"))

@@ -36,5 +36,6 @@ mod schedules;
 mod singletons;
 mod snapshots;
 mod stored_data;
+mod tls_provider;
 mod transactions;
 mod undecodable;

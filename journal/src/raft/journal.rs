@@ -337,6 +337,23 @@ impl LogJournal {
         shard: ShardId,
         voters: BTreeSet<Member>,
     ) -> Result<(), JournalError> {
+        self.initialize_boxed(shard, voters).await
+    }
+
+    #[inline(never)]
+    fn initialize_boxed(
+        &self,
+        shard: ShardId,
+        voters: BTreeSet<Member>,
+    ) -> wait::Boxed<'_, Result<(), JournalError>> {
+        wait::Boxed::new(self.initialize_inner(shard, voters))
+    }
+
+    async fn initialize_inner(
+        &self,
+        shard: ShardId,
+        voters: BTreeSet<Member>,
+    ) -> Result<(), JournalError> {
         self.known(shard)?;
         self.start(shard);
         let replica = self.running(shard, Instant::now() + ALONE_PATIENCE).await?;
@@ -376,6 +393,25 @@ impl LogJournal {
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
     ) -> Result<(), JournalError> {
+        self.change_members_boxed(shard, voters, learners).await
+    }
+
+    #[inline(never)]
+    fn change_members_boxed(
+        &self,
+        shard: ShardId,
+        voters: BTreeSet<Member>,
+        learners: BTreeSet<Member>,
+    ) -> wait::Boxed<'_, Result<(), JournalError>> {
+        wait::Boxed::new(self.change_members_inner(shard, voters, learners))
+    }
+
+    async fn change_members_inner(
+        &self,
+        shard: ShardId,
+        voters: BTreeSet<Member>,
+        learners: BTreeSet<Member>,
+    ) -> Result<(), JournalError> {
         let replica = self.replica(shard)?;
         members::change(&replica, Change { voters, learners }).await
     }
@@ -388,6 +424,23 @@ impl LogJournal {
     /// - [`JournalError::NotLeader`] if this node is not the leader.
     /// - [`JournalError::Membership`] if the replicas make no progress for 30 seconds.
     pub async fn catch_up(
+        &self,
+        shard: ShardId,
+        replicas: BTreeSet<Member>,
+    ) -> Result<(), JournalError> {
+        self.catch_up_boxed(shard, replicas).await
+    }
+
+    #[inline(never)]
+    fn catch_up_boxed(
+        &self,
+        shard: ShardId,
+        replicas: BTreeSet<Member>,
+    ) -> wait::Boxed<'_, Result<(), JournalError>> {
+        wait::Boxed::new(self.catch_up_inner(shard, replicas))
+    }
+
+    async fn catch_up_inner(
         &self,
         shard: ShardId,
         replicas: BTreeSet<Member>,
@@ -405,6 +458,23 @@ impl LogJournal {
     /// - [`JournalError::Membership`] if the target did not take over in time or another node did.
     ///   Leadership may have moved anyway.
     pub async fn transfer_leadership(
+        &self,
+        shard: ShardId,
+        to: Member,
+    ) -> Result<(), JournalError> {
+        self.transfer_leadership_boxed(shard, to).await
+    }
+
+    #[inline(never)]
+    fn transfer_leadership_boxed(
+        &self,
+        shard: ShardId,
+        to: Member,
+    ) -> wait::Boxed<'_, Result<(), JournalError>> {
+        wait::Boxed::new(self.transfer_leadership_inner(shard, to))
+    }
+
+    async fn transfer_leadership_inner(
         &self,
         shard: ShardId,
         to: Member,
@@ -427,6 +497,23 @@ impl LogJournal {
         env: Env,
         me: Member,
     ) -> Result<Vec<ShardId>, JournalError> {
+        Self::force_single_voter_boxed(config, env, me).await
+    }
+
+    #[inline(never)]
+    fn force_single_voter_boxed(
+        config: LogConfig,
+        env: Env,
+        me: Member,
+    ) -> wait::Boxed<'static, Result<Vec<ShardId>, JournalError>> {
+        wait::Boxed::new(Self::force_single_voter_inner(config, env, me))
+    }
+
+    async fn force_single_voter_inner(
+        config: LogConfig,
+        env: Env,
+        me: Member,
+    ) -> Result<Vec<ShardId>, JournalError> {
         let (log, _) = NodeLog::open(config, env).await?;
         let forced = members::force_single_voter(&log, me).await;
         log.shutdown().await;
@@ -441,6 +528,23 @@ impl LogJournal {
     ///
     /// The same as [`open`](Self::open).
     pub async fn left(
+        config: LogConfig,
+        env: Env,
+        me: Member,
+    ) -> Result<Vec<ShardId>, JournalError> {
+        Self::left_boxed(config, env, me).await
+    }
+
+    #[inline(never)]
+    fn left_boxed(
+        config: LogConfig,
+        env: Env,
+        me: Member,
+    ) -> wait::Boxed<'static, Result<Vec<ShardId>, JournalError>> {
+        wait::Boxed::new(Self::left_inner(config, env, me))
+    }
+
+    async fn left_inner(
         config: LogConfig,
         env: Env,
         me: Member,
@@ -462,6 +566,15 @@ impl LogJournal {
     /// Returns [`JournalError::Unavailable`] if no other replica can supply a copy, or if the
     /// others do not form a quorum without this one.
     pub async fn repair(&self, shard: ShardId) -> Result<(), JournalError> {
+        self.repair_boxed(shard).await
+    }
+
+    #[inline(never)]
+    fn repair_boxed(&self, shard: ShardId) -> wait::Boxed<'_, Result<(), JournalError>> {
+        wait::Boxed::new(self.repair_inner(shard))
+    }
+
+    async fn repair_inner(&self, shard: ShardId) -> Result<(), JournalError> {
         self.log.check_open()?;
         self.known(shard)?;
         let repaired = self.mender.repair(shard).await;

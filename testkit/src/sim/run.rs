@@ -7,6 +7,7 @@ use std::{
 
 use duractor::testing::note_seen;
 use duractor_journal::NodeId;
+use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::{
@@ -70,6 +71,11 @@ impl Outcome {
     }
 }
 
+/// A test's script with its type erased, so that the simulator is not compiled again for each test.
+/// The future returns the test's error, if any.
+pub(crate) type Script<'a> =
+    dyn Fn(World) -> futures_util::future::LocalBoxFuture<'a, Option<String>> + Sync + 'a;
+
 /// The parameters of one run.
 pub(crate) struct Scenario<'a> {
     pub(crate) sim: &'a Sim,
@@ -82,21 +88,14 @@ pub(crate) struct Scenario<'a> {
     pub(crate) keeps: bool,
 }
 
-pub(crate) fn run_one<T: Passes>(
-    scenario: &Scenario<'_>,
-    test: &(impl AsyncFn(World) -> T + Sync),
-) -> Outcome {
+pub(crate) fn run_one(scenario: &Scenario<'_>, test: &Script<'_>) -> Outcome {
     // Form the cluster off the run's thread. Only a process's first run forms one, and it would
     // consume more random numbers than later runs.
     let left = formed(&scenario.sim.setup);
     on_own_thread(scenario.seed, || run_here(scenario, left.as_deref(), test))
 }
 
-fn run_here<T: Passes>(
-    scenario: &Scenario<'_>,
-    left: Option<&Left>,
-    test: &impl AsyncFn(World) -> T,
-) -> Outcome {
+fn run_here(scenario: &Scenario<'_>, left: Option<&Left>, test: &Script<'_>) -> Outcome {
     let mut outcome = Outcome { seed: scenario.seed, ..Outcome::default() };
     begin_marks();
     note_seen(true);
@@ -111,10 +110,10 @@ fn run_here<T: Passes>(
 }
 
 /// Performs the whole run.
-async fn whole<T: Passes>(
+async fn whole(
     scenario: &Scenario<'_>,
     left: Option<&Left>,
-    test: &impl AsyncFn(World) -> T,
+    test: &Script<'_>,
     outcome: &mut Outcome,
 ) {
     let Scenario { sim, name, seed, only, keeps } = scenario;
@@ -161,14 +160,14 @@ fn watch(inner: &Arc<Inner>, name: Option<&str>) -> Watchdog {
 }
 
 /// Runs the test's script until it returns, a violation is found, or it times out.
-async fn script<T: Passes>(inner: &Arc<Inner>, test: &impl AsyncFn(World) -> T) {
+async fn script(inner: &Arc<Inner>, test: &Script<'_>) {
     let within = inner.setup.ends_within;
     let result = tokio::select! {
         biased;
         () = inner.over.notified() => return,
         result = timeout(within, test(World { inner: inner.clone() })) => result,
     };
-    match result.map(T::wrong) {
+    match result {
         Ok(None) => {}
         Ok(Some(what)) => inner.violated(format!("the test failed: {what}")),
         Err(_) => inner.violated(format!("V: the script did not finish within {within:?}")),
@@ -202,6 +201,7 @@ impl Drop for WriteUp<'_> {
 impl Sim {
     /// Runs one seed on its own thread.
     pub fn run<T: Passes>(&self, seed: u64, test: impl AsyncFn(World) -> T + Sync) -> Outcome {
-        run_one(&Scenario { sim: self, name: None, seed, only: None, keeps: true }, &test)
+        let scenario = Scenario { sim: self, name: None, seed, only: None, keeps: true };
+        run_one(&scenario, &|world| Box::pin(test(world).map(T::wrong)))
     }
 }

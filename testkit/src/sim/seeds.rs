@@ -14,10 +14,11 @@ use super::{
     builder::{Passes, Sim},
     fault::Struck,
     logs,
-    run::{Outcome, Scenario, run_one},
-    world::{Check, World},
+    run::{Outcome, Scenario, Script, run_one},
+    world::Check,
 };
 use crate::simulator::rng::mix;
+use futures_util::FutureExt;
 
 /// Maximum number of runs for minimizing the faults.
 const SHRINK_RUNS: usize = 60;
@@ -149,7 +150,7 @@ impl Sum {
     }
 }
 
-pub(super) fn run_all<T: Passes>(sim: &Sim, name: &str, test: &(impl AsyncFn(World) -> T + Sync)) {
+pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
     let Wanted { seeds, replay, faults, threads, twice } = wanted(sim);
     assert!(
         !seeds.is_empty(),
@@ -229,13 +230,7 @@ fn replayed(name: &str, failed: &Outcome) -> String {
 }
 
 /// Formats the failure report for a seed, after minimizing its faults.
-fn tell<T: Passes>(
-    sim: &Sim,
-    name: &str,
-    test: &(impl AsyncFn(World) -> T + Sync),
-    runs: u64,
-    failed: Outcome,
-) -> String {
+fn tell(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: Outcome) -> String {
     let (seed, all) = (failed.seed, failed.struck.len());
     let differs = failed.violation.as_ref().is_some_and(|what| what.starts_with(TWO_DIFFER));
     // Nondeterminism is not caused by a fault, so do not minimize.
@@ -293,12 +288,7 @@ fn is_of_machines(line: &str) -> bool {
 
 /// Minimizes the faults by omitting ever smaller groups of them while the seed still fails in the
 /// same way.
-fn shrink<T: Passes>(
-    sim: &Sim,
-    name: &str,
-    test: &(impl AsyncFn(World) -> T + Sync),
-    failed: Outcome,
-) -> Outcome {
+fn shrink(sim: &Sim, name: &str, test: &Script<'_>, failed: Outcome) -> Outcome {
     let seed = failed.seed;
     let run = |only| run_one(&Scenario { sim, name: Some(name), seed, only, keeps: true }, test);
     let kind = |outcome: &Outcome| {
@@ -358,6 +348,6 @@ impl Sim {
     /// Also panics if a [`sometimes!`](crate::sometimes) condition was never true, or if the test
     /// did nothing: no command got a reply, no transaction completed, or no client started.
     pub fn test<T: Passes>(&self, name: &str, test: impl AsyncFn(World) -> T + Sync) {
-        run_all(self, name, &test);
+        run_all(self, name, &|world| Box::pin(test(world).map(T::wrong)));
     }
 }

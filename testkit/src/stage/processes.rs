@@ -11,7 +11,10 @@ use std::{
 };
 
 use duractor::{AskError, Client, Command, Handle, NodeBuilder, RequestId};
-use futures_util::future::BoxFuture;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, LocalBoxFuture},
+};
 use serde_json::Value;
 use tokio::{
     runtime::Runtime,
@@ -91,6 +94,10 @@ impl OnProcesses {
     /// nodes are restarted and the network is healed, some shard is not served by all of its
     /// replicas within a minute.
     pub fn test<T: Passes>(&self, name: &str, script: impl AsyncFn(Processes) -> T) {
+        self.test_erased(name, &|processes| Box::pin(script(processes).map(T::wrong)));
+    }
+
+    fn test_erased(&self, name: &str, script: &Script<'_>) {
         let runtime = Runtime::new()
             .unwrap_or_else(|error| panic!("failed to create a Tokio runtime: {error}"));
         if let Ok(config) = std::env::var(NODE_OF_A_TEST) {
@@ -105,23 +112,22 @@ impl OnProcesses {
         }
     }
 
-    async fn run<T: Passes>(
-        &self,
-        name: &str,
-        script: impl AsyncFn(Processes) -> T,
-    ) -> Result<(), Failure> {
+    async fn run(&self, name: &str, script: &Script<'_>) -> Result<(), Failure> {
         let dir = tempfile::tempdir()?;
         let mut setup = Setup::new(dir.path())?;
         setup.program = Program::Test { path: std::env::current_exe()?, name: name.to_owned() };
         (setup.nodes, setup.shards) = (self.nodes, self.shards);
         (setup.proxied, setup.whole) = (true, Some(self.config.clone()));
         let processes = Processes::start(setup).await?;
-        match script(processes.clone()).await.wrong() {
+        match script(processes.clone()).await {
             Some(wrong) => Err(wrong.into()),
             None => processes.end().await,
         }
     }
 }
+
+/// A test's script with its type erased. The future returns the test's error, if any.
+type Script<'a> = dyn Fn(Processes) -> LocalBoxFuture<'a, Option<String>> + 'a;
 
 /// The application under test, inside a node process.
 struct Tested(App);

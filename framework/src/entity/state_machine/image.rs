@@ -13,9 +13,9 @@ use serde::Serialize;
 
 use super::window::{Answered, Window};
 use crate::{
-    codec::{read_state, write_state},
+    codec::write_state,
     entity::{
-        event_sourced::EventSourced,
+        erased::{BoxState, DynEntity},
         settings::EntitySettings,
         system_state::{Meta, Packed},
     },
@@ -31,6 +31,15 @@ pub(crate) fn encode<S: Serialize>(
     window: &Window,
     meta: &Meta,
 ) -> Result<Bytes, String> {
+    encode_with(|out| write_state(state, out), window, meta)
+}
+
+/// Encodes a snapshot. `append_state` appends the encoded state to the bytes that precede it.
+pub(crate) fn encode_with(
+    append_state: impl FnOnce(Vec<u8>) -> Result<Bytes, String>,
+    window: &Window,
+    meta: &Meta,
+) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
     let answered: Vec<&Answered> = window.iter().collect();
     let format = if meta.is_empty() { PLAIN } else { WITH_META };
@@ -39,24 +48,24 @@ pub(crate) fn encode<S: Serialize>(
         let packed = meta.pack().map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
     }
-    write_state(state, out)
+    append_state(out)
 }
 
 /// Decodes a snapshot that was written with `version` of the state's schema. `Err` explains why the
 /// snapshot is unusable, in which case the entity must recover from its events.
-pub(crate) fn decode<E: EventSourced>(
-    entity: &E,
+pub(crate) fn decode(
+    entity: &dyn DynEntity,
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
-) -> Result<(E::State, Window, Meta), String> {
+) -> Result<(BoxState, Window, Meta), String> {
     read(entity, settings, (version, bytes), false)
 }
 
 /// Checks that a snapshot about to be saved will decode, leaving a margin of stack for later
 /// releases.
-pub(crate) fn check<E: EventSourced>(
-    entity: &E,
+pub(crate) fn check(
+    entity: &dyn DynEntity,
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
@@ -64,12 +73,12 @@ pub(crate) fn check<E: EventSourced>(
     read(entity, settings, (version, bytes), true).map(drop)
 }
 
-fn read<E: EventSourced>(
-    entity: &E,
+fn read(
+    entity: &dyn DynEntity,
     settings: &EntitySettings,
     (version, bytes): (u16, &[u8]),
     is_new: bool,
-) -> Result<(E::State, Window, Meta), String> {
+) -> Result<(BoxState, Window, Meta), String> {
     let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
         return Err("unknown snapshot format".to_owned());
     };
@@ -87,11 +96,7 @@ fn read<E: EventSourced>(
         return Err(format!("the state has version {version} and was written by a newer release"));
     }
     let state = if version == settings.state_version {
-        let taken: Result<(E::State, &[u8]), String> = match is_new {
-            true => read_state(state),
-            false => postcard::take_from_bytes(state).map_err(|error| error.to_string()),
-        };
-        match taken {
+        match entity.decode_state(state, is_new) {
             Ok((state, [])) => state,
             Ok((_, rest)) => return Err(format!("{} trailing bytes after the state", rest.len())),
             Err(error) => return Err(format!("cannot decode the state: {error}")),

@@ -8,7 +8,6 @@ use crate::{
     entity::{
         erased_effect::{BoxEnvelope, Envelope},
         error::AskError,
-        event_sourced::EventSourced,
         system_state::{Denied, Judgement, Origin, Reserved, Wish},
         txn_coordinator::COORDINATOR,
     },
@@ -17,13 +16,13 @@ use crate::{
 /// A system event and its encoded form.
 pub(super) type Written = (Reserved, NewEvent);
 
-impl<E: EventSourced> Core<E> {
+impl Core {
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
     pub(super) fn answer_known(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &mut BoxEnvelope<E>,
+        envelope: &mut BoxEnvelope,
     ) -> Option<What> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
@@ -60,7 +59,7 @@ impl<E: EventSourced> Core<E> {
     /// Returns the system events for the deliveries and reminder changes that an effect requests.
     pub(super) fn grant(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
         wishes: Vec<Wish>,
         origin: Option<&Origin>,
@@ -83,7 +82,7 @@ impl<E: EventSourced> Core<E> {
     }
 
     /// Encodes one system event if it fits within the journal's limits. Changes nothing.
-    pub(super) fn write_down(&self, rules: &Rules<E>, event: Reserved) -> Result<Written, Halt> {
+    pub(super) fn write_down(&self, rules: &Rules, event: Reserved) -> Result<Written, Halt> {
         let payload = event.encode().map_err(|error| Halt::Refuse(AskError::Codec(error)))?;
         let (bytes, limit) = (payload.len(), rules.limits.max_payload_bytes);
         if bytes > limit {
@@ -98,7 +97,7 @@ impl<E: EventSourced> Core<E> {
     /// journal itself would end the incarnation and abort other commands too.
     pub(super) fn check_size<'a>(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         request: Option<&Request>,
         events: impl IntoIterator<Item = &'a NewEvent>,
     ) -> Result<usize, Halt> {
@@ -115,14 +114,14 @@ impl<E: EventSourced> Core<E> {
     /// has no space for. Must be called before any state is changed.
     pub(super) fn check_room<'a>(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         events: impl IntoIterator<Item = &'a NewEvent>,
     ) -> Result<usize, Halt> {
         let bytes = self.check_size(rules, None, events)?;
         match &self.shortage {
             // The coordinator is exempt, because entities locked by a transaction wait for its
             // writes.
-            Some(short) if bytes > short.bytes && E::KIND != COORDINATOR => {
+            Some(short) if bytes > short.bytes && rules.entity.kind() != COORDINATOR => {
                 Err(refuse(short.error.clone()))
             }
             _ => Ok(bytes),
@@ -134,8 +133,8 @@ impl<E: EventSourced> Core<E> {
     /// but not stored, so a duplicate learns only that the command was executed.
     pub(super) fn add_reply(
         &self,
-        rules: &Rules<E>,
-        envelope: &dyn Envelope<E>,
+        rules: &Rules,
+        envelope: &dyn Envelope,
         origin: &Origin,
         done: Written,
         bytes: usize,
@@ -153,7 +152,7 @@ impl<E: EventSourced> Core<E> {
     /// Applies one system event and appends it to the batch. Returns its size in bytes.
     pub(super) fn keep(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
         (event, written): Written,
         encoded: &mut Vec<NewEvent>,

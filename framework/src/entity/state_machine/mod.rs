@@ -34,30 +34,30 @@ use self::{
     window::{Answered, Window},
 };
 use crate::{
-    codec::{CodecError, event::Event},
+    codec::CodecError,
     entity::{
         context::Context,
+        erased::{BoxEntity, BoxState, Events},
         erased_effect::{After, BoxEnvelope, Intent, TimerChange, panic_text},
         error::AskError,
-        event_sourced::EventSourced,
         settings::EntitySettings,
         system_state::{Meta, Reserved},
     },
 };
 
 /// The behavior, settings and limits shared by all entities of a kind.
-pub(crate) struct Rules<E: EventSourced> {
-    pub(crate) entity: Arc<E>,
+pub(crate) struct Rules {
+    pub(crate) entity: BoxEntity,
     pub(crate) settings: EntitySettings,
     pub(crate) limits: Limits,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
 }
 
-impl<E: EventSourced> Rules<E> {
-    pub(crate) fn new(entity: Arc<E>, limits: Limits) -> Self {
+impl Rules {
+    pub(crate) fn new(entity: BoxEntity, limits: Limits) -> Self {
         let settings = entity.settings().checked();
-        let names = E::Event::schemas().iter().map(|s| (s.name, s.name.into())).collect();
+        let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         Self { entity, settings, limits, names }
     }
 
@@ -68,8 +68,8 @@ impl<E: EventSourced> Rules<E> {
 }
 
 /// The state machine of one incarnation of an entity.
-pub(crate) struct Core<E: EventSourced> {
-    state: E::State,
+pub(crate) struct Core {
+    state: BoxState,
     /// The context passed to handlers. Its revision is that of the state.
     context: Context,
     window: Window,
@@ -78,9 +78,9 @@ pub(crate) struct Core<E: EventSourced> {
     unwritten: Window,
     meta: Meta,
     /// The command tentatively evaluated for a single-shard transaction.
-    considering: Option<Considering<E>>,
-    pipeline: Pipeline<E>,
-    stash: VecDeque<BoxEnvelope<E>>,
+    considering: Option<Considering>,
+    pipeline: Pipeline,
+    stash: VecDeque<BoxEnvelope>,
     /// The sequence number of the newest snapshot taken or loaded.
     snapshot_at: Seq,
     /// Whether a snapshot is being saved. No other is taken until it finishes.
@@ -105,7 +105,7 @@ pub(crate) struct Draft {
 }
 
 /// The result of handling a command.
-pub(crate) enum Decision<E: EventSourced> {
+pub(crate) enum Decision {
     /// The reply is in the pipeline.
     Held,
     /// The reply is in the pipeline, and this batch must be submitted.
@@ -114,20 +114,20 @@ pub(crate) enum Decision<E: EventSourced> {
     /// then.
     Considered(Offer),
     /// The state may be partially changed, so this incarnation must end. Nothing was submitted.
-    Crashed(BoxEnvelope<E>, String),
+    Crashed(BoxEnvelope, String),
 }
 
 /// The result of a successfully handled command.
-struct Outcome<E: EventSourced> {
+struct Outcome {
     draft: Option<(Draft, usize)>,
-    intent: Intent<E>,
+    intent: Intent,
     snapshot: Option<Bytes>,
 }
 
-impl<E: EventSourced> Core<E> {
+impl Core {
     pub(crate) fn new(
         entity: EntityId,
-        state: E::State,
+        state: BoxState,
         seq: Seq,
         (window, meta): (Window, Meta),
     ) -> Self {
@@ -156,9 +156,10 @@ impl<E: EventSourced> Core<E> {
     }
 
     /// Applies one stored event during recovery.
-    pub(crate) fn replay(&mut self, events: &[E::Event], seq: Seq) {
-        events.iter().for_each(|event| E::apply(&mut self.state, event));
+    pub(crate) fn replay(&mut self, event: &NewEvent, seq: Seq) -> Result<(), CodecError> {
+        self.state.replay(&event.name, event.schema_version, &event.payload)?;
         self.context.revision = seq;
+        Ok(())
     }
 
     /// Applies one stored system event during recovery.
@@ -183,7 +184,7 @@ impl<E: EventSourced> Core<E> {
         self.window.insert(answered, settings);
     }
 
-    pub(crate) fn pipeline(&mut self) -> &mut Pipeline<E> {
+    pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
         &mut self.pipeline
     }
 
@@ -203,7 +204,7 @@ impl<E: EventSourced> Core<E> {
     }
 
     /// Returns the next reply that is ready to send.
-    pub(crate) fn release(&mut self) -> Option<Released<E>> {
+    pub(crate) fn release(&mut self) -> Option<Released> {
         let released = self.pipeline.pop()?;
         if released.error.is_some()
             && !released.held.after.is_empty()
@@ -215,14 +216,14 @@ impl<E: EventSourced> Core<E> {
         Some(released)
     }
 
-    pub(crate) fn take_stash(&mut self) -> VecDeque<BoxEnvelope<E>> {
+    pub(crate) fn take_stash(&mut self) -> VecDeque<BoxEnvelope> {
         mem::take(&mut self.stash)
     }
 
     /// Removes and returns the expired stashed commands. They would otherwise keep the entity in
     /// memory and take stash capacity from live commands.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<BoxEnvelope<E>> {
-        let expired = |stashed: &BoxEnvelope<E>| stashed.options().is_expired(now);
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<BoxEnvelope> {
+        let expired = |stashed: &BoxEnvelope| stashed.options().is_expired(now);
         if !self.stash.iter().any(expired) {
             return Vec::new();
         }
@@ -258,9 +259,9 @@ impl<E: EventSourced> Core<E> {
     /// Returns false if its handler panicked.
     pub(crate) fn look(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope<E>,
+        envelope: &mut dyn crate::entity::erased_effect::Envelope,
     ) -> bool {
         self.context.now = now;
         (self.context.request_id, self.context.origin) = (None, None);
@@ -269,9 +270,9 @@ impl<E: EventSourced> Core<E> {
         }
         let entity = self.context.entity.clone();
         let looked = catch_unwind(AssertUnwindSafe(|| {
-            let intent = envelope.handle(&rules.entity, &self.state, &self.context);
+            let intent = envelope.handle(&*rules.entity, &*self.state, &self.context);
             if intent.changes_nothing() {
-                envelope.settle(&self.state);
+                envelope.settle(&*self.state);
             } else {
                 envelope.refuse(AskError::NotARead { entity: entity.clone() });
             }
@@ -286,10 +287,10 @@ impl<E: EventSourced> Core<E> {
     /// Handles one command. Also returns any unstashed commands, which must be handled next.
     pub(crate) fn command(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope<E>,
-    ) -> (Decision<E>, VecDeque<BoxEnvelope<E>>) {
+        mut envelope: BoxEnvelope,
+    ) -> (Decision, VecDeque<BoxEnvelope>) {
         let mut unstashed = VecDeque::new();
         if envelope.is_step() {
             return (self.step(rules, now, envelope), unstashed);
@@ -328,9 +329,9 @@ impl<E: EventSourced> Core<E> {
     /// Replies to a command that does not need to reach its handler.
     fn answer_unhandled(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &mut BoxEnvelope<E>,
+        envelope: &mut BoxEnvelope,
     ) -> Option<What> {
         if envelope.is_wake() {
             return Some(What::Repeat);
@@ -356,10 +357,7 @@ impl<E: EventSourced> Core<E> {
 
     /// Rejects a command whose expected revision differs from the current one. Returns whether it
     /// was rejected.
-    fn refuse_mismatch(
-        &self,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope<E>,
-    ) -> bool {
+    fn refuse_mismatch(&self, envelope: &mut dyn crate::entity::erased_effect::Envelope) -> bool {
         let actual = self.seq();
         let wanted = envelope.options().expected_revision.filter(|wanted| *wanted != actual);
         let Some(expected) = wanted else { return false };
@@ -371,15 +369,15 @@ impl<E: EventSourced> Core<E> {
     /// state can no longer be trusted.
     fn decide(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope<E>,
-    ) -> Result<Outcome<E>, Halt> {
+        envelope: &mut dyn crate::entity::erased_effect::Envelope,
+    ) -> Result<Outcome, Halt> {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
         envelope.look(&self.meta);
-        let mut intent = envelope.handle(&rules.entity, &self.state, &self.context);
+        let mut intent = envelope.handle(&*rules.entity, &*self.state, &self.context);
         // Stashed commands count against the mailbox, and the command that unstashes them must
         // still fit.
         let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
@@ -398,7 +396,7 @@ impl<E: EventSourced> Core<E> {
         let kept = kept.into_iter().map(|event| self.write_down(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if intent.events.is_empty() && kept.is_empty() && origin.is_none() {
-            envelope.settle(&self.state);
+            envelope.settle(&*self.state);
             if !intent.stash && !intent.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
             }
@@ -415,7 +413,7 @@ impl<E: EventSourced> Core<E> {
         let size = self.check_room(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
         let mut wanted = self.apply(rules, &events);
-        envelope.settle(&self.state);
+        envelope.settle(&*self.state);
         if beside > 0 {
             let done = done.zip(origin);
             let done = done.map(|(done, of)| self.add_reply(rules, envelope, &of, done, size));
@@ -439,8 +437,8 @@ impl<E: EventSourced> Core<E> {
     /// Encodes a batch and checks it against the journal's limits before any state is changed.
     fn encode(
         &self,
-        rules: &Rules<E>,
-        events: &[E::Event],
+        rules: &Rules,
+        events: &Events,
         beside: usize,
     ) -> Result<(Vec<NewEvent>, usize), Halt> {
         let entity = || self.context.entity.clone();
@@ -453,9 +451,9 @@ impl<E: EventSourced> Core<E> {
         }
         let mut encoded = Vec::with_capacity(count);
         let mut total = 0;
-        for event in events {
-            let schema = event.schema();
-            let payload = encode(event).map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+        for event in events.iter() {
+            let (schema, payload) =
+                rules.entity.encode_event(event).map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
             let bytes = payload.len();
             total += bytes;
             let too_large = |what, bytes, limit| {
@@ -485,12 +483,12 @@ impl<E: EventSourced> Core<E> {
     }
 
     /// Applies the events, and returns whether a snapshot should be taken.
-    fn apply(&mut self, rules: &Rules<E>, events: &[E::Event]) -> bool {
+    fn apply(&mut self, rules: &Rules, events: &Events) -> bool {
         let mut wanted = false;
-        for event in events {
-            E::apply(&mut self.state, event);
+        for event in events.iter() {
+            self.state.apply(event);
             self.context.revision = self.seq().next();
-            wanted |= rules.entity.wants_snapshot(&self.state, event, self.seq());
+            wanted |= rules.entity.wants_snapshot(&*self.state, event, self.seq());
         }
         self.takes_snapshot(wanted, &rules.settings)
     }
@@ -511,9 +509,9 @@ impl<E: EventSourced> Core<E> {
     /// Records the reply to a command with a request id, to be written with these events.
     fn remember(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &dyn crate::entity::erased_effect::Envelope<E>,
+        envelope: &dyn crate::entity::erased_effect::Envelope,
         events: &[NewEvent],
     ) -> Result<Option<Request>, Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(None) };
@@ -530,9 +528,9 @@ impl<E: EventSourced> Core<E> {
     /// Otherwise a duplicate would repeat its side effects.
     fn remember_unwritten(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: &dyn crate::entity::erased_effect::Envelope<E>,
+        envelope: &dyn crate::entity::erased_effect::Envelope,
     ) -> Result<(), Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
         let reply = envelope.encode_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
@@ -542,7 +540,7 @@ impl<E: EventSourced> Core<E> {
     }
 
     fn snapshot(&mut self) -> Option<Bytes> {
-        match image::encode(&self.state, &self.window, &self.meta) {
+        match image::encode_with(|out| self.state.encode(out), &self.window, &self.meta) {
             Ok(image) => {
                 self.snapshot_at = self.seq();
                 Some(image)
@@ -558,7 +556,7 @@ impl<E: EventSourced> Core<E> {
     /// would be too many.
     fn check_timers(
         &self,
-        after: &After<E>,
+        after: &After,
         settings: &EntitySettings,
     ) -> Result<Option<BTreeSet<String>>, Halt> {
         if after.timers.is_empty() {
@@ -585,8 +583,8 @@ impl<E: EventSourced> Core<E> {
     fn hold(
         &mut self,
         what: What,
-        envelope: Option<BoxEnvelope<E>>,
-        intent: Intent<E>,
+        envelope: Option<BoxEnvelope>,
+        intent: Intent,
         snapshot: Option<Bytes>,
     ) {
         let Intent { after, passivate, .. } = intent;
@@ -611,19 +609,6 @@ fn late(halt: Halt) -> Halt {
     match halt {
         Halt::Refuse(error) => crash(error),
         crashed @ Halt::Crash(_) => crashed,
-    }
-}
-
-/// Encodes an event and verifies that it decodes. Some serde types do not round-trip, and
-/// discovering that only during recovery would lose the entity.
-fn encode<T: Event>(event: &T) -> Result<Bytes, CodecError> {
-    let (schema, payload) = (event.schema(), event.encode()?);
-    match T::decode(schema.name, schema.version, &payload) {
-        Ok(_) => Ok(payload),
-        Err(error) => {
-            let reason = format!("the encoded event cannot be decoded: {error}");
-            Err(CodecError::Encode { name: schema.name.to_owned(), reason })
-        }
     }
 }
 

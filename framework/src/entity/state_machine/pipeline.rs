@@ -8,20 +8,19 @@ use duractor_journal::{Effect as TookEffect, JournalError, Seq};
 use crate::entity::{
     erased_effect::{After, BoxEnvelope},
     error::AskError,
-    event_sourced::EventSourced,
 };
 
 /// The queue capacity that an idle entity retains.
 const IDLE_CAPACITY: usize = 4;
 
 /// A handled command whose reply has not been sent yet.
-pub(crate) struct Held<E: EventSourced> {
+pub(crate) struct Held {
     /// The reply waits until all events up to this one are committed.
     pub(crate) until: Seq,
     pub(crate) what: What,
     /// `None` for a stashed command. The rest of its effect still waits in the pipeline.
-    pub(crate) envelope: Option<BoxEnvelope<E>>,
-    pub(crate) after: After<E>,
+    pub(crate) envelope: Option<BoxEnvelope>,
+    pub(crate) after: After,
     pub(crate) passivate: bool,
     /// The state at `until`, to be saved once that event is committed.
     pub(crate) snapshot: Option<Bytes>,
@@ -45,14 +44,14 @@ pub(crate) enum What {
 }
 
 /// A reply that is ready to send. `error`, if set, replaces the computed reply.
-pub(crate) struct Released<E: EventSourced> {
-    pub(crate) held: Held<E>,
+pub(crate) struct Released {
+    pub(crate) held: Held,
     pub(crate) error: Option<AskError>,
 }
 
 /// All commands that have been handled but not yet replied to.
-pub(crate) struct Pipeline<E: EventSourced> {
-    entries: VecDeque<Held<E>>,
+pub(crate) struct Pipeline {
+    entries: VecDeque<Held>,
     batches: usize,
     bytes: usize,
     /// The first rejection. Nothing after it can be committed.
@@ -67,7 +66,7 @@ pub(crate) struct Pipeline<E: EventSourced> {
     unasked: bool,
 }
 
-impl<E: EventSourced> Pipeline<E> {
+impl Pipeline {
     pub(crate) fn new() -> Self {
         Self {
             entries: VecDeque::new(),
@@ -94,7 +93,7 @@ impl<E: EventSourced> Pipeline<E> {
     /// Returns whether any batch was rejected, even one behind batches that are still in flight. If
     /// so, the speculative state will never be committed.
     pub(crate) fn has_refused(&self) -> bool {
-        let refused = |held: &Held<E>| matches!(held.what, What::Written(Err(_)));
+        let refused = |held: &Held| matches!(held.what, What::Written(Err(_)));
         self.failed.is_some() || self.entries.iter().any(refused)
     }
 
@@ -104,7 +103,7 @@ impl<E: EventSourced> Pipeline<E> {
     }
 
     /// Adds a reply. [`pop`](Self::pop) returns it once it has nothing left to wait for.
-    pub(crate) fn push(&mut self, held: Held<E>) {
+    pub(crate) fn push(&mut self, held: Held) {
         if let What::Write(bytes) = held.what {
             self.batches += 1;
             self.bytes += bytes;
@@ -193,7 +192,7 @@ impl<E: EventSourced> Pipeline<E> {
     }
 
     /// Removes and returns the next reply if it is ready.
-    pub(crate) fn pop(&mut self) -> Option<Released<E>> {
+    pub(crate) fn pop(&mut self) -> Option<Released> {
         match self.entries.front()?.what {
             What::Write(_) => return None,
             What::Read if self.failed.is_none() && self.popped >= self.confirmed => return None,
@@ -216,7 +215,7 @@ impl<E: EventSourced> Pipeline<E> {
     }
 
     /// Removes all remaining entries, whose outcomes will never be reported.
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Held<E>> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Held> {
         self.entries.drain(..)
     }
 }

@@ -5,11 +5,13 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
-    codec::{CodecError, Schema, command::Command},
+    codec::{CodecError, Schema, command::Command, event::Event},
     entity::{
         effect::{Effect, Handle, Persist},
         envelope::asked,
+        erased::{erase, erase_state},
         erased_effect::Options,
+        event_sourced::EventSourced,
         system_state::{Judgement, Origin},
     },
 };
@@ -99,8 +101,8 @@ impl Handle<Get> for Sum {
 
 /// A test harness around the state machine.
 struct Bench {
-    core: Core<Sum>,
-    rules: Rules<Sum>,
+    core: Core,
+    rules: Rules,
 }
 
 type Answer = oneshot::Receiver<Result<u64, AskError>>;
@@ -108,17 +110,18 @@ type Answer = oneshot::Receiver<Result<u64, AskError>>;
 impl Bench {
     fn new() -> Self {
         let id = EntityId::new("sum", "one").unwrap();
-        let core = Core::new(id, 0, Seq::ZERO, (Window::default(), Meta::default()));
-        Self { core, rules: Rules::new(Arc::new(Sum), Limits::default()) }
+        let core =
+            Core::new(id, erase_state::<Sum>(0), Seq::ZERO, (Window::default(), Meta::default()));
+        Self { core, rules: Rules::new(erase(Arc::new(Sum)), Limits::default()) }
     }
 
-    fn command<C>(&mut self, command: C, options: Options) -> (Decision<Sum>, Answer)
+    fn command<C>(&mut self, command: C, options: Options) -> (Decision, Answer)
     where
         C: Command<Reply = u64>,
         Sum: Handle<C>,
     {
         let (reply, answer) = oneshot::channel();
-        let envelope = asked(command, options, reply);
+        let envelope = asked::<Sum, C>(command, options, reply);
         (self.core.command(&self.rules, Timestamp(7), envelope).0, answer)
     }
 
@@ -148,6 +151,15 @@ impl Bench {
 
 fn value(answer: &mut Answer) -> u64 {
     answer.try_recv().unwrap().unwrap()
+}
+
+fn decode_image(
+    settings: &EntitySettings,
+    version: u16,
+    bytes: &[u8],
+) -> Result<(u64, Window, Meta), String> {
+    let (state, window, meta) = image::decode(&*erase(Arc::new(Sum)), settings, version, bytes)?;
+    Ok((*state.typed::<Sum>(), window, meta))
 }
 
 fn full() -> JournalError {
@@ -358,7 +370,7 @@ fn snapshot_excludes_later_speculative_events() {
     }
     let Some(image) = &images[1] else { panic!("expected a snapshot after the second event") };
     assert!(images[0].is_none() && images[2].is_none());
-    let (state, _, _) = image::decode(&Sum, &bench.rules.settings, 1, image).unwrap();
+    let (state, _, _) = decode_image(&bench.rules.settings, 1, image).unwrap();
     assert_eq!(
         state, 3,
         "the snapshot excludes the third event, which was handled before the second was committed"
@@ -377,15 +389,15 @@ fn snapshot_decodes_completely_or_not_at_all() {
     };
     window.insert(answered.clone(), &settings);
     let image = image::encode(&300u64, &window, &Meta::default()).unwrap();
-    let (state, kept, _) = image::decode(&Sum, &settings, 1, &image).unwrap();
+    let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
     assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&answered]));
     for cut in 0..image.len() {
-        assert!(image::decode(&Sum, &settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
+        assert!(decode_image(&settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
     }
     let longer = [&image[..], &[0]].concat();
-    assert!(image::decode(&Sum, &settings, 1, &longer).is_err());
-    assert!(image::decode(&Sum, &settings, 2, &image).is_err(), "written by a newer release");
-    let (state, ..) = image::decode(&Sum, &settings.state_version(3), 2, &image).unwrap();
+    assert!(decode_image(&settings, 1, &longer).is_err());
+    assert!(decode_image(&settings, 2, &image).is_err(), "written by a newer release");
+    let (state, ..) = decode_image(&settings.state_version(3), 2, &image).unwrap();
     assert_eq!(state, 0, "upgraded");
 }
 

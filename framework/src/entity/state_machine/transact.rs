@@ -21,11 +21,11 @@ use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::c
 
 use super::{Core, Decision, Draft, Halt, Rules, crash, pipeline::What, refuse, window::Answered};
 use crate::{
-    codec::{CodecError, event::Event, read_state, write_state},
+    codec::{CodecError, event::Event},
     entity::{
+        erased::{BoxState, Events},
         erased_effect::{BoxEnvelope, Intent, Step, panic_text},
         error::AskError,
-        event_sourced::EventSourced,
         system_state::{Reserved, StoredEvent},
         txn::{Decide, Prepare, Promise, Readies, Settled, Stopped, TxId},
         txn_envelope::answer,
@@ -33,18 +33,18 @@ use crate::{
 };
 
 /// A command evaluated for a single-shard transaction, awaiting the transaction's outcome.
-pub(super) struct Considering<E: EventSourced> {
-    events: Vec<E::Event>,
+pub(super) struct Considering {
+    events: Events,
     request: Option<Request>,
     at: Timestamp,
     reply: Bytes,
     /// The waiting caller, which gets its reply when the transaction ends.
-    envelope: BoxEnvelope<E>,
+    envelope: BoxEnvelope,
 }
 
 /// The result of evaluating a transaction's command.
-enum Proposal<E: EventSourced> {
-    Events { events: Vec<E::Event>, encoded: Vec<NewEvent>, reply: Bytes },
+enum Proposal {
+    Events { events: Events, encoded: Vec<NewEvent>, reply: Bytes },
     Veto(Bytes),
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Undecided {
     pub(crate) patience: Duration,
 }
 
-impl<E: EventSourced> Core<E> {
+impl Core {
     /// Returns whether a transaction has locked the entity.
     pub(crate) fn is_held(&self) -> bool {
         self.considering.is_some() || self.meta.held().is_some()
@@ -76,17 +76,17 @@ impl<E: EventSourced> Core<E> {
     }
 
     /// Discards the tentative command and returns its waiting caller.
-    pub(crate) fn take_considered(&mut self) -> Option<BoxEnvelope<E>> {
+    pub(crate) fn take_considered(&mut self) -> Option<BoxEnvelope> {
         self.considering.take().map(|considering| considering.envelope)
     }
 
     /// Executes a transaction step.
     pub(super) fn step(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope<E>,
-    ) -> Decision<E> {
+        mut envelope: BoxEnvelope,
+    ) -> Decision {
         match envelope.take_step() {
             Some(Step::Consider { command, ready }) => {
                 self.consider(rules, now, envelope, (command, ready))
@@ -105,17 +105,17 @@ impl<E: EventSourced> Core<E> {
     /// the shard.
     fn consider(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope<E>,
-        (mut command, ready): (BoxEnvelope<E>, Readies),
-    ) -> Decision<E> {
+        mut envelope: BoxEnvelope,
+        (mut command, ready): (BoxEnvelope, Readies),
+    ) -> Decision {
         if let Some(id) = &envelope.options().request_id
             && let Some(answered) = self.window.find(id, now, &rules.settings)
         {
             // The transaction was committed, because only committed ones enter the window.
             let reply = answered.reply.clone();
-            answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
+            answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
             self.hold(What::Repeat, Some(envelope), Intent::default(), None);
             return Decision::Held;
         }
@@ -151,7 +151,7 @@ impl<E: EventSourced> Core<E> {
 
     /// Applies the outcome of a single-shard transaction. Returns true if the outcome is unknown,
     /// in which case this incarnation must end.
-    pub(crate) fn settle(&mut self, rules: &Rules<E>, settled: Settled) -> bool {
+    pub(crate) fn settle(&mut self, rules: &Rules, settled: Settled) -> bool {
         let Some(considering) = self.considering.take() else { return false };
         let Considering { events, request, at, reply, mut envelope } = considering;
         match settled {
@@ -167,14 +167,14 @@ impl<E: EventSourced> Core<E> {
                     self.window.insert(answered, &rules.settings);
                 }
                 let snapshot = if wanted { self.snapshot() } else { None };
-                answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
+                answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
                 // A read-only participant waits for confirmation that no other node has written.
                 let what = if wrote { What::Repeat } else { What::Read };
                 self.hold(what, Some(envelope), Intent::default(), snapshot);
                 false
             }
             Settled::Aborted => {
-                answer::<E, Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
+                answer::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
                 self.hold(What::Read, Some(envelope), Intent::default(), None);
                 false
             }
@@ -190,11 +190,11 @@ impl<E: EventSourced> Core<E> {
     /// decision.
     fn prepare(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope<E>,
-        (tx, mut command, patience_ms): (TxId, BoxEnvelope<E>, u64),
-    ) -> Decision<E> {
+        mut envelope: BoxEnvelope,
+        (tx, mut command, patience_ms): (TxId, BoxEnvelope, u64),
+    ) -> Decision {
         if let Some(held) = self.meta.held() {
             if held.id != tx.id {
                 return self.stop(envelope, Stopped::Conflict);
@@ -203,7 +203,7 @@ impl<E: EventSourced> Core<E> {
                 return self.stop(envelope, Stopped::UnderWay);
             }
             let (number, reply) = (held.number, held.reply.clone());
-            answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number, reply });
+            answer::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
             self.hold(What::Repeat, Some(envelope), Intent::default(), None);
             return Decision::Held;
         }
@@ -228,19 +228,19 @@ impl<E: EventSourced> Core<E> {
             events: encoded.into_iter().map(StoredEvent::from).collect(),
             reply: reply.clone(),
         };
-        answer::<E, Prepare>(&mut envelope, &Promise::Prepared { number, reply });
+        answer::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
         self.write(rules, now, envelope, (Vec::new(), event))
     }
 
     /// Applies the coordinator's decision.
     fn end(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope<E>,
+        mut envelope: BoxEnvelope,
         (tx, number, commit): (&TxId, Option<u64>, bool),
-    ) -> Decision<E> {
-        answer::<E, Decide>(&mut envelope, &());
+    ) -> Decision {
+        answer::<Decide>(&mut envelope, &());
         let held = self.meta.held().filter(|held| {
             (&held.id, held.attempt) == (&tx.id, tx.attempt)
                 // A commit applies only to this exact preparation. An abort may apply to any
@@ -261,14 +261,14 @@ impl<E: EventSourced> Core<E> {
     /// Writes the stored user events, if any, followed by one system event.
     fn write(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        envelope: BoxEnvelope<E>,
+        envelope: BoxEnvelope,
         (stored, event): (Vec<StoredEvent>, Reserved),
-    ) -> Decision<E> {
+    ) -> Decision {
         let expected = self.seq();
         let decode = |stored: &StoredEvent| {
-            E::Event::decode(&stored.name, stored.schema_version, &stored.payload)
+            rules.entity.decode_event(&stored.name, stored.schema_version, &stored.payload)
         };
         let decoded = match stored.iter().map(decode).collect::<Result<Vec<_>, CodecError>>() {
             Ok(decoded) => decoded,
@@ -294,13 +294,13 @@ impl<E: EventSourced> Core<E> {
         let written = catch_unwind(AssertUnwindSafe(|| {
             let mut wanted = false;
             for events in decoded {
-                for event in &events {
-                    E::apply(&mut self.state, event);
+                for event in events.iter() {
+                    self.state.apply(event);
                 }
                 self.context.revision = self.seq().next();
                 let all = events.iter();
                 wanted |= all.fold(false, |wanted, event| {
-                    wanted | rules.entity.wants_snapshot(&self.state, event, self.seq())
+                    wanted | rules.entity.wants_snapshot(&*self.state, event, self.seq())
                 });
             }
             let beside = self.keep(rules, now, event, &mut encoded);
@@ -328,29 +328,29 @@ impl<E: EventSourced> Core<E> {
     /// applied. Changes nothing.
     fn propose(
         &mut self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
-        command: &mut BoxEnvelope<E>,
-    ) -> Result<Proposal<E>, Halt> {
+        command: &mut BoxEnvelope,
+    ) -> Result<Proposal, Halt> {
         self.context.now = now;
         // The request id and origin in the options belong to the transaction.
         self.context.request_id = None;
         self.context.origin = None;
         let proposed = catch_unwind(AssertUnwindSafe(|| {
-            let intent = command.handle(&rules.entity, &self.state, &self.context);
+            let intent = command.handle(&*rules.entity, &*self.state, &self.context);
             if intent.veto {
-                command.settle(&self.state);
+                command.settle(&*self.state);
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));
             }
             self.check_fit(&intent)?;
             let events = intent.events;
             let (encoded, _) = self.encode(rules, &events, 1)?;
             if events.is_empty() {
-                command.settle(&self.state);
+                command.settle(&*self.state);
             } else {
-                let mut copy = self.copy()?;
-                events.iter().for_each(|event| E::apply(&mut copy, event));
-                command.settle(&copy);
+                let mut copy = self.copy(rules)?;
+                events.iter().for_each(|event| copy.apply(event));
+                command.settle(&*copy);
             }
             let reply = command.encode_reply().map_err(codec)?;
             Ok(Proposal::Events { events, encoded, reply })
@@ -360,7 +360,7 @@ impl<E: EventSourced> Core<E> {
 
     /// Rejects an effect with anything other than events and a reply. The rest is allowed only
     /// outside transactions.
-    fn check_fit(&self, intent: &Intent<E>) -> Result<(), Halt> {
+    fn check_fit(&self, intent: &Intent) -> Result<(), Halt> {
         let parts = [
             (intent.stash, "stash"),
             (intent.unstash, "unstash"),
@@ -374,17 +374,17 @@ impl<E: EventSourced> Core<E> {
         Err(Halt::Refuse(AskError::NotInTransaction { entity, what }))
     }
 
-    fn copy(&self) -> Result<E::State, Halt> {
+    fn copy(&self, rules: &Rules) -> Result<BoxState, Halt> {
         let failed = |reason| codec(CodecError::Encode { name: "state".to_owned(), reason });
-        let bytes = write_state(&self.state, Vec::new()).map_err(failed)?;
-        read_state(&bytes).map(|(state, _)| state).map_err(failed)
+        let bytes = self.state.encode(Vec::new()).map_err(failed)?;
+        rules.entity.decode_state(&bytes, true).map(|(state, _)| state).map_err(failed)
     }
 
     /// Checks that the journal will accept the batch that a commit writes. It must not be rejected
     /// after other participants have committed.
     fn can_commit(
         &self,
-        rules: &Rules<E>,
+        rules: &Rules,
         now: Timestamp,
         events: &[NewEvent],
         number: u64,
@@ -403,19 +403,19 @@ impl<E: EventSourced> Core<E> {
         check_batch(&batch, &rules.limits).map_err(refuse)
     }
 
-    fn stop(&mut self, mut envelope: BoxEnvelope<E>, why: Stopped) -> Decision<E> {
-        answer::<E, Prepare>(&mut envelope, &Promise::Stopped(why));
+    fn stop(&mut self, mut envelope: BoxEnvelope, why: Stopped) -> Decision {
+        answer::<Prepare>(&mut envelope, &Promise::Stopped(why));
         self.hold(What::Read, Some(envelope), Intent::default(), None);
         Decision::Held
     }
 
-    fn refuse(&mut self, mut envelope: BoxEnvelope<E>, error: AskError) -> Decision<E> {
+    fn refuse(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
         envelope.refuse(error);
         self.hold(What::Read, Some(envelope), Intent::default(), None);
         Decision::Held
     }
 
-    fn halt(&mut self, envelope: BoxEnvelope<E>, halt: Halt) -> Decision<E> {
+    fn halt(&mut self, envelope: BoxEnvelope, halt: Halt) -> Decision {
         match halt {
             Halt::Refuse(error) => self.refuse(envelope, error),
             Halt::Crash(reason) => Decision::Crashed(envelope, reason),

@@ -75,6 +75,7 @@ use bytes::Bytes;
 use duractor_journal::{
     Member, Timestamp, Transport,
     transport::{Channel, Class, Receiver, SendError},
+    wait::Boxed,
 };
 use ractor::{Actor, ActorCell};
 use tokio::{net::TcpListener, task::AbortHandle};
@@ -140,6 +141,15 @@ impl Links {
     ///
     /// Nothing is left running after an error.
     pub async fn start(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
+        Self::start_boxed(config).await
+    }
+
+    #[inline(never)]
+    fn start_boxed(config: LinkConfig) -> Boxed<'static, Result<Arc<Self>, LinkError>> {
+        Boxed::new(Self::start_inner(config))
+    }
+
+    async fn start_inner(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
         config.check()?;
         let tls = match &config.security {
             Security::Insecure => None,

@@ -15,7 +15,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, ring},
+    crypto::{CryptoProvider, aws_lc_rs},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::{ParsedCertificate, WebPkiClientVerifier},
     time_provider::TimeProvider,
@@ -77,11 +77,7 @@ pub(crate) fn load(
     (cluster, me): (&str, Member),
     clock: Arc<dyn Clock>,
 ) -> Result<Tls, TlsError> {
-    #[allow(
-        deprecated,
-        reason = "deprecated since rustls 0.23.49, because ring has no post-quantum key exchange"
-    )]
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let time: Arc<dyn TimeProvider> = Arc::new(Now(clock));
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&files.ca)? {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{End, Halt, Incarnation};
 use crate::{
-    entity::{error::AskError, event_sourced::EventSourced},
+    entity::error::AskError,
     runtime::{
         mailbox::Slot,
         node_context::{CLAIM, Guest, Shared, not_claimed},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Waits until this node owns the shard.
-pub(super) async fn begin<E: EventSourced>(slot: &Slot<E>) -> Result<Tenure, Halt> {
+pub(super) async fn begin(slot: &Slot) -> Result<Tenure, Halt> {
     let Some(hold) = slot.hold() else { return Err(Halt::Deposed) };
     match timeout(CLAIM, hold.tenure()).await {
         Ok(begun) => begun.map_err(|_| Halt::Deposed),
@@ -32,7 +32,7 @@ pub(super) async fn begin<E: EventSourced>(slot: &Slot<E>) -> Result<Tenure, Hal
     }
 }
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Takes an ownership guard before work starts, so that a shard handoff waits for this
     /// incarnation. Does nothing if the ownership epoch has ended, because no work starts then and
     /// a handoff need not wait.

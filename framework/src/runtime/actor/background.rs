@@ -21,7 +21,6 @@ use super::{
 use crate::{
     entity::{
         error::AskError,
-        event_sourced::EventSourced,
         state_machine::Draft,
         system_state::{Errand, Given, Origin},
     },
@@ -102,7 +101,7 @@ impl Inner {
 }
 
 /// Maintenance of the wakeup index.
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Parks a batch until the entity is in the wakeup index for the batch's due time.
     pub(super) fn hold_back(&mut self, draft: Draft) {
         self.errands.inner.get_or_insert_default().held.push_back(draft);
@@ -211,7 +210,7 @@ impl<E: EventSourced> Incarnation<E> {
 }
 
 /// Registers an entity to be woken after a restart or a shard move.
-pub(super) async fn remember<E: EventSourced>(slot: &Slot<E>) -> Result<(), Halt> {
+pub(super) async fn remember(slot: &Slot) -> Result<(), Halt> {
     let Some(diary) = slot.kind.shared.diary.get() else { return Ok(()) };
     let (tell, told) = oneshot::channel();
     let done = move |result| {
@@ -229,7 +228,7 @@ pub(super) async fn remember<E: EventSourced>(slot: &Slot<E>) -> Result<(), Halt
 }
 
 /// Execution of background work.
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Records that everything up to `committed` is committed, and starts the work that is due.
     pub(super) fn follow_up(&mut self, committed: Given) {
         let Some(core) = &self.core else { return };
@@ -352,8 +351,8 @@ fn refusal(shard: ShardId, error: AskError) -> JournalError {
     }
 }
 
-fn begin<E: EventSourced>(
-    slot: &Arc<Slot<E>>,
+fn begin(
+    slot: &Arc<Slot>,
     generation: u32,
     errand: Errand,
     work: impl Future<Output = Done> + Send + 'static,

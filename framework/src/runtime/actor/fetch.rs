@@ -8,18 +8,16 @@ use duractor_snapshot::Retention;
 
 use super::{Halt, snapshot};
 use crate::{
-    entity::{event_sourced::EventSourced, state_machine::Core},
-    runtime::mailbox::Slot,
-    sharding::snapshot_replication::Fetched,
+    entity::state_machine::Core, runtime::mailbox::Slot, sharding::snapshot_replication::Fetched,
 };
 
 /// Fetches and decodes a snapshot at `least` or later. `reason` explains why it is needed. `unread`
 /// means that the local store could not be read and may contain one.
-pub(super) async fn fetch<E: EventSourced>(
-    slot: &Slot<E>,
+pub(super) async fn fetch(
+    slot: &Slot,
     least: Seq,
     (reason, unread): (String, bool),
-) -> Result<Box<Core<E>>, Halt> {
+) -> Result<Box<Core>, Halt> {
     let nothing = |reason| if unread { Halt::Retry(reason) } else { Halt::Quarantine(reason) };
     let shared = &slot.kind.shared;
     let Some(replicas) = &shared.replicas else { return Err(nothing(reason)) };

@@ -32,10 +32,7 @@ use tokio::{task::yield_now, time::Instant};
 
 use self::{background::Errands, post_commit::Timer, txn_lock::Watch};
 use crate::{
-    entity::{
-        erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced,
-        state_machine::Core,
-    },
+    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Core},
     runtime::{
         mailbox::{Note, Slot},
         node_context::{Guest, Spawned, Startable},
@@ -57,12 +54,12 @@ trait Live: Send {
 }
 
 /// One incarnation of an entity, from spawn to termination.
-struct Incarnation<E: EventSourced> {
-    slot: Arc<Slot<E>>,
+struct Incarnation {
+    slot: Arc<Slot>,
     generation: u32,
     /// `None` before recovery and after the incarnation has ended.
-    core: Option<Box<Core<E>>>,
-    timers: Vec<Timer<E>>,
+    core: Option<Box<Core>>,
+    timers: Vec<Timer>,
     next_timer: u64,
     /// The entity's background work.
     errands: Errands,
@@ -143,7 +140,7 @@ impl Actor for EntityActor {
     }
 }
 
-impl<E: EventSourced> Live for Incarnation<E> {
+impl Live for Incarnation {
     fn recover(&mut self, myself: ActorRef<Note>) -> BoxFuture<'_, Result<(), ActorProcessingErr>> {
         Box::pin(self.begin(myself))
     }
@@ -159,9 +156,9 @@ impl<E: EventSourced> Live for Incarnation<E> {
     }
 }
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Runs the recovery phases.
-    async fn read(&mut self) -> Result<Box<Core<E>>, Halt> {
+    async fn read(&mut self) -> Result<Box<Core>, Halt> {
         self.tenure = await_ownership::begin(&self.slot).await?;
         let core = recall(&self.slot).await?;
         if self.slot.kind.settings().remember {
@@ -240,7 +237,7 @@ impl<E: EventSourced> Incarnation<E> {
 
 /// Recovers the state, starting from the cached replica state if possible. The recovery permit is
 /// released on return, because the next steps may require other entities to recover.
-async fn recall<E: EventSourced>(slot: &Slot<E>) -> Result<Box<Core<E>>, Halt> {
+async fn recall(slot: &Slot) -> Result<Box<Core>, Halt> {
     if let Some(known) = slot.kind.shadows.take(&slot.id)
         && !buggify("shadow_unused")
         && let Ok(core) = replay::replay(slot, known, false).await
@@ -262,7 +259,7 @@ async fn recall<E: EventSourced>(slot: &Slot<E>) -> Result<Box<Core<E>>, Halt> {
     }
 }
 
-async fn load<E: EventSourced>(slot: &Slot<E>, may_lag: bool) -> Result<Box<Core<E>>, Halt> {
+async fn load(slot: &Slot, may_lag: bool) -> Result<Box<Core>, Halt> {
     let mut missed = None;
     loop {
         let (core, may_have_others) = snapshot::load(slot).await;
@@ -279,7 +276,7 @@ async fn load<E: EventSourced>(slot: &Slot<E>, may_lag: bool) -> Result<Box<Core
     }
 }
 
-impl<E: EventSourced> Drop for Incarnation<E> {
+impl Drop for Incarnation {
     /// Fails the outstanding commands, whose callers are still waiting if the actor was killed.
     fn drop(&mut self) {
         self.come_back();
@@ -297,7 +294,7 @@ impl<E: EventSourced> Drop for Incarnation<E> {
     }
 }
 
-impl<E: EventSourced> Startable for Slot<E> {
+impl Startable for Slot {
     fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>> {
         Box::pin(async move {
             let generation = self.generation();
@@ -329,12 +326,12 @@ impl<E: EventSourced> Startable for Slot<E> {
     }
 }
 
-impl<E: EventSourced> Shadowed<E> for Slot<E> {
+impl Shadowed for Slot {
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move { replica_state::refresh(&self).await })
     }
 
-    fn look(self: Arc<Self>, envelope: BoxEnvelope<E>) -> BoxFuture<'static, Seq> {
+    fn look(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq> {
         Box::pin(async move { replica_state::look(&self, envelope).await })
     }
 }

@@ -9,7 +9,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::Halt;
 use crate::{
-    entity::{error::AskError, event_sourced::EventSourced, system_state::is_reserved},
+    entity::{error::AskError, system_state::is_reserved},
     runtime::mailbox::Slot,
     support::task::deadline,
 };
@@ -21,10 +21,8 @@ use crate::{
 /// positions and delay later ones.
 ///
 /// System entities need no permit, because users' commands wait for their replies.
-pub(super) async fn acquire<E: EventSourced>(
-    slot: &Slot<E>,
-) -> Result<Option<OwnedSemaphorePermit>, Halt> {
-    if is_reserved(E::KIND) {
+pub(super) async fn acquire(slot: &Slot) -> Result<Option<OwnedSemaphorePermit>, Halt> {
+    if is_reserved(slot.kind.rules.entity.kind()) {
         return Ok(None);
     }
     // With a zero timeout, the loop would never yield.

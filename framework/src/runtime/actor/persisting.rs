@@ -12,7 +12,6 @@ use super::{End, Incarnation};
 use crate::{
     entity::{
         error::{AskError, is_about_batch},
-        event_sourced::EventSourced,
         state_machine::{
             Draft,
             pipeline::{Held, Released},
@@ -21,7 +20,7 @@ use crate::{
     runtime::mailbox::Notice,
 };
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Builds the journal batch under this incarnation's epoch.
     pub(super) fn batch(&self, draft: Draft) -> AppendBatch {
         let Draft { expected, timestamp, request, events, .. } = draft;

@@ -21,7 +21,6 @@ use crate::{
         context::SideContext,
         erased_effect::{After, BoxEnvelope, Side, TimerChange, panic_text},
         error::AskError,
-        event_sourced::EventSourced,
         state_machine::image,
     },
     runtime::mailbox::{Note, Refused, Slot},
@@ -35,33 +34,33 @@ const BUSY: Duration = Duration::from_millis(100);
 const LARGE: usize = 64 << 10;
 
 /// A running timer.
-pub(super) struct Timer<E: EventSourced> {
+pub(super) struct Timer {
     /// Distinguishes the timer from a cancelled one with the same name.
     number: u64,
     name: String,
-    command: BoxEnvelope<E>,
+    command: BoxEnvelope,
     _task: AbortOnDrop,
 }
 
 /// A guard that counts as the entity's work while it lives.
-struct Task<E: EventSourced>(Arc<Slot<E>>);
+struct Task(Arc<Slot>);
 
-impl<E: EventSourced> Task<E> {
-    fn begin(slot: &Arc<Slot<E>>) -> Self {
+impl Task {
+    fn begin(slot: &Arc<Slot>) -> Self {
         slot.begin_task();
         Self(slot.clone())
     }
 }
 
-impl<E: EventSourced> Drop for Task<E> {
+impl Drop for Task {
     fn drop(&mut self) {
         self.0.end_task();
     }
 }
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Performs the parts of an effect other than its events and reply.
-    pub(super) fn after(&mut self, after: After<E>, revision: Seq) {
+    pub(super) fn after(&mut self, after: After, revision: Seq) {
         if let Some(committed) = after.kept {
             self.follow_up(committed);
         }
@@ -114,7 +113,7 @@ impl<E: EventSourced> Incarnation<E> {
         self.timers.retain(|timer| timer.name != name);
     }
 
-    fn set_timer(&mut self, name: String, after: Duration, command: BoxEnvelope<E>) {
+    fn set_timer(&mut self, name: String, after: Duration, command: BoxEnvelope) {
         self.cancel_timer(&name);
         let (slot, generation, number) = (self.slot.clone(), self.generation, self.next_timer);
         self.next_timer += 1;
@@ -166,7 +165,7 @@ impl<E: EventSourced> Incarnation<E> {
             let slot = &counted.0;
             let (of, image) = (slot.clone(), snapshot.clone());
             let check = move || {
-                let checked = catch_unwind(AssertUnwindSafe(|| check::<E>(&of, &image)));
+                let checked = catch_unwind(AssertUnwindSafe(|| check(&of, &image)));
                 checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
             };
             let checked = match snapshot.state.len() > LARGE {
@@ -225,14 +224,14 @@ impl<E: EventSourced> Incarnation<E> {
 
 /// Checks that a snapshot is usable, because older snapshots and events may be deleted on the
 /// strength of it.
-fn check<E: EventSourced>(slot: &Slot<E>, snapshot: &Snapshot) -> Result<(), String> {
+fn check(slot: &Slot, snapshot: &Snapshot) -> Result<(), String> {
     let rules = &slot.kind.rules;
     let version = snapshot.schema_version;
-    image::check::<E>(&rules.entity, &rules.settings, version, &snapshot.state)
+    image::check(&*rules.entity, &rules.settings, version, &snapshot.state)
 }
 
 /// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.
-async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Saved, epoch: Term) {
+async fn spread(slot: &Slot, snapshot: Snapshot, saved: Saved, epoch: Term) {
     let settings = slot.kind.settings();
     let (to, sharing) = match &slot.kind.shared.replicas {
         None => (saved.oldest, None),
@@ -251,7 +250,7 @@ async fn spread<E: EventSourced>(slot: &Slot<E>, snapshot: Snapshot, saved: Save
     drop(sharing);
 }
 
-async fn delete_events<E: EventSourced>(slot: &Slot<E>, to: Seq, epoch: Term) {
+async fn delete_events(slot: &Slot, to: Seq, epoch: Term) {
     match slot.kind.shared.journal.delete_to(&slot.id, to, epoch).await {
         Ok(()) => tracing::debug!(entity = %slot.id, %to, "events deleted"),
         Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "failed to delete events"),

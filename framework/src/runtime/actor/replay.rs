@@ -15,7 +15,6 @@ use crate::{
     entity::{
         erased_effect::panic_text,
         error::has_stopped,
-        event_sourced::EventSourced,
         settings::EntitySettings,
         state_machine::{Core, window::Answered},
         system_state::{Reserved, is_reserved},
@@ -26,11 +25,11 @@ use crate::{
 /// Replays a state up to the newest event. With `may_lag`, the local replica may be behind the
 /// snapshot, because snapshots are replicated as soon as their events are committed. The snapshot
 /// is then the newest local state.
-pub(super) async fn replay<E: EventSourced>(
-    slot: &Slot<E>,
-    mut core: Box<Core<E>>,
+pub(super) async fn replay(
+    slot: &Slot,
+    mut core: Box<Core>,
     may_lag: bool,
-) -> Result<Box<Core<E>>, Halt> {
+) -> Result<Box<Core>, Halt> {
     let journal = &slot.kind.shared.journal;
     let base = core.seq();
     let mut chunks = journal.replay(&slot.id, ReplayRange::from(base.next()));
@@ -63,11 +62,7 @@ pub(super) async fn replay<E: EventSourced>(
 }
 
 /// Applies one record, which must be the next in sequence.
-fn take<E: EventSourced>(
-    core: &mut Core<E>,
-    record: EventRecord,
-    settings: &EntitySettings,
-) -> Result<(), Halt> {
+fn take(core: &mut Core, record: EventRecord, settings: &EntitySettings) -> Result<(), Halt> {
     let seq = record.seq;
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
@@ -80,9 +75,7 @@ fn take<E: EventSourced>(
             core.replay_reserved(events, seq, record.timestamp, settings);
             return Ok(());
         }
-        let events = E::Event::decode(&event.name, event.schema_version, &event.payload)?;
-        core.replay(&events, seq);
-        Ok(())
+        core.replay(event, seq)
     }));
     let reason = match taken {
         Ok(Ok(())) => {
@@ -128,7 +121,8 @@ mod tests {
         let read = Bytes::from(vec![1; 1 << 20]);
         let entity = EntityId::new("sum", "a").unwrap();
         let kept = (Window::default(), Meta::default());
-        let mut core = Core::<Sum>::new(entity.clone(), 0, Seq::ZERO, kept);
+        let state = crate::entity::erased::erase_state::<Sum>(0);
+        let mut core = Core::new(entity.clone(), state, Seq::ZERO, kept);
         let record = EventRecord {
             entity,
             seq: Seq(1),

@@ -9,15 +9,12 @@ use tokio::time::Instant;
 
 use super::{Halt, load, permit, replay};
 use crate::{
-    entity::{
-        erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced,
-        state_machine::Core,
-    },
+    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Core},
     runtime::mailbox::Slot,
 };
 
 /// Updates an entity's cached state from the local replica.
-pub(super) async fn refresh<E: EventSourced>(slot: &Slot<E>) {
+pub(super) async fn refresh(slot: &Slot) {
     let (kind, now) = (&slot.kind, slot.kind.shared.millis(Instant::now()));
     let shadow = kind.shadows.get(&slot.id, now);
     let mut held = shadow.lock().await;
@@ -31,7 +28,7 @@ pub(super) async fn refresh<E: EventSourced>(slot: &Slot<E>) {
 
 /// Runs a read-only command against the cached state and sends its reply. Returns the revision that
 /// it read.
-pub(super) async fn look<E: EventSourced>(slot: &Slot<E>, mut envelope: BoxEnvelope<E>) -> Seq {
+pub(super) async fn look(slot: &Slot, mut envelope: BoxEnvelope) -> Seq {
     let shared = &slot.kind.shared;
     let shadow = slot.kind.shadows.get(&slot.id, shared.millis(Instant::now()));
     let mut held = shadow.lock().await;
@@ -51,10 +48,7 @@ pub(super) async fn look<E: EventSourced>(slot: &Slot<E>, mut envelope: BoxEnvel
 
 /// Replays the newest events onto the cached state. If there is none or that fails, recovers from
 /// scratch.
-pub(super) async fn read<E: EventSourced>(
-    slot: &Slot<E>,
-    known: Option<Box<Core<E>>>,
-) -> Result<Box<Core<E>>, Halt> {
+pub(super) async fn read(slot: &Slot, known: Option<Box<Core>>) -> Result<Box<Core>, Halt> {
     if let Some(core) = known
         && let Ok(core) = replay::replay(slot, core, true).await
     {
@@ -64,7 +58,7 @@ pub(super) async fn read<E: EventSourced>(
     load(slot, true).await
 }
 
-fn refusal<E: EventSourced>(slot: &Slot<E>, halt: Halt) -> AskError {
+fn refusal(slot: &Slot, halt: Halt) -> AskError {
     let (entity, shard) = (slot.id.clone(), slot.shard);
     match halt {
         Halt::Quarantine(reason) => AskError::Quarantined { entity, reason: reason.into() },

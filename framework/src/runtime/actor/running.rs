@@ -11,10 +11,7 @@ use tokio::time::Instant;
 
 use super::{End, Incarnation};
 use crate::{
-    entity::{
-        erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced,
-        state_machine::Decision,
-    },
+    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Decision},
     runtime::mailbox::{Note, Work},
 };
 
@@ -22,7 +19,7 @@ use crate::{
 const BURST: usize = 64;
 const TURN: Duration = Duration::from_millis(1);
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Processes the mailbox. Returns true if more work may remain.
     pub(super) fn run(&mut self, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr> {
         let shared = self.slot.kind.shared.clone();
@@ -67,7 +64,7 @@ impl<E: EventSourced> Incarnation<E> {
         Ok(true)
     }
 
-    fn command(&mut self, envelope: BoxEnvelope<E>, now: Instant, wall: Timestamp) {
+    fn command(&mut self, envelope: BoxEnvelope, now: Instant, wall: Timestamp) {
         let Some(core) = &mut self.core else { return };
         let expired = || AskError::Expired { entity: self.slot.id.clone() };
         for stashed in core.take_expired(now) {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{End, Incarnation};
 use crate::{
-    entity::{error::AskError, event_sourced::EventSourced, settings::EntitySettings},
+    entity::{error::AskError, settings::EntitySettings},
     runtime::mailbox::{Note, Slot},
     support::task::spawn,
 };
@@ -25,7 +25,7 @@ use crate::{
 /// change. A leadership transfer takes 10 to 110 ms, and leadership may stay on this node.
 const UNTOLD: Duration = Duration::from_millis(50);
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Handles an empty mailbox. If the incarnation is due to end, it does so once nothing is in
     /// flight.
     pub(super) fn rest(&mut self, myself: &ActorRef<Note>) -> Result<(), ActorProcessingErr> {
@@ -170,7 +170,7 @@ fn is_about_shard(error: &JournalError) -> bool {
 
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
-pub(super) fn ended<E: EventSourced>(slot: &Arc<Slot<E>>, generation: u32, failure: &str) {
+pub(super) fn ended(slot: &Arc<Slot>, generation: u32, failure: &str) {
     if !slot.died(generation) {
         return;
     }
@@ -190,7 +190,7 @@ pub(super) fn ended<E: EventSourced>(slot: &Arc<Slot<E>>, generation: u32, failu
 }
 
 /// Starts the next incarnation once this node learns who owns the shard, or after a timeout.
-fn start_when_told<E: EventSourced>(slot: &Arc<Slot<E>>, epoch: Term) {
+fn start_when_told(slot: &Arc<Slot>, epoch: Term) {
     let slot = slot.clone();
     spawn(Box::pin(async move {
         if let Some(hold) = slot.hold() {

@@ -14,7 +14,6 @@ use crate::{
     entity::{
         erased_effect::{Options, Step},
         error::AskError,
-        event_sourced::EventSourced,
         state_machine::{Offer, Undecided},
         txn::{Ready, Settle, Settled},
         txn_coordinator::{Resolve, coordinator},
@@ -39,7 +38,7 @@ pub(super) struct Watch {
     _task: AbortOnDrop,
 }
 
-impl<E: EventSourced> Incarnation<E> {
+impl Incarnation {
     /// Returns which commands may currently be taken from the mailbox.
     pub(super) fn room(&self) -> Room {
         let settings = self.slot.kind.settings();
@@ -99,7 +98,7 @@ impl<E: EventSourced> Incarnation<E> {
 }
 
 /// Queries the decision repeatedly. The task is aborted once the entity has applied it.
-async fn ask<E: EventSourced>(slot: Arc<Slot<E>>, undecided: Undecided) {
+async fn ask(slot: Arc<Slot>, undecided: Undecided) {
     let Undecided { tx, number, patience } = undecided;
     sleep(patience).await;
     let shared = slot.kind.shared.clone();
@@ -126,7 +125,7 @@ async fn ask<E: EventSourced>(slot: Arc<Slot<E>>, undecided: Undecided) {
     }
 }
 
-fn decide<E: EventSourced>(slot: &Arc<Slot<E>>, step: Step<E>) {
+fn decide(slot: &Arc<Slot>, step: Step) {
     let step = Stepping::boxed(step, "duractor.decide", Options::default(), None);
     if let Err(refused) = slot.kind.offer(&slot.id, step) {
         let error: AskError = refused.into();

@@ -25,7 +25,6 @@ use crate::{
         envelope::Away,
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
-        event_sourced::EventSourced,
         system_state::{Call, Origin, outbox::Pending},
     },
     net::framing::short,
@@ -109,8 +108,8 @@ impl Turns {
 }
 
 /// Sends a delivery to its receiver, and records its completion or outcome.
-pub(super) async fn deliver<E: EventSourced>(
-    slot: Arc<Slot<E>>,
+pub(super) async fn deliver(
+    slot: Arc<Slot>,
     turns: Arc<Turns>,
     number: u64,
     pending: Pending,
@@ -163,8 +162,8 @@ fn is_refusal(error: &AskError) -> bool {
     !is_damaged && !error.may_pass()
 }
 
-async fn record<E: EventSourced>(
-    slot: &Arc<Slot<E>>,
+async fn record(
+    slot: &Arc<Slot>,
     number: u64,
     pending: &Pending,
     outcome: Result<Bytes, String>,
@@ -180,18 +179,13 @@ async fn record<E: EventSourced>(
     handle(slot, origin, call).await
 }
 
-pub(super) async fn remind<E: EventSourced>(
-    slot: Arc<Slot<E>>,
-    id: u64,
-    name: String,
-    call: Call,
-) -> Done {
+pub(super) async fn remind(slot: Arc<Slot>, id: u64, name: String, call: Call) -> Done {
     tracing::debug!(entity = %slot.id, name, "a reminder is due");
     handle(&slot, Origin::Reminder { id, given_up: None }, call).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
-async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call) -> Done {
+async fn handle(slot: &Arc<Slot>, origin: Origin, call: Call) -> Done {
     let limit = slot.kind.settings().delivery_attempts;
     let diary = slot.kind.shared.diary.get();
     let crashes = work_of(&origin)
@@ -225,15 +219,14 @@ async fn handle<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, call: Call
     Done::Ended
 }
 
-async fn offer<E: EventSourced>(
-    slot: &Arc<Slot<E>>,
-    origin: &Origin,
-    call: &Call,
-) -> Result<(), AskError> {
+async fn offer(slot: &Arc<Slot>, origin: &Origin, call: &Call) -> Result<(), AskError> {
     let Call { command, version, payload } = call.clone();
     let (kind, id) = (&slot.kind, &slot.id);
-    let Some(door) = door::<E>(&command) else {
-        return Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command });
+    let Some(door) = door(&*kind.rules.entity, &command) else {
+        return Err(AskError::UnknownCommand {
+            kind: kind.rules.entity.kind().to_owned(),
+            command,
+        });
     };
     let (tell, told) = oneshot::channel();
     let reply = Away::new(id.clone(), move |answer: Result<Bytes, AskError>| {
@@ -248,7 +241,7 @@ async fn offer<E: EventSourced>(
     told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-async fn give_up<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, reason: &str) -> Done {
+async fn give_up(slot: &Arc<Slot>, origin: Origin, reason: &str) -> Done {
     tracing::error!(entity = %slot.id, ?origin, reason, "reminder or delivery outcome abandoned; \
                                                          it will not be retried");
     let given_up = Some(reason.to_owned());
@@ -261,11 +254,11 @@ async fn give_up<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin, reason: &
 }
 
 /// Records that a work item is complete.
-async fn noted<E: EventSourced>(slot: &Arc<Slot<E>>, origin: Origin) -> Done {
+async fn noted(slot: &Arc<Slot>, origin: Origin) -> Done {
     let mut pause = Pause(RETRY_MIN);
     loop {
         let (tell, told) = oneshot::channel();
-        let envelope: BoxEnvelope<E> = note(origin.clone(), tell);
+        let envelope: BoxEnvelope = note(origin.clone(), tell);
         let result = match slot.kind.offer(&slot.id, envelope) {
             Ok(()) => told.await.unwrap_or(Err(AskError::ShuttingDown)),
             Err(refused) => Err(refused.into()),

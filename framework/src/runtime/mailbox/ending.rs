@@ -12,10 +12,10 @@ use std::{
 use tokio::time::Instant;
 
 use super::{Inner, Phase, Slot};
-use crate::entity::{erased_effect::BoxEnvelope, error::AskError, event_sourced::EventSourced};
+use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
 
 /// Transitions that the actor makes before it stops.
-impl<E: EventSourced> Slot<E> {
+impl Slot {
     /// Returns whether a command or other work is in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.load.load(Relaxed) > 0
@@ -101,7 +101,7 @@ impl<E: EventSourced> Slot<E> {
 
     /// Returns whether the caller of any queued command will still be waiting at that time.
     pub(crate) fn is_awaited_after(&self, time: Instant) -> bool {
-        let waits = |envelope: &BoxEnvelope<E>| {
+        let waits = |envelope: &BoxEnvelope| {
             envelope.options().deadline.is_some_and(|deadline| deadline > time)
         };
         self.lock().queue.iter().any(waits)
@@ -111,7 +111,7 @@ impl<E: EventSourced> Slot<E> {
     /// use up the capacity of its mailbox and of the node.
     pub(crate) fn refuse_expired(&self) {
         let now = Instant::now();
-        let is_expired = |envelope: &BoxEnvelope<E>| envelope.options().is_expired(now);
+        let is_expired = |envelope: &BoxEnvelope| envelope.options().is_expired(now);
         let mut inner = self.lock();
         let (expired, left) = mem::take(&mut inner.queue).into_iter().partition(is_expired);
         inner.queue = left;
@@ -125,13 +125,13 @@ impl<E: EventSourced> Slot<E> {
         self.refuse_all(refused, error);
     }
 
-    fn refuse_all(&self, envelopes: VecDeque<BoxEnvelope<E>>, error: &AskError) {
+    fn refuse_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
         for envelope in envelopes {
             self.refuse(envelope, error.clone());
         }
     }
 
-    fn give_up(self: &Arc<Self>, inner: &mut Inner<E>) {
+    fn give_up(self: &Arc<Self>, inner: &mut Inner) {
         inner.phase = Phase::Gone;
         self.kind.remove(self);
         self.deactivated();
@@ -145,7 +145,7 @@ impl<E: EventSourced> Slot<E> {
 }
 
 /// Transitions triggered from outside the actor.
-impl<E: EventSourced> Slot<E> {
+impl Slot {
     /// Records that this generation's actor died. Returns whether to start another after a delay.
     pub(crate) fn died(self: &Arc<Self>, generation: u32) -> bool {
         let mut inner = self.lock();

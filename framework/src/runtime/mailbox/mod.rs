@@ -32,9 +32,9 @@ use ractor::ActorRef;
 
 use crate::{
     entity::{
+        erased::BoxEntity,
         erased_effect::BoxEnvelope,
         error::AskError,
-        event_sourced::EventSourced,
         settings::EntitySettings,
         state_machine::Rules,
         system_state::{Errand, is_reserved},
@@ -99,42 +99,42 @@ pub(crate) enum Room {
 }
 
 /// An actor's next piece of work.
-pub(crate) enum Work<E: EventSourced> {
+pub(crate) enum Work {
     Notices(Vec<Notice>),
-    Command(BoxEnvelope<E>),
+    Command(BoxEnvelope),
     /// The actor sleeps until it is woken.
     Nothing,
 }
 
 /// A rejected command and the reason.
-pub(crate) struct Refused<E: EventSourced> {
+pub(crate) struct Refused {
     pub(crate) error: AskError,
-    pub(crate) envelope: BoxEnvelope<E>,
+    pub(crate) envelope: BoxEnvelope,
 }
 
-impl<E: EventSourced> From<Refused<E>> for AskError {
-    fn from(refused: Refused<E>) -> Self {
+impl From<Refused> for AskError {
+    fn from(refused: Refused) -> Self {
         refused.error
     }
 }
 
 /// The registry of all entities of one kind on a node.
-pub(crate) struct Kind<E: EventSourced> {
-    pub(crate) rules: Rules<E>,
+pub(crate) struct Kind {
+    pub(crate) rules: Rules,
     pub(crate) shared: Arc<Shared>,
     /// Used for lookups. It is iterated only to close all mailboxes, and then in id order.
-    pub(crate) slots: DashMap<EntityId, Arc<Slot<E>>>,
+    pub(crate) slots: DashMap<EntityId, Arc<Slot>>,
     pub(crate) active: AtomicUsize,
-    pub(crate) shadows: Shadows<E>,
-    idle: Mutex<Idle<Slot<E>>>,
+    pub(crate) shadows: Shadows,
+    idle: Mutex<Idle<Slot>>,
 }
 
 /// One entity's mailbox and lifecycle state.
-pub(crate) struct Slot<E: EventSourced> {
+pub(crate) struct Slot {
     pub(crate) id: EntityId,
     pub(crate) shard: ShardId,
-    pub(crate) kind: Arc<Kind<E>>,
-    inner: Mutex<Inner<E>>,
+    pub(crate) kind: Arc<Kind>,
+    inner: Mutex<Inner>,
     /// The number of queued and in-flight commands, plus the tasks working for the entity.
     /// Incremented only under the lock.
     load: AtomicU32,
@@ -150,13 +150,13 @@ pub(crate) struct Slot<E: EventSourced> {
     pub(crate) resting: AtomicUsize,
 }
 
-struct Inner<E: EventSourced> {
+struct Inner {
     phase: Phase,
     /// The incarnation counter.
     generation: u32,
     /// Whether a [`Note::Wake`] is in flight or the actor is processing the mailbox.
     awake: bool,
-    queue: VecDeque<BoxEnvelope<E>>,
+    queue: VecDeque<BoxEnvelope>,
     notices: Vec<Notice>,
 }
 
@@ -169,8 +169,8 @@ enum Phase {
     Gone,
 }
 
-impl<E: EventSourced> Kind<E> {
-    pub(crate) fn new(entity: Arc<E>, shared: Arc<Shared>) -> Arc<Self> {
+impl Kind {
+    pub(crate) fn new(entity: BoxEntity, shared: Arc<Shared>) -> Arc<Self> {
         Arc::new(Self {
             rules: Rules::new(entity, shared.limits),
             shared,
@@ -186,17 +186,17 @@ impl<E: EventSourced> Kind<E> {
     }
 
     /// Locks the idle tracker. Never lock a mailbox while holding this guard.
-    pub(crate) fn idle(&self) -> MutexGuard<'_, Idle<Slot<E>>> {
+    pub(crate) fn idle(&self) -> MutexGuard<'_, Idle<Slot>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remove(&self, slot: &Arc<Slot<E>>) {
+    fn remove(&self, slot: &Arc<Slot>) {
         self.slots.remove_if(&slot.id, |_, known| Arc::ptr_eq(known, slot));
     }
 }
 
-impl<E: EventSourced> Slot<E> {
-    pub(crate) fn new(id: &EntityId, kind: &Arc<Kind<E>>) -> Arc<Self> {
+impl Slot {
+    pub(crate) fn new(id: &EntityId, kind: &Arc<Kind>) -> Arc<Self> {
         Arc::new(Self {
             id: id.clone(),
             shard: id.shard(kind.shared.journal.shards()),
@@ -216,7 +216,7 @@ impl<E: EventSourced> Slot<E> {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<E>> {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
         // No user code runs under the lock, so a panic cannot leave it inconsistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -225,8 +225,8 @@ impl<E: EventSourced> Slot<E> {
     /// been removed.
     pub(crate) fn push(
         self: &Arc<Self>,
-        envelope: BoxEnvelope<E>,
-    ) -> Result<Option<BoxEnvelope<E>>, Refused<E>> {
+        envelope: BoxEnvelope,
+    ) -> Result<Option<BoxEnvelope>, Refused> {
         let shared = &self.kind.shared;
         let mut inner = self.lock();
         match &inner.phase {
@@ -285,14 +285,14 @@ impl<E: EventSourced> Slot<E> {
         let open = self.kind.shared.ledger.counts().open();
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
-        if open >= self.kind.shared.max_open && !is_reserved(E::KIND) {
+        if open >= self.kind.shared.max_open && !is_reserved(self.kind.rules.entity.kind()) {
             return Err(AskError::NodeBusy { open });
         }
         Ok(())
     }
 
     /// Starts the next incarnation.
-    fn start(self: &Arc<Self>, inner: &mut Inner<E>) {
+    fn start(self: &Arc<Self>, inner: &mut Inner) {
         inner.phase = Phase::Starting;
         inner.generation += 1;
         inner.awake = false;
@@ -305,7 +305,7 @@ impl<E: EventSourced> Slot<E> {
 }
 
 /// Operations for the current incarnation's actor.
-impl<E: EventSourced> Slot<E> {
+impl Slot {
     pub(crate) fn generation(&self) -> u32 {
         self.lock().generation
     }
@@ -319,12 +319,12 @@ impl<E: EventSourced> Slot<E> {
 
     /// Returns the next piece of work. Commands are returned only if the actor has capacity for
     /// them.
-    pub(crate) fn next(&self, room: Room) -> Work<E> {
+    pub(crate) fn next(&self, room: Room) -> Work {
         let mut inner = self.lock();
         if !inner.notices.is_empty() {
             return Work::Notices(mem::take(&mut inner.notices));
         }
-        let fits = |next: &mut BoxEnvelope<E>| match room {
+        let fits = |next: &mut BoxEnvelope| match room {
             Room::Nothing => false,
             Room::Steps => next.is_step(),
             Room::All => true,
@@ -349,7 +349,7 @@ impl<E: EventSourced> Slot<E> {
     }
 
     /// Puts commands back at the head of the queue, preserving their order.
-    pub(crate) fn put_back(&self, envelopes: impl DoubleEndedIterator<Item = BoxEnvelope<E>>) {
+    pub(crate) fn put_back(&self, envelopes: impl DoubleEndedIterator<Item = BoxEnvelope>) {
         let mut inner = self.lock();
         let at = inner.steps();
         for envelope in envelopes.rev() {
@@ -358,7 +358,7 @@ impl<E: EventSourced> Slot<E> {
     }
 
     /// Sends a command's reply. The command no longer counts against the mailbox limit.
-    pub(crate) fn finish(&self, envelope: BoxEnvelope<E>) {
+    pub(crate) fn finish(&self, envelope: BoxEnvelope) {
         // Decrement first, so that a caller that immediately sends another command finds capacity.
         self.load.fetch_sub(1, Relaxed);
         match envelope.send() {
@@ -368,7 +368,7 @@ impl<E: EventSourced> Slot<E> {
     }
 
     /// Rejects a command.
-    pub(crate) fn refuse(&self, mut envelope: BoxEnvelope<E>, error: AskError) {
+    pub(crate) fn refuse(&self, mut envelope: BoxEnvelope, error: AskError) {
         envelope.refuse(error);
         self.finish(envelope);
     }
@@ -389,7 +389,7 @@ impl<E: EventSourced> Slot<E> {
 }
 
 /// Signals to the entity from outside its actor.
-impl<E: EventSourced> Slot<E> {
+impl Slot {
     /// Signals the actor if it belongs to this generation.
     pub(crate) fn tell(&self, generation: u32, note: Note) -> bool {
         let inner = self.lock();
@@ -413,26 +413,26 @@ impl<E: EventSourced> Slot<E> {
     }
 }
 
-impl<E: EventSourced> Used for Slot<E> {
+impl Used for Slot {
     fn usage(&self) -> &Usage {
         &self.usage
     }
 }
 
-impl<E: EventSourced> Reader for Slot<E> {
+impl Reader for Slot {
     fn confirmed(&self, generation: u32, round: u64, result: Result<(), JournalError>) {
         self.notice(generation, Notice::Confirmed { round, result });
     }
 }
 
-impl<E: EventSourced> Inner<E> {
+impl Inner {
     /// Returns the number of queued transaction steps, which are at the head of the queue.
     fn steps(&self) -> usize {
         self.queue.iter().take_while(|envelope| envelope.is_step()).count()
     }
 
     /// Appends a command to the queue, or inserts a transaction step after the other steps.
-    fn add(&mut self, envelope: BoxEnvelope<E>) {
+    fn add(&mut self, envelope: BoxEnvelope) {
         if envelope.is_step() {
             let at = self.steps();
             return self.queue.insert(at, envelope);

@@ -23,7 +23,7 @@ struct World {
     journal: Arc<MemoryJournal>,
     node: Node,
     one: EntityRef<Sum>,
-    slot: Arc<Slot<Sum>>,
+    slot: Arc<Slot>,
 }
 
 /// Starts a node with one active entity.

@@ -55,7 +55,7 @@ use crate::{
 /// The wakeup indexes of a node's shards.
 pub(crate) struct Agendas {
     shared: Weak<Shared>,
-    kind: Weak<Kind<Agenda>>,
+    kind: Weak<Kind>,
     kinds: Weak<Vec<Arc<dyn AnyKind>>>,
     shards: Vec<OfShard>,
 }
@@ -76,7 +76,7 @@ impl OfShard {
 impl Agendas {
     pub(crate) fn new(
         shared: &Arc<Shared>,
-        kind: &Arc<Kind<Agenda>>,
+        kind: &Arc<Kind>,
         kinds: &Arc<Vec<Arc<dyn AnyKind>>>,
     ) -> Result<Arc<Self>, InvalidId> {
         let count = shared.journal.shards();

@@ -109,7 +109,7 @@ async fn read(shared: &Shared, agendas: &Agendas, of: &OfShard) -> Result<Entrie
         return Ok(Entries::new());
     }
     let kind = agendas.kind.upgrade().ok_or(AskError::ShuttingDown)?;
-    look(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
+    look::<super::Agenda, _>(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
 }
 
 /// Wakes entities as they become due. Never returns.

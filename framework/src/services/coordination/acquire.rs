@@ -2,7 +2,7 @@
 
 use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Member, ShardId, Timestamp};
+use duractor_journal::{EntityId, Member, ShardId, Timestamp, wait::Boxed};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -81,7 +81,16 @@ impl<F: Flavor> Seat<F> {
 
     /// Acquires permits, waiting for at most `wait` if it is set. Returns `None` if `wait` is zero
     /// and the permits are not available.
-    pub(super) async fn acquire(
+    #[inline(never)]
+    pub(super) fn acquire(
+        &self,
+        permits: u32,
+        wait: Option<Duration>,
+    ) -> Boxed<'_, Result<Option<Guard>, CoordinationError>> {
+        Boxed::new(self.acquire_inner(permits, wait))
+    }
+
+    async fn acquire_inner(
         &self,
         permits: u32,
         wait: Option<Duration>,

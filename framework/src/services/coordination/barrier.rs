@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use duractor_journal::ShardId;
+use duractor_journal::{ShardId, wait::Boxed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -327,6 +327,15 @@ impl Barrier {
     ///   may still be counted, and the others may pass.
     /// - [`CoordinationError::OtherSize`] if the waiting parties use a different size.
     pub async fn wait(&self, timeout: Duration) -> Result<u64, CoordinationError> {
+        self.wait_boxed(timeout).await
+    }
+
+    #[inline(never)]
+    fn wait_boxed(&self, timeout: Duration) -> Boxed<'_, Result<u64, CoordinationError>> {
+        Boxed::new(self.wait_inner(timeout))
+    }
+
+    async fn wait_inner(&self, timeout: Duration) -> Result<u64, CoordinationError> {
         self.session.inner.check()?;
         let begun = Instant::now();
         let until = deadline(timeout);

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use duractor_journal::{
     Effect as TookEffect, EntityId, RequestId,
     record::{MAX_REQUEST_ID_BYTES, MAX_TOGETHER},
+    wait::Boxed,
 };
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_128;
@@ -243,7 +244,16 @@ impl Transaction {
     ///
     /// The error's [`effect`](TransactionError::effect) reports whether the transaction may have
     /// taken effect.
-    pub async fn run(mut self) -> Result<Done, TransactionError> {
+    pub async fn run(self) -> Result<Done, TransactionError> {
+        self.run_boxed().await
+    }
+
+    #[inline(never)]
+    fn run_boxed(self) -> Boxed<'static, Result<Done, TransactionError>> {
+        Boxed::new(self.run_inner())
+    }
+
+    async fn run_inner(mut self) -> Result<Done, TransactionError> {
         self.check()?;
         let deadline = deadline(self.timeout);
         let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.parts));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{Effect, Member, ShardId};
+use duractor_journal::{Effect, Member, ShardId, wait::Boxed};
 use tokio::time::{Instant, sleep};
 
 use super::{Asked, Next, Outgoing, Router, Trail};
@@ -53,7 +53,16 @@ impl Way {
 
     /// Makes an attempt on another node: the named leader, the `believed` leader, or any peer.
     /// Returns the responding node and its reply.
-    pub(crate) async fn there(
+    #[inline(never)]
+    pub(crate) fn there<'f>(
+        &'f mut self,
+        outgoing: &'f Outgoing<'f>,
+        believed: Option<Member>,
+    ) -> Boxed<'f, Result<(Member, Bytes), AskError>> {
+        Boxed::new(self.there_inner(outgoing, believed))
+    }
+
+    async fn there_inner(
         &mut self,
         outgoing: &Outgoing<'_>,
         believed: Option<Member>,
@@ -108,11 +117,24 @@ impl Way {
         error: AskError,
         closed: impl FnOnce() -> Option<AskError>,
     ) -> Result<(), AskError> {
+        let after = self.retry_delay(error, closed())?;
+        if !after.is_zero() {
+            sleep(after).await;
+        }
+        Ok(())
+    }
+
+    /// Records a failed attempt and returns the delay before the next one.
+    fn retry_delay(
+        &mut self,
+        error: AskError,
+        closed: Option<AskError>,
+    ) -> Result<std::time::Duration, AskError> {
         let (at, after) = match self.trail.failed(self.asked.last, error.clone()) {
             Next::Failed(error) => return Err(error),
             Next::Again { at, after } => (at, after),
         };
-        if let Some(closed) = closed() {
+        if let Some(closed) = closed {
             return Err(self.trail.last(closed));
         }
         if Instant::now() + after >= self.deadline {
@@ -122,9 +144,6 @@ impl Way {
         if let Some(router) = &self.router {
             router.learn(self.shard, at);
         }
-        if !after.is_zero() {
-            sleep(after).await;
-        }
-        Ok(())
+        Ok(after)
     }
 }

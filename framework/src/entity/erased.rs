@@ -1,0 +1,247 @@
+//! Type-erased entities, states and events.
+//!
+//! The runtime reaches an application's types only through the traits in this module and through
+//! [`Envelope`](crate::intent::Envelope). It is therefore compiled once, with this crate, instead
+//! of once per entity type. Keep the generic code here small: every entity type pays for it.
+//!
+//! The downcasts cannot fail, because the runtime only combines values of the same entity type.
+
+use std::{any::Any, sync::Arc};
+
+use bytes::Bytes;
+use duractor_journal::Seq;
+
+use crate::{
+    codec::{CodecError, Schema, event::Event, read_state, write_state},
+    entity::{
+        event_sourced::{CommandSet, EventSourced},
+        settings::EntitySettings,
+    },
+};
+
+pub(crate) type BoxEntity = Box<dyn DynEntity>;
+pub(crate) type BoxState = Box<dyn DynState>;
+
+/// An [`EventSourced`] implementation with its type erased.
+pub(crate) trait DynEntity: Any + Send + Sync {
+    fn kind(&self) -> &'static str;
+
+    fn settings(&self) -> EntitySettings;
+
+    fn event_schemas(&self) -> &'static [Schema];
+
+    /// Looks up the decoder of a command. See [`CommandSet::door`].
+    fn door(&self, command: &str) -> Option<Box<dyn Any>>;
+
+    fn default_state(&self) -> BoxState;
+
+    /// Decodes a state and returns the remaining bytes. With `limit_depth`, rejects a state that is
+    /// nested too deeply, as [`read_state`] does.
+    fn decode_state<'a>(
+        &self,
+        bytes: &'a [u8],
+        limit_depth: bool,
+    ) -> Result<(BoxState, &'a [u8]), String>;
+
+    fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<BoxState>;
+
+    /// Encodes an event and checks that it decodes again.
+    fn encode_event(&self, event: &dyn Any) -> Result<(Schema, Bytes), CodecError>;
+
+    /// Decodes a stored event, which an upcaster may turn into any number of events.
+    fn decode_event(&self, name: &str, version: u16, payload: &[u8]) -> Result<Events, CodecError>;
+
+    fn tags(&self, event: &dyn Any) -> Vec<String>;
+
+    fn wants_snapshot(&self, state: &dyn DynState, event: &dyn Any, revision: Seq) -> bool;
+}
+
+/// An entity's state with its type erased.
+pub(crate) trait DynState: Any + Send + Sync {
+    fn apply(&mut self, event: &dyn Any);
+
+    /// Decodes a stored event and applies it.
+    fn replay(&mut self, name: &str, version: u16, payload: &[u8]) -> Result<(), CodecError>;
+
+    /// Appends the encoded state to `out`.
+    fn encode(&self, out: Vec<u8>) -> Result<Bytes, String>;
+}
+
+struct TypedEntity<E>(Arc<E>);
+
+struct TypedState<E: EventSourced>(E::State);
+
+pub(crate) fn erase<E: EventSourced>(entity: Arc<E>) -> BoxEntity {
+    Box::new(TypedEntity(entity))
+}
+
+pub(crate) fn erase_state<E: EventSourced>(state: E::State) -> BoxState {
+    Box::new(TypedState::<E>(state))
+}
+
+fn downcast<T: Any>(value: &dyn Any) -> &T {
+    value.downcast_ref().expect("the value belongs to another entity type")
+}
+
+impl dyn DynEntity {
+    /// Returns the entity, which must be an `E`.
+    pub(crate) fn typed<E: EventSourced>(&self) -> &Arc<E> {
+        &downcast::<TypedEntity<E>>(self).0
+    }
+}
+
+impl dyn DynState {
+    /// Returns the state, which must belong to an `E`.
+    pub(crate) fn typed<E: EventSourced>(&self) -> &E::State {
+        &downcast::<TypedState<E>>(self).0
+    }
+}
+
+impl<E: EventSourced> DynEntity for TypedEntity<E> {
+    fn kind(&self) -> &'static str {
+        E::KIND
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.settings()
+    }
+
+    fn event_schemas(&self) -> &'static [Schema] {
+        E::Event::schemas()
+    }
+
+    fn door(&self, command: &str) -> Option<Box<dyn Any>> {
+        E::Commands::door(command)
+    }
+
+    fn default_state(&self) -> BoxState {
+        erase_state::<E>(E::State::default())
+    }
+
+    fn decode_state<'a>(
+        &self,
+        bytes: &'a [u8],
+        limit_depth: bool,
+    ) -> Result<(BoxState, &'a [u8]), String> {
+        let (state, rest) = match limit_depth {
+            true => read_state(bytes)?,
+            false => postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?,
+        };
+        Ok((erase_state::<E>(state), rest))
+    }
+
+    fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<BoxState> {
+        self.0.upgrade_state(version, bytes).map(erase_state::<E>)
+    }
+
+    fn encode_event(&self, event: &dyn Any) -> Result<(Schema, Bytes), CodecError> {
+        let event = downcast::<E::Event>(event);
+        Ok((event.schema(), encode(event)?))
+    }
+
+    fn decode_event(&self, name: &str, version: u16, payload: &[u8]) -> Result<Events, CodecError> {
+        E::Event::decode(name, version, payload).map(Events::many)
+    }
+
+    fn tags(&self, event: &dyn Any) -> Vec<String> {
+        self.0.tags(downcast(event))
+    }
+
+    fn wants_snapshot(&self, state: &dyn DynState, event: &dyn Any, revision: Seq) -> bool {
+        self.0.wants_snapshot(state.typed::<E>(), downcast(event), revision)
+    }
+}
+
+impl<E: EventSourced> DynState for TypedState<E> {
+    fn apply(&mut self, event: &dyn Any) {
+        E::apply(&mut self.0, downcast(event));
+    }
+
+    fn replay(&mut self, name: &str, version: u16, payload: &[u8]) -> Result<(), CodecError> {
+        for event in &E::Event::decode(name, version, payload)? {
+            E::apply(&mut self.0, event);
+        }
+        Ok(())
+    }
+
+    fn encode(&self, out: Vec<u8>) -> Result<Bytes, String> {
+        write_state(&self.0, out)
+    }
+}
+
+/// A list of events with their type erased. An empty list does not allocate, and a single event
+/// takes one allocation, as it would in a `Vec`.
+#[derive(Default)]
+pub(crate) struct Events(Option<Box<dyn EventList>>);
+
+trait EventList: Any + Send + Sync {
+    fn len(&self) -> usize;
+
+    fn event(&self, index: usize) -> &dyn Any;
+}
+
+enum TypedEvents<V> {
+    One(V),
+    Many(Vec<V>),
+}
+
+impl<V: Event> EventList for TypedEvents<V> {
+    fn len(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Many(events) => events.len(),
+        }
+    }
+
+    fn event(&self, index: usize) -> &dyn Any {
+        match self {
+            Self::One(event) => event,
+            Self::Many(events) => &events[index],
+        }
+    }
+}
+
+impl Events {
+    pub(crate) fn one<V: Event>(event: V) -> Self {
+        Self(Some(Box::new(TypedEvents::One(event))))
+    }
+
+    pub(crate) fn many<V: Event>(events: Vec<V>) -> Self {
+        if events.is_empty() { Self(None) } else { Self(Some(Box::new(TypedEvents::Many(events)))) }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |list| list.len())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &dyn Any> {
+        (0..self.len()).filter_map(|index| Some(self.0.as_ref()?.event(index)))
+    }
+
+    /// Returns the events, which must be of type `V`.
+    pub(crate) fn into_typed<V: Event>(self) -> Vec<V> {
+        let Some(list) = self.0 else { return Vec::new() };
+        let list: Box<dyn Any> = list;
+        match *list.downcast().expect("the events belong to another entity type") {
+            TypedEvents::One(event) => vec![event],
+            TypedEvents::Many(events) => events,
+        }
+    }
+}
+
+/// Encodes an event and verifies that it decodes. Some serde types do not round-trip, and
+/// discovering that only during recovery would lose the entity.
+fn encode<T: Event>(event: &T) -> Result<Bytes, CodecError> {
+    let (schema, payload) = (event.schema(), event.encode()?);
+    match T::decode(schema.name, schema.version, &payload) {
+        Ok(_) => Ok(payload),
+        Err(error) => {
+            let reason = format!("the encoded event cannot be decoded: {error}");
+            Err(CodecError::Encode { name: schema.name.to_owned(), reason })
+        }
+    }
+}
