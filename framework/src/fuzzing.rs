@@ -105,9 +105,12 @@ pub fn events<E: Event + Debug + PartialEq>(data: &[u8]) {
 pub fn entity_image(data: &[u8]) {
     // Decoding drops expired request ids, so disable expiry.
     let settings = EntitySettings::default().dedup_age(Duration::from_millis(u64::MAX));
+    let entity = crate::entity::erased::erase(Coordinator.into());
     let read = |bytes: &[u8]| {
-        let read = image::decode(&Coordinator, &settings, settings.state_version, bytes);
-        read.and_then(|(state, window, meta)| image::encode(&state, &window, &meta))
+        let read = image::decode(&*entity, &settings, settings.state_version, bytes);
+        read.and_then(|(state, window, meta)| {
+            image::encode_with(|out| state.encode(out), &window, &meta)
+        })
     };
     if let Ok(bytes) = read(data) {
         assert_eq!(read(&bytes), Ok(bytes));

@@ -66,12 +66,12 @@ impl RedbSnapshots {
         options: SnapshotOptions,
         env: Env,
     ) -> Result<Arc<Self>, SnapshotError> {
-        Self::open_boxed(path, options, env).await
+        Self::open_boxed(path.into(), options, env).await
     }
 
     #[inline(never)]
     fn open_boxed(
-        path: impl Into<PathBuf>,
+        path: PathBuf,
         options: SnapshotOptions,
         env: Env,
     ) -> Boxed<'static, Result<Arc<Self>, SnapshotError>> {
@@ -79,11 +79,10 @@ impl RedbSnapshots {
     }
 
     async fn open_inner(
-        path: impl Into<PathBuf>,
+        path: PathBuf,
         options: SnapshotOptions,
         env: Env,
     ) -> Result<Arc<Self>, SnapshotError> {
-        let path = path.into();
         let place = Place {
             disk: env.disk.clone(),
             path: path.clone(),

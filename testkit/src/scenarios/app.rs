@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use duractor::{EntitySettings, NodeBuilder};
+use futures_util::FutureExt;
 
 use crate::{
     scenarios::{
@@ -31,7 +32,9 @@ pub fn run(seed: u64, trace: bool) -> Report {
     };
     let sim = Sim::new(app).nodes(NODES);
     let outcome =
-        run_one(&Scenario { sim: &sim, name: None, seed, only: None, keeps: trace }, &test);
+        run_one(&Scenario { sim: &sim, name: None, seed, only: None, keeps: trace }, &|world| {
+            Box::pin(test(world).map(|()| None))
+        });
     outcome.trace.iter().for_each(|line| eprintln!("{line}"));
     let mut counts = outcome.counts;
     counts.extend(outcome.marks);

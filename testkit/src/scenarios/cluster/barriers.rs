@@ -12,7 +12,7 @@ use duractor_journal::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{clients::failed, locks::options, records::barriers::Party, world::World};
+use super::{clients::failed, locks::options, world::World};
 use crate::simulator::{
     machines::{Process, Site},
     rng::Rng,
