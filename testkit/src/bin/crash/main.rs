@@ -130,9 +130,9 @@ async fn trials(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
         (1, _) => Err("the transfer scenario requires a cluster; use --nodes 3".into()),
         (_, Scenario::Transfer) => trials::run::<TransferCluster>(args, dir).await,
         _ if args.target == Target::Entity => {
-            Err("--target entity requires a single node; clusters \
-                                                   are tested with --target journal"
-                .into())
+            let message = "--target entity requires a single node; clusters are tested with \
+                           --target journal";
+            Err(message.into())
         }
         _ => trials::run::<JournalCluster>(args, dir).await,
     }
