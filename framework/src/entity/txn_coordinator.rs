@@ -179,7 +179,7 @@ impl Handle<Look> for Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entity::golden;
+    use crate::golden;
 
     #[test]
     fn stored_format_is_stable() {

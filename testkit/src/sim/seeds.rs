@@ -15,7 +15,7 @@ use super::{
     fault::Struck,
     logs,
     run::{Outcome, Scenario, Script, run_one},
-    world::Check,
+    world::{Check, World},
 };
 use crate::simulator::rng::mix;
 use futures_util::FutureExt;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::entity::golden;
+use crate::golden;
 
 fn id(key: &str) -> EntityId {
     EntityId::new("k", key).unwrap()

@@ -148,7 +148,7 @@ impl Handle<Leave> for Agenda {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entity::golden;
+    use crate::golden;
 
     #[test]
     fn each_shard_has_its_own_index() {

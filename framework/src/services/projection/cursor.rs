@@ -68,7 +68,7 @@ impl Handle<Reach> for Cursors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entity::golden;
+    use crate::golden;
 
     #[test]
     fn event_encoding_and_keys_are_stable() {

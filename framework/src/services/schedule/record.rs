@@ -179,7 +179,7 @@ impl Handle<CountAnew> for Schedules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entity::golden;
+    use crate::golden;
 
     fn take(record: &mut Record, token: u64, step: Step) -> Result<bool, Superseded> {
         let event = record.decide(Advance { token, step })?;

@@ -322,7 +322,7 @@ async fn merge_requires_free_disk_space() {
     }
     kept.log.shutdown().await;
     let disk = kept.disk;
-    let (env, mut begins, hold, _names) = held(&disk, env(&disk, 1));
+    let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
     // Enough for the next segment, but not for the contents of both files.
     disk.set_room(Some(20 << 10));
@@ -339,7 +339,7 @@ async fn merge_requires_free_disk_space() {
 #[tokio::test(start_paused = true)]
 async fn sealing_backs_off_on_full_disk() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, _names) = held(&disk, env(&disk, 1));
+    let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
     let mut kept = Kept::open_with(disk, env, 0).await;
     kept.write(Vec::new()).await;
@@ -394,7 +394,7 @@ type Paths = mpsc::UnboundedReceiver<String>;
 ///
 /// Returns an environment with that disk, a receiver of the sealed files about to be created, a
 /// sender that lets one operation proceed, and a receiver of rename targets.
-fn gate(disk: &CrashDisk) -> (Env, Paths, threads::Sender<()>, Paths) {
+fn gate(disk: &CrashDisk, env: Env) -> (Env, Paths, threads::Sender<()>, Paths) {
     let (creating, creations) = mpsc::unbounded_channel();
     let (renaming, renames) = mpsc::unbounded_channel();
     let (permit, permits) = threads::channel();
@@ -418,7 +418,7 @@ fn gate(disk: &CrashDisk) -> (Env, Paths, threads::Sender<()>, Paths) {
             let _ = permits.lock().unwrap().recv();
         }
     });
-    (Env { disk: Arc::new(disk.clone()), ..Env::production() }, creations, permit, renames)
+    (Env { disk: Arc::new(disk.clone()), ..env }, creations, permit, renames)
 }
 
 /// Cause: segments were preallocated only between file rewrites. Consequence: during a long merge,
@@ -427,7 +427,7 @@ fn gate(disk: &CrashDisk) -> (Env, Paths, threads::Sender<()>, Paths) {
 #[tokio::test]
 async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, mut names) = gate(&disk);
+    let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 0).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
@@ -451,7 +451,7 @@ async fn segments_are_preallocated_during_rewrites() {
 #[tokio::test]
 async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, mut names) = gate(&disk);
+    let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;
@@ -485,7 +485,7 @@ async fn segments_are_sealed_during_rewrites() {
 #[tokio::test]
 async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
-    let (env, mut begins, hold, _names) = gate(&disk);
+    let (env, mut begins, hold, _names) = gate(&disk, Env::production());
     let mut kept = Kept::open_with(disk, env, 64 << 10).await;
     kept.write(Vec::new()).await;
     kept.write(vec![Op::Claim]).await;

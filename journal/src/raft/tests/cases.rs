@@ -24,6 +24,7 @@ use crate::{
     },
     raft::{
         checkpoint::{self, Content},
+        checkpoint_receive,
         lagging::Behind,
         lease::Lease,
         log_store::{Alarm, Store},
@@ -768,7 +769,7 @@ async fn partial_checkpoint_is_removed() {
         let LogId { term, index } = replica.log.state().last.expect("entries");
         let at = LogId { term, index: index + more };
         let cut = GroupCut { at, epoch: Term(1), members: None };
-        checkpoint::begin(&replica, member(9), vote, cut).await
+        checkpoint_receive::begin(&replica, member(9), vote, cut).await
     };
     let received = || {
         let names = disk.list(Path::new("/log")).expect("a readable directory");
@@ -788,7 +789,7 @@ async fn partial_checkpoint_is_removed() {
     let at = LogId { term, index: index + 1000 };
     let (_, piece) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a chunk");
     let piece = piece.expect("the first chunk");
-    let taken = checkpoint::chunk(&replica, member(9), at, piece).await;
+    let taken = checkpoint_receive::chunk(&replica, member(9), at, piece).await;
     assert!(matches!(taken, Answer::Cursor(_)), "the chunk is ignored");
     assert_eq!(received(), 1, "the received data is kept");
     tokio::time::sleep(Duration::from_secs(61)).await;
@@ -812,7 +813,7 @@ async fn abandoned_checkpoint_does_not_block_others() {
         let cut =
             GroupCut { at: LogId { term, index: index + 1000 }, epoch: Term(1), members: None };
         let vote = RaftVote::new_committed(9, member(9).to_u64());
-        checkpoint::begin(&replica, member(9), vote, cut).await
+        checkpoint_receive::begin(&replica, member(9), vote, cut).await
     };
     assert!(matches!(begin(0).await, Answer::Cursor(_)));
     assert!(matches!(begin(1).await, Answer::Refused(_)));

@@ -1,7 +1,6 @@
 //! Long runs: one worker process per core cycles through the scenarios until the time is up.
 
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
@@ -11,13 +10,10 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
 use tokio::{runtime, time::Instant};
 
 use crate::{
-    Args,
-    marks::Marks,
-    report,
+    Args, report,
     run::note_failures,
     tally::{Tallies, Tally},
     what::What,

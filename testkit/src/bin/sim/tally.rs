@@ -1,26 +1,10 @@
 //! Totals of the seeds that ran for each scenario.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
-use tokio::{runtime, time::Instant};
 
-use crate::{
-    Args,
-    marks::Marks,
-    run::note_failures,
-    what::What,
-    worker::{self, Worker},
-};
+use crate::{marks::Marks, what::What, worker};
 
 /// Accumulated results of a scenario.
 #[derive(Default)]

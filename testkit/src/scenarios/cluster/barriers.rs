@@ -12,7 +12,7 @@ use duractor_journal::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{clients::failed, locks::options, world::World};
+use super::{clients::failed, locks::options, records::barriers::check, world::World};
 use crate::simulator::{
     machines::{Process, Site},
     rng::Rng,
@@ -130,37 +130,5 @@ pub(crate) async fn work(world: &Arc<World>) {
     }
     if let Err(violation) = check(&world.barriers.lock(), parties) {
         world.violated(violation);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn party(came: Moment, heard: Option<(Moment, u64, bool)>) -> Party {
-        Party { came, heard }
-    }
-
-    #[test]
-    fn detects_each_violation() {
-        let pass = |came, at, generation| party(came, Some((at, generation, true)));
-        let broken = |came, at, generation| party(came, Some((at, generation, false)));
-        let well = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
-        assert_eq!(
-            check(&well, 2),
-            Ok(()),
-            "the party with unknown outcome may have been the second one"
-        );
-        for (all, what) in [
-            (vec![pass(1, 4, 0), pass(2, 5, 0), pass(3, 6, 0)], "pass as generation 0"),
-            (vec![pass(1, 2, 0), pass(3, 4, 0)], "comes after 0"),
-            (vec![pass(1, 2, 0)], "0 others with unknown outcome"),
-            (vec![pass(1, 2, 0), party(3, None)], "0 others with unknown outcome"),
-            (vec![party(1, None), pass(2, 3, 0), pass(4, 5, 1)], "pass as generation 1"),
-            (vec![pass(1, 4, 0), pass(2, 4, 0), broken(3, 5, 0)], "was both broken and passed"),
-            (vec![pass(1, 4, 1), pass(2, 4, 1), broken(5, 6, 0)], "comes after 1"),
-        ] {
-            assert!(check(&all, 2).expect_err(what).contains(what), "{all:?}");
-        }
     }
 }

@@ -221,22 +221,3 @@ async fn free(world: &Arc<World>, id: NodeId, thing: Thing, until: Instant) {
     }
     world.violated(format!("V: {} cannot be acquired at node {id}: {last}", thing.name()));
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Cause: two holders waited for each other. One's session ended, which ended its wait, but the
-    /// other was still notified of the deadlock it had seen. Consequence: the check reported a
-    /// false deadlock. Fix: the cycle still counts.
-    #[test]
-    fn wait_of_ended_session_stays_in_cycle() {
-        let locks = Locks::default();
-        locks.nested().extend([((0, 1), 1), ((1, 2), 0)]);
-        locks.waited((1, 2), Some(&Err(CoordinationError::SessionEnded)));
-        assert!(locks.is_circle((0, 1)));
-        let cycle = Vec::new();
-        locks.waited((1, 2), Some(&Err(CoordinationError::Deadlock { cycle })));
-        assert!(!locks.is_circle((0, 1)));
-    }
-}

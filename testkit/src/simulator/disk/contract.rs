@@ -34,7 +34,7 @@ macro_rules! disk_contract {
         $(
             #[test]
             fn $check() {
-                $crate::simulator::disk::contract::$check(&$factory());
+                $crate::disk::contract::$check(&$factory());
             }
         )+
     };

@@ -82,3 +82,35 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn party(came: Moment, heard: Option<(Moment, u64, bool)>) -> Party {
+        Party { came, heard }
+    }
+
+    #[test]
+    fn detects_each_violation() {
+        let pass = |came, at, generation| party(came, Some((at, generation, true)));
+        let broken = |came, at, generation| party(came, Some((at, generation, false)));
+        let well = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
+        assert_eq!(
+            check(&well, 2),
+            Ok(()),
+            "the party with unknown outcome may have been the second one"
+        );
+        for (all, what) in [
+            (vec![pass(1, 4, 0), pass(2, 5, 0), pass(3, 6, 0)], "pass as generation 0"),
+            (vec![pass(1, 2, 0), pass(3, 4, 0)], "comes after 0"),
+            (vec![pass(1, 2, 0)], "0 others with unknown outcome"),
+            (vec![pass(1, 2, 0), party(3, None)], "0 others with unknown outcome"),
+            (vec![party(1, None), pass(2, 3, 0), pass(4, 5, 1)], "pass as generation 1"),
+            (vec![pass(1, 4, 0), pass(2, 4, 0), broken(3, 5, 0)], "was both broken and passed"),
+            (vec![pass(1, 4, 1), pass(2, 4, 1), broken(5, 6, 0)], "comes after 1"),
+        ] {
+            assert!(check(&all, 2).expect_err(what).contains(what), "{all:?}");
+        }
+    }
+}

@@ -65,3 +65,31 @@ impl Calls {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_each_violation() {
+        let calls = Calls::default();
+        let (done, refused, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
+        assert!(calls.answer(done, None).expect_err("not executed").contains("was not executed"));
+        assert_eq!(calls.begin(done), Ok(()));
+        calls.end(done);
+        assert_eq!(calls.answer(done, None), Ok(()));
+        assert!(calls.begin(done).expect_err("again").contains("executed twice"));
+        assert_eq!(calls.answer(refused, Some(TookEffect::None)), Ok(()));
+        assert!(
+            calls.begin(refused).expect_err("late").contains("was rejected, but executed later")
+        );
+        assert_eq!(calls.begin(lost), Ok(()));
+        assert_eq!(calls.answer(lost, Some(TookEffect::Unknown)), Ok(()));
+        assert!(
+            calls
+                .answer(lost, Some(TookEffect::None))
+                .expect_err("no")
+                .contains("had already started")
+        );
+    }
+}

@@ -74,3 +74,30 @@ impl Schedules {
         self.lock().get(name).filter(|last| last.ended == Some(false)).map(|last| last.at)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_each_violation() {
+        let schedules = Schedules::default();
+        let begin = |at| schedules.begin("a", at, 9);
+        assert_eq!(begin(3), Ok(false));
+        assert_eq!(begin(3), Ok(false), "an interrupted occurrence runs again");
+        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never completed")));
+        schedules.end("a", 3, false);
+        assert!(schedules.open("a", Some(2)).is_some_and(|open| open.contains("never completed")));
+        assert!(schedules.open("a", None).is_some_and(|open| open.contains("never completed")));
+        assert_eq!(schedules.failed("a"), Some(3), "it may have been abandoned");
+        assert_eq!(begin(4), Ok(false), "it was abandoned");
+        assert_eq!(schedules.failed("a"), None);
+        schedules.end("a", 4, true);
+        assert_eq!(schedules.open("a", None), None);
+        assert!(schedules.open("a", Some(4)).is_some_and(|open| open.contains("not after 4")));
+        assert_eq!(begin(4), Ok(true), "the schedule's record decides whether this is allowed");
+        assert!(begin(5).expect_err("left").contains("left unfinished"));
+        assert!(begin(4).expect_err("back").contains("after running for 5"));
+        assert!(begin(10).expect_err("early").contains("no clock"));
+    }
+}
