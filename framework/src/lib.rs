@@ -96,7 +96,7 @@
 //! | run a task on a schedule | [`NodeBuilder::scheduled`], [`Schedule`] |
 //! | run work only on the leader | [`Leader`], [`NodeBuilder::leader_handler`] |
 //! | use distributed locks | [`Node::lock`], [`Guard`]; [`Semaphore`], [`Barrier`], [`Session`] |
-//! | check whether a failed command took effect, and whether to retry | [`AskError::effect`], [`AskError::may_pass`] |
+//! | check whether a failed command took effect, and whether to retry | [`AskError::commit_status`], [`AskError::is_transient`] |
 //! | configure limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
 //! | check that simulation tests reach a rare code path | [`sometimes!`] |
 //!
@@ -165,14 +165,14 @@ pub use codec::{
 pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
 
 pub use entity::{
-    context::{Context, SideContext},
-    delivery_outcome::{Outcome, Undelivered},
+    context::{Context, SideEffectContext},
+    delivery_outcome::{DeliveryError, Outcome},
     durable_state::{DurableState, Replace, Replaced},
-    effect::{Effect, Handle, Persist, Unanswered},
-    erased_effect::SideError,
+    effect::{Effect, EffectBuilder, Handle, Persist},
+    erased_effect::BoxError,
     error::AskError,
     event_sourced::{CommandSet, EventSourced},
-    pending_work::{FollowUps, PendingDelivery, SetReminder},
+    pending_work::{PendingDelivery, PendingReminder, PendingWork},
     settings::{EntitySettings, Eviction},
 };
 pub use node::{
@@ -180,10 +180,10 @@ pub use node::{
     client::{Client, ClientAsk, ClientRef},
 };
 pub use runtime::{
-    command_counters::LedgerCounts,
+    command_counters::CommandStats,
     entity_ref::{Ask, AskStale, EntityRef, Stale},
     error::NodeError,
-    history::Recorded,
+    history::RecordedEvent,
 };
 pub use services::{
     coordination::{
@@ -194,13 +194,13 @@ pub use services::{
     projection::{Chunk, Committed, Projection, Resume},
     schedule::{Occurrence, Schedule},
     singleton::Singleton,
-    transaction::{Done, Ticket, Transaction, TransactionError, Veto},
+    transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
 };
 
 pub use duractor_derive::{Command, Event, Payload};
 pub use duractor_journal::{
-    Effect as TookEffect, EntityId, Env, Journal, JournalError, Member, NodeId, Position,
-    RequestId, Seq, ShardId, Timestamp,
+    CommitStatus, EntityId, Env, Journal, JournalError, Member, NodeId, Position, RequestId, Seq,
+    ShardId, Timestamp,
 };
 pub use duractor_snapshot::SnapshotStore;
 

@@ -25,8 +25,8 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         settings::EntitySettings,
-        state_machine::{image, window::Window},
-        system_state::{Call, Meta, Reserved, Wish},
+        state_machine::{image, window::DedupWindow},
+        system_state::{Call, Reserved, SystemRequest, SystemState},
     },
     node::NodeBuilder,
     runtime::{entity_ref::EntityRef, system_commands::look},
@@ -106,7 +106,7 @@ pub fn register_shared<E: EventSourced>(builder: NodeBuilder, entity: Arc<E>) ->
 ///
 /// Returns an error if the state cannot be encoded.
 pub fn snapshot_image<S: Serialize>(state: &S) -> Result<Bytes, CodecError> {
-    image::encode(state, &Window::default(), &Meta::default())
+    image::encode(state, &DedupWindow::default(), &SystemState::default())
         .map_err(|error| CodecError::Encode { name: "state".to_owned(), reason: error })
 }
 
@@ -137,7 +137,7 @@ pub fn decide<E: Handle<C>, C: Command>(
 ) -> Result<Decided<E>, CodecError> {
     let Effect { intent, answer } = entity.handle(state, command, context);
     let follow_ups = !intent.wishes.is_empty();
-    let writes = |wish: &Wish| !matches!(wish, Wish::CancelReminder { .. });
+    let writes = |wish: &SystemRequest| !matches!(wish, SystemRequest::CancelReminder { .. });
     let writes = !intent.events.is_empty() || intent.wishes.iter().any(writes);
     let events = intent.events.into_typed::<E::Event>();
     let reply = match answer {
@@ -147,7 +147,7 @@ pub fn decide<E: Handle<C>, C: Command>(
             events.iter().for_each(|event| E::apply(&mut after, event));
             reply(&after)
         }
-        Answer::Later(_) => {
+        Answer::Stashed(_) => {
             return Ok(Decided { events, reply: None, follow_ups, writes });
         }
     };

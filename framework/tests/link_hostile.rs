@@ -20,14 +20,15 @@ use std::{
 
 use bytes::Bytes;
 use duractor::link::{
-    FIRST_CLIENT, LinkConfig, LinkError, Links, Membership, Refusal, Security, TlsError, dev::DevCa,
+    ConnectionRejectReason, FIRST_CLIENT, LinkConfig, LinkError, Links, Membership, Security,
+    TlsError, dev::DevCa,
 };
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Class, Event},
+    transport::{Channel, Event, Priority},
 };
 use futures_util::StreamExt;
-use link_kit::{CLUSTER, Heard, Proxy, Site, wait_until};
+use link_kit::{CLUSTER, EventRecorder, Proxy, Site, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -72,7 +73,7 @@ impl tracing::Subscriber for Log {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-fn logged(reason: Refusal) -> u64 {
+fn logged(reason: ConnectionRejectReason) -> u64 {
     LOGGED.lock().unwrap().get(&reason.to_string()).copied().unwrap_or(0)
 }
 
@@ -88,9 +89,9 @@ fn resident_bytes() -> u64 {
 }
 
 /// Starts the target node and a recorder of the events it receives.
-async fn start_victim(config: LinkConfig) -> (Arc<Links>, Arc<Heard>) {
+async fn start_victim(config: LinkConfig) -> (Arc<Links>, Arc<EventRecorder>) {
     let links = Links::start(config).await.unwrap();
-    let heard = Arc::new(Heard::default());
+    let heard = Arc::new(EventRecorder::default());
     for channel in [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities] {
         links.listen(channel, heard.clone());
     }
@@ -114,10 +115,10 @@ fn garbage(number: usize) -> Vec<u8> {
     }
 }
 
-async fn crowd_does_not_keep_a_node_out(site: Site) {
+async fn check_connection_flood(site: Site) {
     watch_log();
     let (victim, heard) = start_victim(site.config(1)).await;
-    let friend = site.start(2).await;
+    let legitimate = site.start(2).await;
     let before = resident_bytes();
 
     let mut crowd = Vec::new();
@@ -129,56 +130,57 @@ async fn crowd_does_not_keep_a_node_out(site: Site) {
         crowd.push(noisy);
     }
     let begun = Instant::now();
-    friend.reach(&victim.address().to_string());
-    let session = heard.up(friend.me()).await;
+    legitimate.reach(&victim.address().to_string());
+    let session = heard.up(legitimate.me()).await;
     let took = begun.elapsed();
     assert!(took < Duration::from_secs(2), "connecting took {took:?}");
 
-    let refused = || victim.refusals().by_us.values().sum::<u64>();
-    wait_until("all 400 connections were rejected", || refused() >= 400).await;
+    let rejected = || victim.rejections().by_us.values().sum::<u64>();
+    wait_until("all 400 connections were rejected", || rejected() >= 400).await;
     let grown = resident_bytes().saturating_sub(before);
     assert!(grown <= 64 << 20, "{} MiB", grown >> 20);
     println!(
         "connected in {took:?}, memory grew by {} KiB, {:?}",
         grown >> 10,
-        victim.refusals().by_us
+        victim.rejections().by_us
     );
-    let up = Event::Up { peer: friend.me(), session };
+    let up = Event::Up { peer: legitimate.me(), session };
     let events = heard.events.lock().unwrap().clone();
     assert!(events.iter().all(|event| *event == up), "something was delivered: {events:?}");
 
     // All hostile connections were closed.
     for stream in &mut crowd {
         let mut rest = Vec::new();
-        let gone = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest));
-        assert!(gone.await.is_ok(), "a hostile connection is still open");
+        let closed = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest));
+        assert!(closed.await.is_ok(), "a hostile connection is still open");
     }
-    for (reason, count) in victim.refusals().by_us {
+    for (reason, count) in victim.rejections().by_us {
         assert!(logged(reason) >= count.min(100), "{reason}: {count}, logged {}", logged(reason));
     }
-    friend.shutdown().await;
+    legitimate.shutdown().await;
     victim.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_flood_does_not_block_node_with_tls() {
-    crowd_does_not_keep_a_node_out(Site::tls()).await;
+    check_connection_flood(Site::tls()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_flood_does_not_block_node_without_tls() {
-    crowd_does_not_keep_a_node_out(Site::insecure()).await;
+    check_connection_flood(Site::insecure()).await;
 }
 
 /// Asserts that both sides record the same rejection reason and that nothing is delivered.
-async fn is_refused(victim: LinkConfig, intruder: LinkConfig, reason: Refusal) {
+async fn assert_rejected(victim: LinkConfig, intruder: LinkConfig, reason: ConnectionRejectReason) {
     watch_log();
     let (victim, heard) = start_victim(victim).await;
     let intruder = Links::start(intruder).await.unwrap();
     intruder.reach(&victim.address().to_string());
     let count = |links: &Links| {
-        let counts = links.refusals();
-        let of = |side: &BTreeMap<Refusal, u64>| side.get(&reason).copied().unwrap_or(0);
+        let counts = links.rejections();
+        let of =
+            |side: &BTreeMap<ConnectionRejectReason, u64>| side.get(&reason).copied().unwrap_or(0);
         of(&counts.by_us) + of(&counts.by_peer)
     };
     wait_until(&format!("{reason} is counted on both sides"), || {
@@ -195,7 +197,7 @@ async fn is_refused(victim: LinkConfig, intruder: LinkConfig, reason: Refusal) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_from_other_ca_is_rejected() {
     let (site, other) = (Site::tls(), Site::tls());
-    is_refused(site.config(1), other.config(2), Refusal::Certificate).await;
+    assert_rejected(site.config(1), other.config(2), ConnectionRejectReason::Certificate).await;
 }
 
 /// A CA may serve several clusters.
@@ -205,7 +207,7 @@ async fn other_cluster_with_same_ca_is_rejected() {
     let files = DevCa::create(site.dir.path(), "other").unwrap().node(2).unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
     let intruder = LinkConfig::new(Member::new(2, 1), "other", listen, Security::Tls(files));
-    is_refused(site.config(1), intruder, Refusal::Cluster).await;
+    assert_rejected(site.config(1), intruder, ConnectionRejectReason::Cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,7 +215,7 @@ async fn other_cluster_is_rejected_without_tls() {
     let site = Site::insecure();
     let mut intruder = site.config(2);
     intruder.cluster = "other".to_owned();
-    is_refused(site.config(1), intruder, Refusal::Cluster).await;
+    assert_rejected(site.config(1), intruder, ConnectionRejectReason::Cluster).await;
 }
 
 /// A node fails to start with another node's certificate.
@@ -231,7 +233,7 @@ async fn node_cannot_impersonate_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_node_number_is_rejected() {
     let site = Site::insecure();
-    is_refused(site.config(1), site.config(1), Refusal::Myself).await;
+    assert_rejected(site.config(1), site.config(1), ConnectionRejectReason::Myself).await;
 }
 
 #[tokio::test]
@@ -243,16 +245,16 @@ async fn insecure_links_require_loopback() {
 }
 
 /// Replays the recorded traffic of a legitimate node on new connections.
-async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
+async fn check_replay_is_rejected(site: Site, expected: &[ConnectionRejectReason]) {
     watch_log();
     let (victim, heard) = start_victim(site.config(1)).await;
-    let friend = site.start(2).await;
+    let legitimate = site.start(2).await;
     let proxy = Proxy::start(victim.address()).await;
-    friend.reach(&proxy.address.to_string());
-    heard.up(friend.me()).await;
-    wait_until("the link is up on both sides", || friend.peers() == [victim.me()]).await;
+    legitimate.reach(&proxy.address.to_string());
+    heard.up(legitimate.me()).await;
+    wait_until("the link is up on both sides", || legitimate.peers() == [victim.me()]).await;
     let secret = Bytes::from_static(b"an acknowledged frame");
-    friend.send(victim.me(), Channel::Journal, Class::Data, secret.clone()).unwrap();
+    legitimate.send(victim.me(), Channel::Journal, Priority::Data, secret.clone()).unwrap();
     heard
         .until(|events| events.iter().any(|e| matches!(e, Event::Frame { .. })).then_some(()))
         .await;
@@ -260,24 +262,24 @@ async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
     // Another test in this process probes the process's open ports, including the proxy's.
     tapes.retain(|tape| !tape.is_empty());
     assert!(tapes.len() >= 3 && tapes.iter().all(|tape| tape.len() > 60));
-    friend.shutdown().await;
+    legitimate.shutdown().await;
     // Each of the four channels reports the link going down.
     let ends = |events: &[Event]| events.iter().filter(|e| matches!(e, Event::Down { .. })).count();
     heard.until(|events| (ends(events) == 4).then_some(())).await;
     let before = heard.events.lock().unwrap().len();
-    let refused = |links: &Links| {
-        let by_us = links.refusals().by_us;
+    let rejected = |links: &Links| {
+        let by_us = links.rejections().by_us;
         expected.iter().filter_map(|reason| by_us.get(reason)).sum::<u64>()
     };
-    let refusals = refused(&victim);
+    let refusals = rejected(&victim);
 
     for tape in &tapes {
         let mut replay = connect(victim.address()).await;
         let _ = replay.write_all(tape).await;
-        let mut answer = Vec::new();
-        let _ = replay.read_to_end(&mut answer).await;
+        let mut response = Vec::new();
+        let _ = replay.read_to_end(&mut response).await;
     }
-    wait_until("every replay is rejected", || refused(&victim) >= refusals + tapes.len() as u64)
+    wait_until("every replay is rejected", || rejected(&victim) >= refusals + tapes.len() as u64)
         .await;
     assert!(victim.peers().is_empty());
     assert_eq!(heard.events.lock().unwrap().len(), before, "something was delivered");
@@ -287,12 +289,12 @@ async fn recording_gets_nowhere(site: Site, expected: &[Refusal]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replayed_handshake_is_rejected_with_tls() {
-    recording_gets_nowhere(Site::tls(), &[Refusal::Tls]).await;
+    check_replay_is_rejected(Site::tls(), &[ConnectionRejectReason::Tls]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replayed_handshake_is_rejected_without_tls() {
-    recording_gets_nowhere(Site::insecure(), &[Refusal::Replay]).await;
+    check_replay_is_rejected(Site::insecure(), &[ConnectionRejectReason::Replay]).await;
 }
 
 #[tokio::test]
@@ -319,7 +321,7 @@ fn client(site: &Site, number: u32) -> LinkConfig {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_accepted_up_to_the_limit() {
     let site = Site::tls();
-    is_refused(site.config(1), client(&site, 1), Refusal::Clients).await;
+    assert_rejected(site.config(1), client(&site, 1), ConnectionRejectReason::Clients).await;
     let mut config = site.config(1);
     config.max_clients = 1;
     let (node, heard) = start_victim(config).await;
@@ -329,17 +331,18 @@ async fn clients_are_accepted_up_to_the_limit() {
     heard.up(first.me()).await;
     let second = Links::start(client(&site, 2)).await.unwrap();
     second.reach(&node.address().to_string());
-    let refused = |links: &Links| links.refusals().by_peer.get(&Refusal::Clients).copied();
-    wait_until("the second client is rejected", || refused(&second).is_some()).await;
+    let rejected =
+        |links: &Links| links.rejections().by_peer.get(&ConnectionRejectReason::Clients).copied();
+    wait_until("the second client is rejected", || rejected(&second).is_some()).await;
     assert_eq!(node.peers(), [], "a client is not a peer");
     // A node connects. It is the first membership event, so the client produced none.
-    let friend = site.start(2).await;
-    friend.reach(&node.address().to_string());
-    let first_said = membership.next().await;
-    assert_eq!(first_said, Some(Membership::PeerUp { peer: friend.me() }));
+    let legitimate = site.start(2).await;
+    legitimate.reach(&node.address().to_string());
+    let first_event = membership.next().await;
+    assert_eq!(first_event, Some(Membership::PeerUp { peer: legitimate.me() }));
     first.shutdown().await;
     heard.up(second.me()).await;
-    for links in [second, friend, node] {
+    for links in [second, legitimate, node] {
         links.shutdown().await;
     }
 }
@@ -385,9 +388,9 @@ fn own_ports() -> Vec<u16> {
 async fn port_scan_does_not_drop_links() {
     let site = Site::tls();
     let (victim, heard) = start_victim(site.config(1)).await;
-    let friend = site.start(2).await;
-    friend.reach(&victim.address().to_string());
-    heard.up(friend.me()).await;
+    let legitimate = site.start(2).await;
+    legitimate.reach(&victim.address().to_string());
+    heard.up(legitimate.me()).await;
     let ports = own_ports();
     assert!(ports.len() >= 4, "expected two node ports and two link ports: {ports:?}");
     for port in ports {
@@ -396,6 +399,6 @@ async fn port_scan_does_not_drop_links() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let events = heard.events.lock().unwrap().clone();
     assert!(!events.iter().any(|event| matches!(event, Event::Down { .. })), "{events:?}");
-    friend.shutdown().await;
+    legitimate.shutdown().await;
     victim.shutdown().await;
 }

@@ -11,7 +11,7 @@
 #[cfg(not(feature = "planted"))]
 #[must_use]
 #[inline(always)]
-pub const fn buggify(_place: &'static str) -> bool {
+pub const fn buggify(_point: &'static str) -> bool {
     false
 }
 
@@ -27,8 +27,8 @@ mod on {
     /// State of the simulation run on this thread.
     struct Run {
         seed: u64,
-        asked: u64,
-        taken: BTreeMap<&'static str, u64>,
+        draws: u64,
+        fired: BTreeMap<&'static str, u64>,
     }
 
     thread_local! {
@@ -38,35 +38,35 @@ mod on {
     /// Enables rare code paths on this thread. The seed determines which points fire, how often and
     /// when. About half of the points are active in a run.
     pub fn begin(seed: u64) {
-        RUN.set(Some(Run { seed, asked: 0, taken: BTreeMap::new() }));
+        RUN.set(Some(Run { seed, draws: 0, fired: BTreeMap::new() }));
     }
 
     /// Disables rare code paths and returns how often each point fired.
     pub fn end() -> BTreeMap<&'static str, u64> {
-        RUN.take().map(|run| run.taken).unwrap_or_default()
+        RUN.take().map(|run| run.fired).unwrap_or_default()
     }
 
     /// Returns whether to take the rare code path at this point.
     #[must_use]
-    pub fn buggify(place: &'static str) -> bool {
-        RUN.with_borrow_mut(|run| run.as_mut().is_some_and(|run| run.draw(place)))
+    pub fn buggify(point: &'static str) -> bool {
+        RUN.with_borrow_mut(|run| run.as_mut().is_some_and(|run| run.draw(point)))
     }
 
     impl Run {
-        fn draw(&mut self, place: &'static str) -> bool {
-            let of_place = xxh3_64_with_seed(place.as_bytes(), self.seed);
+        fn draw(&mut self, point: &'static str) -> bool {
+            let point_hash = xxh3_64_with_seed(point.as_bytes(), self.seed);
             // The point fires once in `every` calls on average. In half of the runs it never fires.
-            let every = [0, 0, 0, 3, 20, 100][(of_place % 6) as usize];
+            let every = [0, 0, 0, 3, 20, 100][(point_hash % 6) as usize];
             if every == 0 {
                 return false;
             }
-            self.asked += 1;
-            let drawn = xxh3_64_with_seed(&self.asked.to_le_bytes(), of_place);
-            let taken = drawn.is_multiple_of(every);
-            if taken {
-                *self.taken.entry(place).or_default() += 1;
+            self.draws += 1;
+            let drawn = xxh3_64_with_seed(&self.draws.to_le_bytes(), point_hash);
+            let fired = drawn.is_multiple_of(every);
+            if fired {
+                *self.fired.entry(point).or_default() += 1;
             }
-            taken
+            fired
         }
     }
 
@@ -76,18 +76,18 @@ mod on {
 
         #[test]
         fn seed_determines_which_points_fire() {
-            let places = ["one", "another", "a third"];
+            let points = ["one", "another", "a third"];
             let run = |seed| {
                 begin(seed);
-                let said: Vec<_> = (0..900).map(|n| buggify(places[n % 3])).collect();
-                (said, end())
+                let results: Vec<_> = (0..900).map(|n| buggify(points[n % 3])).collect();
+                (results, end())
             };
             assert!(!buggify("one"), "must not fire before `begin`");
             assert_eq!(run(7), run(7));
             let runs: Vec<_> = (0..40).map(run).collect();
-            for place in places {
-                let with = runs.iter().filter(|(_, taken)| taken.contains_key(place)).count();
-                assert!((8..32).contains(&with), "{place} fired in {with} of 40 runs");
+            for point in points {
+                let with = runs.iter().filter(|(_, fired)| fired.contains_key(point)).count();
+                assert!((8..32).contains(&with), "{point} fired in {with} of 40 runs");
             }
             assert!(!buggify("one"), "must not fire after `end`");
         }

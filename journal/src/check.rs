@@ -30,16 +30,19 @@ const LENGTH_OVERHEAD: usize = 5;
 /// - [`JournalError::InvalidBatch`] if the event count or a string is invalid.
 /// - [`JournalError::TooLarge`] if a payload or the batch exceeds its byte limit.
 pub fn check_batch(batch: &AppendBatch, limits: &Limits) -> Result<(), JournalError> {
-    let most = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
+    let max_events = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
     match batch.events.len() {
         0 => return Err(invalid(batch, "it has no events".into())),
-        n if n > most => {
-            return Err(invalid(batch, format!("it has {n} events, but the limit is {most}")));
+        n if n > max_events => {
+            return Err(invalid(
+                batch,
+                format!("it has {n} events, but the limit is {max_events}"),
+            ));
         }
         _ => {}
     }
     for event in &batch.events {
-        check_texts(event).map_err(|reason| invalid(batch, reason))?;
+        check_strings(event).map_err(|reason| invalid(batch, reason))?;
         check_size(batch, "event payload", event.payload.len(), limits.max_payload_bytes)?;
     }
     check_size(batch, "batch", batch_bytes(batch), limits.max_batch_bytes)
@@ -60,7 +63,7 @@ pub fn check_together(
     limits: &Limits,
     shards: u16,
 ) -> Result<(), JournalError> {
-    let most = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
+    let max_events = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
     let (mut events, mut bytes) = (1, 0);
     let mut entities = BTreeSet::new();
     for (n, batch) in batches.iter().enumerate() {
@@ -79,9 +82,10 @@ pub fn check_together(
         events += batch.events.len();
         // A single batch keeps its usual event limit, bounded by the number of positions in an
         // entry.
-        let most = if batches.len() > 1 { most } else { Position::MAX_RECORDS_PER_ENTRY };
-        if events > most {
-            let reason = format!("the atomic append has more than {most} events in total");
+        let max_events =
+            if batches.len() > 1 { max_events } else { Position::MAX_RECORDS_PER_ENTRY };
+        if events > max_events {
+            let reason = format!("the atomic append has more than {max_events} events in total");
             return Err(invalid(batch, reason));
         }
         bytes += batch_bytes(batch);
@@ -123,19 +127,19 @@ fn event_bytes(event: &NewEvent) -> usize {
     EVENT_OVERHEAD + event.name.len() + event.payload.len() + tags + metadata
 }
 
-fn check_texts(event: &NewEvent) -> Result<(), String> {
+fn check_strings(event: &NewEvent) -> Result<(), String> {
     if event.name.is_empty() {
         return Err("an event name is empty".into());
     }
-    check_text("event name", &event.name)?;
-    event.tags.iter().try_for_each(|tag| check_text("tag", tag))?;
+    check_string("event name", &event.name)?;
+    event.tags.iter().try_for_each(|tag| check_string("tag", tag))?;
     event.metadata.iter().try_for_each(|(key, value)| {
-        check_text("metadata key", key)?;
-        check_text("metadata value", value)
+        check_string("metadata key", key)?;
+        check_string("metadata value", value)
     })
 }
 
-fn check_text(what: &str, text: &str) -> Result<(), String> {
+fn check_string(what: &str, text: &str) -> Result<(), String> {
     if text.len() <= MAX_NAME_BYTES {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use crate::{
 
 /// Whether a failed operation may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Effect {
+pub enum CommitStatus {
     /// Nothing was or will be written, so the operation can be retried.
     None,
     /// The write may or may not have happened. Read back before retrying.
@@ -33,7 +33,7 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// A journal error. [`JournalError::effect`] returns whether the write may have taken effect.
+/// A journal error. [`JournalError::commit_status`] returns whether the write may have taken effect.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
@@ -196,12 +196,12 @@ pub enum JournalError {
 impl JournalError {
     /// Returns whether the operation may have taken effect.
     #[must_use]
-    pub fn effect(&self) -> Effect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
             JournalError::FailedUnderWay { .. } | JournalError::OutcomeUnknown { .. } => {
-                Effect::Unknown
+                CommitStatus::Unknown
             }
-            _ => Effect::None,
+            _ => CommitStatus::None,
         }
     }
 

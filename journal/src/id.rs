@@ -147,7 +147,7 @@ fn check(
     part: &'static str,
     text: &str,
     limit: usize,
-    refused: impl Fn(char) -> bool,
+    is_invalid: impl Fn(char) -> bool,
 ) -> Result<(), InvalidId> {
     if text.is_empty() {
         return Err(InvalidId::Empty { part });
@@ -155,7 +155,7 @@ fn check(
     if text.len() > limit {
         return Err(InvalidId::TooLong { part, bytes: text.len(), limit });
     }
-    match text.chars().find(|c| refused(*c)) {
+    match text.chars().find(|c| is_invalid(*c)) {
         Some(character) => Err(InvalidId::Character { part, character }),
         None => Ok(()),
     }

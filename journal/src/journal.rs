@@ -66,7 +66,7 @@ pub struct Appended {
 /// A temporary limit on the batch size that a journal accepts (backpressure). See
 /// [`Journal::shortage`].
 #[derive(Debug, Clone)]
-pub struct Shortage {
+pub struct Backpressure {
     /// Size of the largest batch that is currently accepted, as counted by
     /// [`batch_bytes`](crate::check::batch_bytes).
     pub bytes: usize,
@@ -74,10 +74,10 @@ pub struct Shortage {
     pub error: JournalError,
 }
 
-impl Shortage {
+impl Backpressure {
     /// Returns whether the cause is a lack of disk space rather than a full write queue.
     #[must_use]
-    pub fn is_of_room(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         !matches!(self.error, JournalError::Busy { .. })
     }
 }
@@ -88,7 +88,7 @@ pub type AppendDone = Box<dyn FnOnce(Result<Appended, JournalError>) + Send>;
 
 /// A callback that receives the result of an atomic append: the location of each batch in
 /// submission order, or the reason that none was committed. The rules of [`AppendDone`] apply.
-pub type AllDone = Box<dyn FnOnce(Result<Vec<Appended>, JournalError>) + Send>;
+pub type AtomicAppendCallback = Box<dyn FnOnce(Result<Vec<Appended>, JournalError>) + Send>;
 
 /// A stream of records in non-empty chunks of bounded size. An error ends the stream.
 pub type RecordChunks = BoxStream<'static, Result<Vec<EventRecord>, JournalError>>;
@@ -157,7 +157,7 @@ pub trait Journal: Send + Sync + 'static {
     /// A caller that advances its state speculatively checks this first, because a later rejection
     /// forces it to discard that state. It is called for every command, so the common `None` case
     /// must be lock-free. A batch may still be rejected after `None` was returned.
-    fn shortage(&self, shard: ShardId) -> Option<Shortage> {
+    fn shortage(&self, shard: ShardId) -> Option<Backpressure> {
         let _ = shard;
         None
     }
@@ -184,7 +184,7 @@ pub trait Journal: Send + Sync + 'static {
     /// different entity, and together they must be within the limits of one batch (see
     /// [`check_together`](crate::check::check_together)). Duplicate requests are not detected here,
     /// and fail with [`JournalError::WrongExpectedSeq`]. An empty list succeeds immediately.
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone);
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback);
 
     /// Like [`submit_all`](Journal::submit_all), but returns a future.
     ///

@@ -48,11 +48,11 @@ pub mod wait;
 pub use self::{journal as port, raft as group};
 
 pub use env::Env;
-pub use error::{Corruption, Effect, JournalError};
+pub use error::{CommitStatus, Corruption, JournalError};
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
 pub use journal::{
-    Ack, AllDone, AppendDone, Appended, Deletions, Head, Journal, Ownership, Ownerships,
-    RecordChunks, ReplayRange, Shortage,
+    Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
+    Ownership, Ownerships, RecordChunks, ReplayRange,
 };
 #[cfg(feature = "contract")]
 #[doc(hidden)]

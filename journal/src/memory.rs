@@ -28,14 +28,15 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
-        Ack, AllDone, AppendDone, Deletions, Head, Journal, RecordChunks, ReplayRange, Shortage,
+        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
+        RecordChunks, ReplayRange,
     },
     record::{AppendBatch, EventRecord, Limits},
     wait::until,
 };
 
 /// Number of records per chunk of a replay or tail.
-const CHUNK: usize = 256;
+const CHUNK_RECORDS: usize = 256;
 
 /// An in-memory [`Journal`]. It provides every guarantee of the trait except durability: its
 /// contents are lost when it is dropped.
@@ -109,7 +110,7 @@ impl MemoryJournal {
     }
 
     /// Commits the next `n` batches but reports `error` to their writers. Use an error whose
-    /// outcome is [unknown](crate::Effect::Unknown).
+    /// outcome is [unknown](crate::CommitStatus::Unknown).
     pub fn lose_acks(&self, n: usize, error: JournalError) {
         self.inner.add_faults(n, error, true);
     }
@@ -142,8 +143,8 @@ impl Journal for MemoryJournal {
         Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
     }
 
-    fn shortage(&self, _: ShardId) -> Option<Shortage> {
-        self.inner.check_room().err().map(|error| Shortage { bytes: 0, error })
+    fn shortage(&self, _: ShardId) -> Option<Backpressure> {
+        self.inner.check_disk_space().err().map(|error| Backpressure { bytes: 0, error })
     }
 
     fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
@@ -153,8 +154,8 @@ impl Journal for MemoryJournal {
         self.inner.commit_queue();
     }
 
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
-        if let Some((error, done)) = self.inner.accept_together(batches, done) {
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
+        if let Some((error, done)) = self.inner.accept_atomic_append(batches, done) {
             done(Err(error));
         }
         self.inner.commit_queue();
@@ -190,7 +191,7 @@ impl Journal for MemoryJournal {
             return stream::iter([Err(error)]).boxed();
         }
         let found = state.shards[usize::from(shard.0)].deletions();
-        stream::iter(found).chunks(CHUNK).map(Ok).boxed()
+        stream::iter(found).chunks(CHUNK_RECORDS).map(Ok).boxed()
     }
 
     fn entities(
@@ -240,7 +241,7 @@ impl Inner {
         Err(JournalError::UnknownShard { shard, shards: self.shards })
     }
 
-    fn check_room(&self) -> Result<(), JournalError> {
+    fn check_disk_space(&self) -> Result<(), JournalError> {
         if !self.full.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -281,13 +282,13 @@ impl Inner {
         done: AppendDone,
     ) -> Option<(JournalError, AppendDone)> {
         let mut state = self.lock();
-        let refused = state
+        let checked = state
             .check_open()
             .and_then(|()| check_batch(&batch, &self.limits))
-            .and_then(|()| self.check_room())
+            .and_then(|()| self.check_disk_space())
             .and_then(|()| state.check_epoch(&batch.entity, batch.epoch))
             .and_then(|()| state.check_seq(&batch));
-        if let Err(error) = refused {
+        if let Err(error) = checked {
             return Some((error, done));
         }
         let failures = state.accept_seq(&batch);
@@ -296,23 +297,23 @@ impl Inner {
     }
 
     /// Like [`accept_append`](Self::accept_append), for an atomic append.
-    fn accept_together(
+    fn accept_atomic_append(
         &self,
         batches: Vec<AppendBatch>,
-        done: AllDone,
-    ) -> Option<(JournalError, AllDone)> {
+        done: AtomicAppendCallback,
+    ) -> Option<(JournalError, AtomicAppendCallback)> {
         let mut state = self.lock();
-        let refused = state
+        let checked = state
             .check_open()
             .and_then(|()| check_together(&batches, &self.limits, self.shards))
             .and_then(|()| {
                 batches.iter().try_for_each(|batch| {
-                    self.check_room()?;
+                    self.check_disk_space()?;
                     state.check_epoch(&batch.entity, batch.epoch)?;
                     state.check_seq(batch)
                 })
             });
-        if let Err(error) = refused {
+        if let Err(error) = checked {
             return Some((error, done));
         }
         let accepted = batches.into_iter().map(|batch| {
@@ -379,8 +380,11 @@ impl Inner {
             let state = self.lock();
             let log = &state.shards[usize::from(shard.0)].log;
             let later = Position::from_u64(after.to_u64().saturating_add(1));
-            let chunk: Vec<_> =
-                log.range(later..).take(CHUNK).map(|(_, r)| EventRecord::clone(r)).collect();
+            let chunk: Vec<_> = log
+                .range(later..)
+                .take(CHUNK_RECORDS)
+                .map(|(_, r)| EventRecord::clone(r))
+                .collect();
             let ended = state.closed && state.queue.is_empty();
             (ended || !chunk.is_empty()).then_some(chunk)
         })
@@ -389,7 +393,7 @@ impl Inner {
 }
 
 fn chunks(records: Vec<Arc<EventRecord>>) -> RecordChunks {
-    stream::iter(records).map(Arc::unwrap_or_clone).chunks(CHUNK).map(Ok).boxed()
+    stream::iter(records).map(Arc::unwrap_or_clone).chunks(CHUNK_RECORDS).map(Ok).boxed()
 }
 
 fn one_error(error: JournalError) -> BoxStream<'static, Result<Vec<EventRecord>, JournalError>> {

@@ -97,7 +97,7 @@ impl FromStr for Member {
 /// The priority of a frame. Each priority is ordered independently, and a frame waits for at most
 /// one lower-priority frame: the one that is already being sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum Priority {
     /// Small frames: heartbeats, votes and responses.
     Control,
     /// Log entries, and small commands and replies.
@@ -194,8 +194,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns this node's identity.
     fn me(&self) -> Member;
 
-    /// Returns the maximum frame length in bytes, which is at least 64 MiB for [`Class::Data`] and
-    /// [`Class::Bulk`].
+    /// Returns the maximum frame length in bytes, which is at least 64 MiB for [`Priority::Data`] and
+    /// [`Priority::Bulk`].
     fn max_frame_bytes(&self) -> usize;
 
     /// Sends a frame at most once, without blocking. `Ok` means only that the frame was accepted.
@@ -208,7 +208,7 @@ pub trait Transport: Send + Sync + 'static {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError>;
 
@@ -252,7 +252,7 @@ impl Transport for NoPeers {
         64 << 20
     }
 
-    fn send(&self, _: Member, _: Channel, _: Class, _: Bytes) -> Result<(), SendError> {
+    fn send(&self, _: Member, _: Channel, _: Priority, _: Bytes) -> Result<(), SendError> {
         Err(SendError::NotConnected)
     }
 

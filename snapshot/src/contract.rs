@@ -266,8 +266,8 @@ pub async fn a_state_that_is_too_large<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
     let state = Bytes::from(vec![0; MAX_STATE_BYTES + 1]);
     let large = Snapshot { state, ..snap(&id("2"), 5) };
-    let refused = store.save(vec![snap(&entity, 5), large], Retention::All).await;
-    assert!(matches!(refused, Err(SnapshotError::TooLarge { .. })), "{refused:?}");
+    let rejected = store.save(vec![snap(&entity, 5), large], Retention::All).await;
+    assert!(matches!(rejected, Err(SnapshotError::TooLarge { .. })), "{rejected:?}");
     assert_eq!(seqs(&store, &entity).await, [1]);
 }
 
@@ -338,13 +338,13 @@ pub async fn concurrent_saves<S: Subject>() {
     let subject = S::new();
     let store = subject.open().await;
     let ids: Vec<_> = (0..40).map(|i| id(&i.to_string())).collect();
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     for seq in 1..=10 {
         for id in &ids {
-            under_way.push(store.save(vec![snap(id, seq)], Retention::newest(3)));
+            in_flight.push(store.save(vec![snap(id, seq)], Retention::newest(3)));
         }
     }
-    for save in under_way {
+    for save in in_flight {
         save.await.expect("save should succeed");
     }
     for id in &ids {
@@ -381,12 +381,12 @@ pub async fn reopened<S: Subject>() {
 /// A store that was shut down rejects calls, and a second shutdown is not an error.
 pub async fn closed<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1]).await;
-    let under_way = store.save(vec![snap(&entity, 2)], Retention::All);
+    let in_flight = store.save(vec![snap(&entity, 2)], Retention::All);
     store.shutdown().await;
-    assert!(under_way.await.is_ok(), "an accepted save should be finished");
+    assert!(in_flight.await.is_ok(), "an accepted save should be finished");
     store.shutdown().await;
     assert_eq!(store.load(&entity, Criteria::ALL).await, Err(SnapshotError::Closed));
     assert_eq!(store.delete(&entity, Criteria::ALL).await, Err(SnapshotError::Closed));
-    let refused = store.save(vec![snap(&entity, 5)], Retention::All).await;
-    assert_eq!(refused, Err(SnapshotError::Closed));
+    let rejected = store.save(vec![snap(&entity, 5)], Retention::All).await;
+    assert_eq!(rejected, Err(SnapshotError::Closed));
 }

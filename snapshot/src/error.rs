@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use duractor_journal::{Effect, EntityId};
+use duractor_journal::{CommitStatus, EntityId};
 
 /// Error returned by a snapshot store.
 ///
@@ -93,12 +93,12 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Returns whether the save or delete may have taken effect.
     #[must_use]
-    pub fn effect(&self) -> Effect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
             SnapshotError::FailedUnderWay { .. } | SnapshotError::DiskFull { .. } => {
-                Effect::Unknown
+                CommitStatus::Unknown
             }
-            _ => Effect::None,
+            _ => CommitStatus::None,
         }
     }
 

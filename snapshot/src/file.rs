@@ -21,7 +21,7 @@ use crate::{
     error::SnapshotError,
     paged_file::{PagedFile, SharedPagedFile, Unsettled},
     salvage,
-    tables::{self, Fault, contained},
+    tables::{self, Fault, catch_panic},
 };
 
 /// Policy for a store whose file is damaged.
@@ -41,7 +41,7 @@ pub enum OnDamage {
 }
 
 /// The store's location and the options for opening it.
-pub(crate) struct Place {
+pub(crate) struct StoreLocation {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(crate) cache_bytes: usize,
@@ -61,7 +61,7 @@ const COPY_BYTES: usize = 4 << 20;
 
 /// Number of retries before an unreadable file counts as damaged. A read error may be transient,
 /// whereas damage is not.
-const READ_AGAIN: u32 = 3;
+const MAX_READ_RETRIES: u32 = 3;
 
 /// An open store.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl OpenFile {
         &self,
         work: impl FnOnce(&Database) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        contained(|| match &self.db {
+        catch_panic(|| match &self.db {
             Some(db) => work(db),
             None => Err(Fault::Damaged("the file is closed".into())),
         })
@@ -93,9 +93,9 @@ impl OpenFile {
     }
 
     /// Closes a damaged database without writing to it.
-    pub(crate) fn let_go(&mut self) {
+    pub(crate) fn close_without_commit(&mut self) {
         if let Some(db) = self.db.take() {
-            salvage::let_go(db, &self.paged);
+            salvage::close_without_commit(db, &self.paged);
         }
     }
 }
@@ -103,11 +103,11 @@ impl OpenFile {
 impl Drop for OpenFile {
     fn drop(&mut self) {
         if self.paged.read_errors() > 0 {
-            self.let_go();
+            self.close_without_commit();
         }
         // redb writes on close, and may panic if the file is damaged.
         let db = self.db.take();
-        let closed = contained(|| {
+        let closed = catch_panic(|| {
             drop(db);
             Ok(())
         });
@@ -117,7 +117,7 @@ impl Drop for OpenFile {
     }
 }
 
-impl Place {
+impl StoreLocation {
     /// Returns the file's path with `suffix` appended to its name.
     fn sibling(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
@@ -159,7 +159,7 @@ impl Place {
     pub(crate) fn open(&self, verify: bool) -> Result<OpenFile, SnapshotError> {
         self.remove_unfinished()?;
         let verify = verify || self.verify_on_open;
-        let (mut made, mut lost, mut read_again) = (false, 0, 0);
+        let (mut made, mut lost, mut read_retries) = (false, 0, 0);
         loop {
             let file = match self.disk.open(&self.path) {
                 Ok(file) => file,
@@ -189,9 +189,9 @@ impl Place {
                 Err(Fault::Newer(version)) => return Err(self.newer(version)),
                 Err(Fault::Damaged(reason)) => reason,
             };
-            if paged.read_errors() + probed.read_errors() > 0 && read_again < READ_AGAIN {
+            if paged.read_errors() + probed.read_errors() > 0 && read_retries < MAX_READ_RETRIES {
                 // An unreadable page may still be intact, so retry before repairing anything.
-                read_again += 1;
+                read_retries += 1;
                 continue;
             }
             if made {
@@ -220,15 +220,15 @@ impl Place {
         if redb::StorageBackend::len(&**paged)? == 0 {
             return Err(Fault::Damaged("the file is empty".into()));
         }
-        let db = contained(|| {
+        let db = catch_panic(|| {
             let mut builder = Database::builder();
             builder.set_cache_size(self.cache_bytes);
             Ok(builder.create_with_backend(SharedPagedFile(paged.clone()))?)
         })?;
-        match contained(|| tables::check(&db)) {
+        match catch_panic(|| tables::check(&db)) {
             Ok(had_snapshots) => Ok((db, had_snapshots)),
             Err(fault) => {
-                salvage::let_go(db, paged);
+                salvage::close_without_commit(db, paged);
                 Err(fault)
             }
         }
@@ -289,7 +289,7 @@ impl Place {
         fill: impl FnOnce(&Database, &PagedFile) -> Result<T, Fault>,
     ) -> Result<T, SnapshotError> {
         let paged = Arc::new(PagedFile::new(file).map_err(|e| self.io("creating", &e))?);
-        let made = contained(|| {
+        let made = catch_panic(|| {
             let db = Database::builder()
                 .set_cache_size(self.cache_bytes)
                 .create_with_backend(SharedPagedFile(paged.clone()))?;

@@ -181,7 +181,7 @@ impl PagedFile {
             }
             pending.unsettled = None;
             pending.sealed.pop_front();
-            self.know(&epoch);
+            self.record_checksums(&epoch);
         }
     }
 
@@ -250,7 +250,7 @@ impl PagedFile {
     }
 
     /// Records the checksums of the blocks that `epoch` wrote.
-    fn know(&self, epoch: &Epoch) {
+    fn record_checksums(&self, epoch: &Epoch) {
         let mut sums = self.sums();
         if let Some((least, _)) = epoch.resized {
             sums.truncate((least / BLOCK as u64) as usize);
@@ -377,15 +377,15 @@ mod tests {
 
     /// An in-memory file with an adjustable capacity.
     #[derive(Default)]
-    struct Small(Mutex<(Vec<u8>, usize)>);
+    struct LimitedFile(Mutex<(Vec<u8>, usize)>);
 
-    impl Small {
+    impl LimitedFile {
         fn with<T>(&self, f: impl FnOnce(&mut (Vec<u8>, usize)) -> T) -> T {
             f(&mut self.0.lock().expect("not poisoned"))
         }
     }
 
-    impl DiskFile for Small {
+    impl DiskFile for LimitedFile {
         fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
             self.with(|(bytes, _)| {
                 let bytes = bytes.get(offset as usize..).unwrap_or_default();
@@ -396,9 +396,9 @@ mod tests {
         }
 
         fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-            self.with(|(bytes, room)| {
+            self.with(|(bytes, capacity)| {
                 let end = offset as usize + data.len();
-                if end > *room {
+                if end > *capacity {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 bytes.resize(bytes.len().max(end), 0);
@@ -431,11 +431,11 @@ mod tests {
             (random >> 33) % n
         };
         for _ in 0..300 {
-            let disk = Arc::new(Small::default());
+            let disk = Arc::new(LimitedFile::default());
             let file = PagedFile::new(disk.clone()).expect("opens");
             let (mut model, mut synced) = (Vec::new(), Vec::new());
             for step in 0..60u8 {
-                disk.with(|(_, room)| *room = [50, 200, 1000][below(3) as usize]);
+                disk.with(|(_, capacity)| *capacity = [50, 200, 1000][below(3) as usize]);
                 match below(6) {
                     0 => {
                         let len = below(300);
@@ -462,7 +462,7 @@ mod tests {
                     assert_eq!(disk.with(|(bytes, _)| bytes.clone()), synced);
                 }
             }
-            disk.with(|(_, room)| *room = 1000);
+            disk.with(|(_, capacity)| *capacity = 1000);
             assert_eq!(file.settle(), Ok(()));
             assert_eq!(disk.with(|(bytes, _)| bytes.clone()), synced);
         }

@@ -161,7 +161,7 @@ pub trait SnapshotStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns a [`SnapshotError`], whose [`effect`](SnapshotError::effect) says whether the save
+    /// Returns a [`SnapshotError`], whose [`effect`](SnapshotError::commit_status) says whether the save
     /// may have taken effect.
     fn save(
         &self,

@@ -6,7 +6,7 @@
 //! bit in a page number makes it allocate gigabytes, which also aborts the process.
 //!
 //! A file is therefore verified before redb uses it ([`probe`]), values are read from a damaged
-//! file without redb ([`values`]), and a damaged database is closed without a commit ([`let_go`]).
+//! file without redb ([`values`]), and a damaged database is closed without a commit ([`close_without_commit`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     paged_file::{PagedFile, SharedPagedFile},
-    tables::{Fault, contained},
+    tables::{Fault, catch_panic},
     value,
 };
 
@@ -30,7 +30,7 @@ pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fa
     // redb rolls back to the previous commit. Otherwise they indicate damage.
     let torn = !paged.two_phase()?;
     paged.distrust_last_commit();
-    let db = contained(|| {
+    let db = catch_panic(|| {
         let mut builder = Database::builder();
         builder.set_cache_size(cache_bytes).set_repair_callback(move |session| {
             // The repair reaches this stage only if the last commit fails verification.
@@ -40,24 +40,24 @@ pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fa
         });
         Ok(builder.create_with_backend(SharedPagedFile(paged.clone()))?)
     })?;
-    let_go(db, paged);
+    close_without_commit(db, paged);
     Ok(())
 }
 
 /// Drops a database without the commit that dropping normally makes.
-pub(crate) fn let_go(mut db: Database, paged: &PagedFile) {
+pub(crate) fn close_without_commit(mut db: Database, paged: &PagedFile) {
     paged.refuse();
     // redb does not commit after a storage failure. The integrity check triggers such a failure,
     // because it starts with a sync before it reads any page.
-    let mut told = false;
-    let _ = contained(|| {
+    let mut saw_failure = false;
+    let _ = catch_panic(|| {
         let result = db.check_integrity();
         let failed = |e: &StorageError| matches!(e, StorageError::Io(_) | StorageError::PreviousIo);
-        told = matches!(&result, Err(DatabaseError::Storage(e)) if failed(e));
+        saw_failure = matches!(&result, Err(DatabaseError::Storage(e)) if failed(e));
         Ok(())
     });
-    if told {
-        let _ = contained(|| {
+    if saw_failure {
+        let _ = catch_panic(|| {
             drop(db);
             Ok(())
         });

@@ -19,10 +19,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     error::SnapshotError,
-    file::Place,
+    file::StoreLocation,
     port::{Criteria, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
     tables,
-    worker::{CALL_BYTES, Call, File, Shared, SnapshotOptions, Worker},
+    worker::{CALL_OVERHEAD_BYTES, Call, File, SnapshotOptions, StoreContext, Worker},
 };
 
 /// A snapshot store backed by a single redb file.
@@ -39,12 +39,12 @@ use crate::{
 /// # }
 /// ```
 pub struct RedbSnapshots {
-    inner: Arc<Inner>,
+    inner: Arc<StoreInner>,
     env: Env,
 }
 
-struct Inner {
-    shared: Arc<Shared>,
+struct StoreInner {
+    shared: Arc<StoreContext>,
     queue: mpsc::UnboundedSender<Call>,
     path: PathBuf,
     cache_bytes: u64,
@@ -83,7 +83,7 @@ impl RedbSnapshots {
         options: SnapshotOptions,
         env: Env,
     ) -> Result<Arc<Self>, SnapshotError> {
-        let place = Place {
+        let place = StoreLocation {
             disk: env.disk.clone(),
             path: path.clone(),
             cache_bytes: options.cache_bytes,
@@ -96,12 +96,12 @@ impl RedbSnapshots {
             Ok((place, lock, file))
         });
         let (place, lock, file) = opened.await.unwrap_or(Err(SnapshotError::Closed))?;
-        let shared = Arc::new(Shared::new(file, &options));
+        let shared = Arc::new(StoreContext::new(file, &options));
         let cache_bytes = options.cache_bytes as u64;
         let (queue, calls) = mpsc::unbounded_channel();
         let worker = Worker::new(shared.clone(), place, options);
         env.offload.worker("duractor-snapshots", Box::pin(worker.run(calls, lock)));
-        let inner = Arc::new(Inner { shared, queue, path, cache_bytes });
+        let inner = Arc::new(StoreInner { shared, queue, path, cache_bytes });
         Ok(Arc::new(Self { inner, env }))
     }
 
@@ -116,7 +116,7 @@ impl RedbSnapshots {
     /// - [`SnapshotError::Damaged`] if the file fails verification.
     /// - The error from the last attempt to reopen the file, if that attempt failed.
     pub fn entities(&self) -> Result<Vec<EntityId>, SnapshotError> {
-        let Inner { shared, path, .. } = &*self.inner;
+        let StoreInner { shared, path, .. } = &*self.inner;
         if shared.closed.load(Ordering::Acquire) {
             return Err(SnapshotError::Closed);
         }
@@ -132,25 +132,25 @@ impl RedbSnapshots {
     fn call<T: Send + 'static>(
         &self,
         call: Call,
-        answer: oneshot::Receiver<Result<T, SnapshotError>>,
+        reply: oneshot::Receiver<Result<T, SnapshotError>>,
     ) -> BoxFuture<'static, Result<T, SnapshotError>> {
-        let Inner { shared, queue, .. } = &*self.inner;
-        let taken = !shared.closed.load(Ordering::Acquire) && queue.send(call).is_ok();
+        let StoreInner { shared, queue, .. } = &*self.inner;
+        let accepted = !shared.closed.load(Ordering::Acquire) && queue.send(call).is_ok();
         Box::pin(async move {
-            if !taken {
+            if !accepted {
                 return Err(SnapshotError::Closed);
             }
             // A worker that exits without replying may have been executing the call.
-            answer.await.unwrap_or_else(|_| {
+            reply.await.unwrap_or_else(|_| {
                 Err(SnapshotError::FailedUnderWay { cause: "snapshot store worker exited".into() })
             })
         })
     }
 }
 
-impl Inner {
+impl StoreInner {
     /// Returns whether a load may block on the disk.
-    fn may_wait(&self) -> bool {
+    fn may_block(&self) -> bool {
         self.shared.file_bytes.load(Ordering::Relaxed) > self.cache_bytes
     }
 
@@ -166,7 +166,7 @@ impl Inner {
             return Ok(None);
         }
         let opened = self.shared.opened.load(Ordering::Acquire);
-        let (found, unread) = match &*self.shared.file() {
+        let (found, had_read_errors) = match &*self.shared.file() {
             File::Open(file) => {
                 let found = file.with(|db| tables::load(db, entity, criteria));
                 (found, file.paged.read_errors() > 0)
@@ -180,11 +180,11 @@ impl Inner {
         };
         // A failed store is never reopened. Any snapshot found is then usable, because no later
         // event has been deleted.
-        let is_last = self.shared.failed.load(Ordering::Acquire);
+        let has_failed = self.shared.failed.load(Ordering::Acquire);
         let reason = match found {
             // An unreadable page hides keys, and keeps hiding them from redb's cache, so a newer
             // snapshot may exist.
-            Ok(found) if unread && !(is_last && found.snapshot.is_some()) => {
+            Ok(found) if had_read_errors && !(has_failed && found.snapshot.is_some()) => {
                 "a page could not be read".to_owned()
             }
             Ok(found) => {
@@ -214,14 +214,14 @@ impl SnapshotStore for RedbSnapshots {
         snapshots: Vec<Snapshot>,
         retention: Retention,
     ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        let bytes =
-            CALL_BYTES + snapshots.iter().map(|s| s.state.len() + CALL_BYTES).sum::<usize>();
+        let bytes = CALL_OVERHEAD_BYTES
+            + snapshots.iter().map(|s| s.state.len() + CALL_OVERHEAD_BYTES).sum::<usize>();
         if let Err(error) = check_sizes(&snapshots).and_then(|()| self.inner.shared.reserve(bytes))
         {
             return Box::pin(future::ready(Err(error)));
         }
         let (tx, rx) = oneshot::channel();
-        self.call(Call::Save { snapshots, keep: retention, bytes, answer: tx }, rx)
+        self.call(Call::Save { snapshots, keep: retention, bytes, reply: tx }, rx)
     }
 
     fn load(
@@ -229,7 +229,7 @@ impl SnapshotStore for RedbSnapshots {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        if !self.inner.may_wait() {
+        if !self.inner.may_block() {
             return Box::pin(future::ready(self.inner.load(entity, criteria)));
         }
         let (inner, entity) = (self.inner.clone(), entity.clone());
@@ -242,11 +242,11 @@ impl SnapshotStore for RedbSnapshots {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        if let Err(error) = self.inner.shared.reserve(CALL_BYTES) {
+        if let Err(error) = self.inner.shared.reserve(CALL_OVERHEAD_BYTES) {
             return Box::pin(future::ready(Err(error)));
         }
         let (tx, rx) = oneshot::channel();
-        self.call(Call::Delete { entity: entity.clone(), criteria, answer: tx }, rx)
+        self.call(Call::Delete { entity: entity.clone(), criteria, reply: tx }, rx)
     }
 
     fn damaged(&self) -> u64 {
@@ -256,7 +256,7 @@ impl SnapshotStore for RedbSnapshots {
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         let (tx, rx) = oneshot::channel();
         self.inner.shared.closed.store(true, Ordering::Release);
-        let sent = self.inner.queue.send(Call::Shutdown { answer: tx });
+        let sent = self.inner.queue.send(Call::Shutdown { reply: tx });
         Box::pin(async move {
             if sent.is_ok() {
                 // An error means that the worker has already exited.

@@ -26,7 +26,7 @@ const FORMAT: u32 = 1;
 
 /// Maximum number of entries that a lookup scans. An entity has only a few snapshots, but damaged
 /// pages could make an unbounded lookup loop forever.
-const MAX_PASSED: usize = 10_000;
+const MAX_SCANNED_ENTRIES: usize = 10_000;
 
 /// A problem reported by redb. Its storage backend never fails, so every redb error means damage.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +47,7 @@ impl<E: Into<redb::Error>> From<E> for Fault {
 
 /// Runs `work` and converts a panic into a fault, because redb panics on some kinds of damage. With
 /// `panic = "abort"`, such damage terminates the process.
-pub(crate) fn contained<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown");
@@ -87,24 +87,28 @@ pub(crate) fn check(db: &Database) -> Result<bool, Fault> {
 
 /// The result of a lookup.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct LookupResult {
     pub(crate) snapshot: Option<Snapshot>,
     /// Number of entries that failed verification.
     pub(crate) damaged: u64,
 }
 
 /// Finds the newest valid snapshot that matches `criteria`, with one reverse range scan.
-pub(crate) fn load(db: &Database, entity: &EntityId, criteria: Criteria) -> Result<Found, Fault> {
+pub(crate) fn load(
+    db: &Database,
+    entity: &EntityId,
+    criteria: Criteria,
+) -> Result<LookupResult, Fault> {
     let table = db.begin_read()?.open_table(SNAPSHOTS)?;
     let prefix = value::key_prefix(entity);
     let (first, last) =
         (value::key(entity, criteria.min_seq), value::key(entity, criteria.max_seq));
-    let mut found = Found::default();
+    let mut found = LookupResult::default();
     if first > last {
         return Ok(found);
     }
     let entries = table.range(first.as_slice()..=last.as_slice())?;
-    for entry in entries.rev().take(MAX_PASSED) {
+    for entry in entries.rev().take(MAX_SCANNED_ENTRIES) {
         let (key, stored) = entry?;
         let verified = value::verify(&prefix, key.value(), stored.value());
         let decoded = match verified {
@@ -162,7 +166,7 @@ pub(crate) enum Change {
 
 /// The result of a change.
 #[derive(Debug)]
-pub(crate) enum Done {
+pub(crate) enum ChangeResult {
     Saved(Vec<Saved>),
     Deleted(u64),
 }
@@ -183,7 +187,7 @@ type Snapshots<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 
 /// Applies all changes in one transaction. Returns the result of each, and the number of entries
 /// that failed verification.
-pub(crate) fn apply(db: &Database, changes: &[Change]) -> Result<(Vec<Done>, u64), Fault> {
+pub(crate) fn apply(db: &Database, changes: &[Change]) -> Result<(Vec<ChangeResult>, u64), Fault> {
     let txn = db.begin_write()?;
     let mut damaged = 0;
     let mut done = Vec::with_capacity(changes.len());
@@ -192,10 +196,10 @@ pub(crate) fn apply(db: &Database, changes: &[Change]) -> Result<(Vec<Done>, u64
         for change in changes {
             done.push(match change {
                 Change::Save(rows, keep) => {
-                    Done::Saved(save(&mut table, rows, *keep, &mut damaged)?)
+                    ChangeResult::Saved(save(&mut table, rows, *keep, &mut damaged)?)
                 }
                 Change::Delete(entity, criteria) => {
-                    Done::Deleted(delete(&mut table, entity, *criteria)?)
+                    ChangeResult::Deleted(delete(&mut table, entity, *criteria)?)
                 }
             });
         }
@@ -247,12 +251,12 @@ fn retain(
     Ok(Saved { oldest })
 }
 
-fn delete(table: &mut Snapshots<'_>, entity: &EntityId, which: Criteria) -> Result<u64, Fault> {
+fn delete(table: &mut Snapshots<'_>, entity: &EntityId, criteria: Criteria) -> Result<u64, Fault> {
     let mut matching = Vec::new();
-    visit(table, entity, which, |key, verified| {
+    visit(table, entity, criteria, |key, verified| {
         let matches = match verified {
-            Ok(header) => which.matches(header.seq, header.timestamp),
-            Err(_) => which.any_time(),
+            Ok(header) => criteria.matches(header.seq, header.timestamp),
+            Err(_) => criteria.any_time(),
         };
         if matches {
             matching.push(key.to_vec());
@@ -268,11 +272,12 @@ fn delete(table: &mut Snapshots<'_>, entity: &EntityId, which: Criteria) -> Resu
 fn visit(
     table: &Snapshots<'_>,
     entity: &EntityId,
-    which: Criteria,
+    criteria: Criteria,
     mut seen: impl FnMut(&[u8], Result<Header, &'static str>),
 ) -> Result<(), Fault> {
     let prefix = value::key_prefix(entity);
-    let (first, last) = (value::key(entity, which.min_seq), value::key(entity, which.max_seq));
+    let (first, last) =
+        (value::key(entity, criteria.min_seq), value::key(entity, criteria.max_seq));
     if first > last {
         return Ok(());
     }

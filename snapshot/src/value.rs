@@ -68,11 +68,16 @@ pub(crate) fn key(entity: &EntityId, seq: Seq) -> Vec<u8> {
 }
 
 /// Encodes the value to store under `key`.
-pub(crate) fn encode(key: &[u8], snapshot: &Snapshot, how: Compression, above: usize) -> Vec<u8> {
+pub(crate) fn encode(
+    key: &[u8],
+    snapshot: &Snapshot,
+    compression: Compression,
+    threshold: usize,
+) -> Vec<u8> {
     let state = &snapshot.state[..];
-    let packed = if state.len() > above { compress(state, how) } else { None };
+    let compressed = if state.len() > threshold { compress(state, compression) } else { None };
     // Store the state uncompressed if compression does not shrink it.
-    let (code, body) = match &packed {
+    let (code, body) = match &compressed {
         Some((code, body)) if body.len() < state.len() => (*code, &body[..]),
         _ => (0, state),
     };
@@ -160,8 +165,8 @@ fn array<const N: usize>(header: &[u8; HEADER], at: usize) -> [u8; N] {
     std::array::from_fn(|i| header[at + i])
 }
 
-fn compress(state: &[u8], how: Compression) -> Option<(u8, Vec<u8>)> {
-    match how {
+fn compress(state: &[u8], compression: Compression) -> Option<(u8, Vec<u8>)> {
+    match compression {
         Compression::None => None,
         Compression::Lz4 => Some((1, lz4_flex::block::compress(state))),
         #[cfg(feature = "zstd")]
@@ -198,9 +203,9 @@ mod tests {
         }
     }
 
-    fn stored(s: &Snapshot, how: Compression) -> (Vec<u8>, Vec<u8>) {
+    fn stored(s: &Snapshot, compression: Compression) -> (Vec<u8>, Vec<u8>) {
         let key = key(&s.entity, s.seq);
-        let value = encode(&key, s, how, 1024);
+        let value = encode(&key, s, compression, 1024);
         (key, value)
     }
 
@@ -226,13 +231,13 @@ mod tests {
     #[test]
     fn every_compression_round_trips() {
         let text = b"all work and no play ".repeat(5_000);
-        for how in [Compression::None, Compression::Lz4, Compression::Zstd(3)] {
+        for compression in [Compression::None, Compression::Lz4, Compression::Zstd(3)] {
             for state in [&text[..], &text[..1024], b""] {
                 let s = snapshot(state);
-                let (key, value) = stored(&s, how);
+                let (key, value) = stored(&s, compression);
                 assert_eq!(load(&s, &key, &value).as_ref(), Ok(&s));
-                let small = how != Compression::None && state.len() > 1024;
-                assert_eq!(value.len() < state.len() / 2, small, "{how:?} {}", state.len());
+                let small = compression != Compression::None && state.len() > 1024;
+                assert_eq!(value.len() < state.len() / 2, small, "{compression:?} {}", state.len());
             }
         }
     }
@@ -281,10 +286,12 @@ mod tests {
     /// expansion of the body.
     #[test]
     fn length_beyond_lz4_expansion_is_rejected() {
-        assert!(decompress(1, &[0; 10], 255 * 10 + 255).is_err_and(|why| why.contains("length")));
+        assert!(
+            decompress(1, &[0; 10], 255 * 10 + 255).is_err_and(|reason| reason.contains("length"))
+        );
         let most = vec![7; 1 << 20];
-        let packed = lz4_flex::block::compress(&most);
-        assert_eq!(decompress(1, &packed, most.len()), Ok(most));
+        let compressed = lz4_flex::block::compress(&most);
+        assert_eq!(decompress(1, &compressed, most.len()), Ok(most));
     }
 
     #[test]

@@ -6,15 +6,15 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
-use duractor_journal::{Effect, EntityId, disk::DiskLock};
+use duractor_journal::{CommitStatus, EntityId, disk::DiskLock};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     error::SnapshotError,
-    file::{OnDamage, OpenFile, Place, WRITING},
+    file::{OnDamage, OpenFile, StoreLocation, WRITING},
     paged_file::Unsettled,
     port::{Criteria, Retention, Saved, Snapshot},
-    tables::{self, Change, Done, Fault, Row},
+    tables::{self, Change, ChangeResult, Fault, Row},
     value::{self, Compression},
 };
 
@@ -52,12 +52,12 @@ impl Default for SnapshotOptions {
 }
 
 /// Maximum bytes of state in one transaction, in addition to its first save.
-const GROUP_BYTES: usize = 16 << 20;
+const MAX_GROUP_BYTES: usize = 16 << 20;
 /// Bytes charged for a queued call in addition to its states.
-pub(crate) const CALL_BYTES: usize = 256;
+pub(crate) const CALL_OVERHEAD_BYTES: usize = 256;
 
 /// State shared between callers and the worker.
-pub(crate) struct Shared {
+pub(crate) struct StoreContext {
     file: RwLock<File>,
     /// False while the file has never held a snapshot, which lets loads skip the lookup.
     pub(crate) any: AtomicBool,
@@ -85,12 +85,12 @@ pub(crate) enum Call {
         snapshots: Vec<Snapshot>,
         keep: Retention,
         bytes: usize,
-        answer: Answer<Vec<Saved>>,
+        reply: ReplySender<Vec<Saved>>,
     },
     Delete {
         entity: EntityId,
         criteria: Criteria,
-        answer: Answer<u64>,
+        reply: ReplySender<u64>,
     },
     /// A load hit an error that redb cannot recover from. Reopen the file, unless the reopen count
     /// has advanced past `opened`.
@@ -98,13 +98,13 @@ pub(crate) enum Call {
         opened: u64,
     },
     Shutdown {
-        answer: oneshot::Sender<()>,
+        reply: oneshot::Sender<()>,
     },
 }
 
-pub(crate) type Answer<T> = oneshot::Sender<Result<T, SnapshotError>>;
+pub(crate) type ReplySender<T> = oneshot::Sender<Result<T, SnapshotError>>;
 
-impl Shared {
+impl StoreContext {
     pub(crate) fn new(file: OpenFile, options: &SnapshotOptions) -> Self {
         Self {
             any: AtomicBool::new(file.had_snapshots),
@@ -144,13 +144,13 @@ impl Shared {
 
 impl Call {
     /// Replies that the store is closed.
-    fn refuse(self) {
+    fn reject(self) {
         // The caller may have stopped waiting.
         match self {
-            Call::Save { answer, .. } => drop(answer.send(Err(SnapshotError::Closed))),
-            Call::Delete { answer, .. } => drop(answer.send(Err(SnapshotError::Closed))),
-            Call::Shutdown { answer } => {
-                let _ = answer.send(());
+            Call::Save { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
+            Call::Delete { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
+            Call::Shutdown { reply } => {
+                let _ = reply.send(());
             }
             Call::Reopen { .. } => {}
         }
@@ -159,20 +159,21 @@ impl Call {
 
 /// The reply channel for a change.
 enum Waiter {
-    Save(Answer<Vec<Saved>>),
-    Delete(Answer<u64>),
+    Save(ReplySender<Vec<Saved>>),
+    Delete(ReplySender<u64>),
 }
 
 impl Waiter {
     /// Sends the result. The change stands even if the caller has stopped waiting.
-    fn answer(self, result: Result<Done, SnapshotError>) {
+    fn reply(self, result: Result<ChangeResult, SnapshotError>) {
         match (self, result) {
-            (Waiter::Save(answer), Ok(Done::Saved(saved))) => drop(answer.send(Ok(saved))),
-            (Waiter::Delete(answer), Ok(Done::Deleted(n))) => drop(answer.send(Ok(n))),
-            (Waiter::Save(answer), Err(error)) => drop(answer.send(Err(error))),
-            (Waiter::Delete(answer), Err(error)) => drop(answer.send(Err(error))),
+            (Waiter::Save(reply), Ok(ChangeResult::Saved(saved))) => drop(reply.send(Ok(saved))),
+            (Waiter::Delete(reply), Ok(ChangeResult::Deleted(n))) => drop(reply.send(Ok(n))),
+            (Waiter::Save(reply), Err(error)) => drop(reply.send(Err(error))),
+            (Waiter::Delete(reply), Err(error)) => drop(reply.send(Err(error))),
             // Unreachable: results are in the same order as the changes.
-            (Waiter::Save(_), Ok(Done::Deleted(_))) | (Waiter::Delete(_), Ok(Done::Saved(_))) => {}
+            (Waiter::Save(_), Ok(ChangeResult::Deleted(_)))
+            | (Waiter::Delete(_), Ok(ChangeResult::Saved(_))) => {}
         }
     }
 }
@@ -189,15 +190,19 @@ struct Group {
 
 /// The store's single writer.
 pub(crate) struct Worker {
-    shared: Arc<Shared>,
-    place: Place,
+    shared: Arc<StoreContext>,
+    place: StoreLocation,
     options: SnapshotOptions,
     /// The reason that writing has stopped, if it has.
     failed: Option<String>,
 }
 
 impl Worker {
-    pub(crate) fn new(shared: Arc<Shared>, place: Place, options: SnapshotOptions) -> Self {
+    pub(crate) fn new(
+        shared: Arc<StoreContext>,
+        place: StoreLocation,
+        options: SnapshotOptions,
+    ) -> Self {
         Self { shared, place, options, failed: None }
     }
 
@@ -210,7 +215,7 @@ impl Worker {
         while let Some(call) = calls.recv().await {
             let mut group = Group::default();
             self.take(&mut group, call);
-            while group.bytes < GROUP_BYTES && group.shutdown.is_empty() {
+            while group.bytes < MAX_GROUP_BYTES && group.shutdown.is_empty() {
                 match calls.try_recv() {
                     Ok(call) => self.take(&mut group, call),
                     Err(_) => break,
@@ -220,13 +225,13 @@ impl Worker {
             if !group.shutdown.is_empty() {
                 calls.close();
                 while let Ok(call) = calls.try_recv() {
-                    call.refuse();
+                    call.reject();
                 }
                 self.close();
                 drop(lock);
-                for answer in group.shutdown {
+                for reply in group.shutdown {
                     // The caller may have stopped waiting.
-                    let _ = answer.send(());
+                    let _ = reply.send(());
                 }
                 return;
             }
@@ -236,30 +241,31 @@ impl Worker {
 
     fn take(&self, group: &mut Group, call: Call) {
         match call {
-            Call::Save { snapshots, keep, bytes, answer } => {
+            Call::Save { snapshots, keep, bytes, reply } => {
                 self.shared.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
                 let rows = snapshots.into_iter().map(|snapshot| self.encode(&snapshot)).collect();
                 group.changes.push(Change::Save(rows, keep));
-                group.waiters.push(Waiter::Save(answer));
+                group.waiters.push(Waiter::Save(reply));
                 group.bytes += bytes;
             }
-            Call::Delete { entity, criteria, answer } => {
+            Call::Delete { entity, criteria, reply } => {
                 group.changes.push(Change::Delete(entity, criteria));
-                group.waiters.push(Waiter::Delete(answer));
-                self.shared.queued_bytes.fetch_sub(CALL_BYTES, Ordering::AcqRel);
-                group.bytes += CALL_BYTES;
+                group.waiters.push(Waiter::Delete(reply));
+                self.shared.queued_bytes.fetch_sub(CALL_OVERHEAD_BYTES, Ordering::AcqRel);
+                group.bytes += CALL_OVERHEAD_BYTES;
             }
             Call::Reopen { opened } => {
                 group.reopen |= opened == self.shared.opened.load(Ordering::Acquire);
             }
-            Call::Shutdown { answer } => group.shutdown.push(answer),
+            Call::Shutdown { reply } => group.shutdown.push(reply),
         }
     }
 
     fn encode(&self, snapshot: &Snapshot) -> Row {
         let key = value::key(&snapshot.entity, snapshot.seq);
-        let (how, above) = (self.options.compression, self.options.compress_above_bytes);
-        let value = value::encode(&key, snapshot, how, above);
+        let (compression, threshold) =
+            (self.options.compression, self.options.compress_above_bytes);
+        let value = value::encode(&key, snapshot, compression, threshold);
         Row { entity: snapshot.entity.clone(), key, value }
     }
 
@@ -273,12 +279,12 @@ impl Worker {
         let changes = std::mem::take(&mut group.changes);
         let waiters = std::mem::take(&mut group.waiters);
         match self.commit(&changes) {
-            Ok(done) => waiters.into_iter().zip(done).for_each(|(w, done)| w.answer(Ok(done))),
-            Err(error) => waiters.into_iter().for_each(|w| w.answer(Err(error.clone()))),
+            Ok(done) => waiters.into_iter().zip(done).for_each(|(w, done)| w.reply(Ok(done))),
+            Err(error) => waiters.into_iter().for_each(|w| w.reply(Err(error.clone()))),
         }
     }
 
-    fn commit(&mut self, changes: &[Change]) -> Result<Vec<Done>, SnapshotError> {
+    fn commit(&mut self, changes: &[Change]) -> Result<Vec<ChangeResult>, SnapshotError> {
         if let Some(cause) = &self.failed {
             return Err(SnapshotError::Failed { cause: cause.clone() });
         }
@@ -302,7 +308,7 @@ impl Worker {
         let cause = match self.try_commit(changes) {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(fault)) => fault.to_string(),
-            Err(error) if error.effect() == Effect::None => error.to_string(),
+            Err(error) if error.commit_status() == CommitStatus::None => error.to_string(),
             Err(error) => return Err(error),
         };
         Err(SnapshotError::FailedUnderWay { cause })
@@ -313,7 +319,7 @@ impl Worker {
     fn try_commit(
         &mut self,
         changes: &[Change],
-    ) -> Result<Result<Vec<Done>, Fault>, SnapshotError> {
+    ) -> Result<Result<Vec<ChangeResult>, Fault>, SnapshotError> {
         let shared = self.shared.clone();
         let slot = shared.file();
         let file = match &*slot {
@@ -338,13 +344,13 @@ impl Worker {
         }))
     }
 
-    fn unsettled(&mut self, unsettled: Unsettled, under_way: bool) -> SnapshotError {
+    fn unsettled(&mut self, unsettled: Unsettled, in_flight: bool) -> SnapshotError {
         match unsettled {
             Unsettled::Full(message) => SnapshotError::DiskFull { message },
             Unsettled::Failed(cause) => {
                 tracing::error!(cause, "snapshot store failed and accepts no more saves");
                 self.fail(&cause);
-                if under_way {
+                if in_flight {
                     SnapshotError::FailedUnderWay { cause }
                 } else {
                     SnapshotError::Failed { cause }
@@ -365,7 +371,7 @@ impl Worker {
         }
         tracing::warn!(reason, path = %self.place.path.display(), "reopening the snapshot store");
         if let File::Open(mut file) = self.shared.replace(File::Broken(SnapshotError::Closed)) {
-            file.let_go();
+            file.close_without_commit();
         }
         let opened = self.place.open(verify);
         if let Ok(file) = &opened {

@@ -24,17 +24,17 @@ const MUTATIONS_OF_LOGS: usize = 1_000;
 
 /// Returns the files of a target's corpus, sorted by name.
 fn corpus(target: &Target) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target.name);
-    let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target.name);
+    let files = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{dir:?}: {error}"));
     let mut files: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
     files.sort();
     files.iter().map(|file| fs::read(file).expect("readable")).collect()
 }
 
 /// Prints the input if the target panics.
-struct Tell<'a>(&'a Target, &'a [u8]);
+struct PrintInputOnPanic<'a>(&'a Target, &'a [u8]);
 
-impl Drop for Tell<'_> {
+impl Drop for PrintInputOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let bytes: String = self.1.iter().map(|byte| format!("\\x{byte:02x}")).collect();
@@ -44,7 +44,7 @@ impl Drop for Tell<'_> {
 }
 
 fn read(target: &Target, bytes: &[u8]) {
-    let _told = Tell(target, bytes);
+    let _guard = PrintInputOnPanic(target, bytes);
     let before = MEMORY.current_usage();
     MEMORY.reset_peak_usage();
     (target.read)(bytes);
@@ -79,8 +79,8 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
             3 => {
                 // Replace one byte, or as many as it has, with a length.
                 let length = LENGTHS[rng.index(LENGTHS.len())];
-                let gone = if rng.chance(0.5) { 1 } else { length.len() };
-                drop(bytes.splice(at..bytes.len().min(at + gone), length.iter().copied()));
+                let replaced = if rng.chance(0.5) { 1 } else { length.len() };
+                drop(bytes.splice(at..bytes.len().min(at + replaced), length.iter().copied()));
             }
             4 => {
                 // Splice in the end of another input.

@@ -43,7 +43,7 @@ impl Handle<Add> for Counter {
     while timeout(Duration::from_millis(500), &mut stop).await.is_err() {
         // `once` adds a request ID, so the command is retried for up to a minute and counts only
         // once.
-        let total = counter.ask(Add(1)).once().timeout(Duration::from_secs(60)).await?;
+        let total = counter.ask(Add(1)).with_generated_request_id().timeout(Duration::from_secs(60)).await?;
         println!("{total}: {}", node.cluster().map(|cluster| seen(&counter, cluster)).unwrap_or_default());
     }
     Ok(node.shutdown().await)

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 /// Timeout for each step, allowing for a busy machine.
-const STEP: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Capacity of the channel that carries output lines.
 const LINES: usize = 1024;
 
@@ -44,7 +44,7 @@ impl Line {
 }
 
 struct Nodes {
-    folder: PathBuf,
+    dir: PathBuf,
     addresses: Vec<SocketAddr>,
     /// The processes by node number. They are killed when dropped.
     children: BTreeMap<usize, Child>,
@@ -55,11 +55,11 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn new(folder: &Path) -> Self {
+    fn new(dir: &Path) -> Self {
         let addresses = free_addresses(3).unwrap();
         let (sender, lines) = mpsc::channel(LINES);
         let (children, seen) = (BTreeMap::new(), Vec::new());
-        Self { folder: folder.to_owned(), addresses, children, sender, lines, seen }
+        Self { dir: dir.to_owned(), addresses, children, sender, lines, seen }
     }
 
     fn start(&mut self, number: usize, bootstrap: bool) {
@@ -69,7 +69,7 @@ impl Nodes {
             .arg("--config")
             .arg(config)
             .arg("--node-data-dir")
-            .arg(self.folder.join(number.to_string()))
+            .arg(self.dir.join(number.to_string()))
             .args(["--net-listen", &seeds[number - 1], "--discovery-seeds", &seeds.join(",")])
             .args(bootstrap.then_some("--bootstrap"))
             .stdin(Stdio::null())
@@ -92,7 +92,7 @@ impl Nodes {
     async fn until(&mut self, nodes: &[usize], wanted: impl Fn(&Line) -> bool) {
         let mut missing = nodes.to_vec();
         while !missing.is_empty() {
-            let next = timeout(STEP, self.lines.recv()).await;
+            let next = timeout(STEP_TIMEOUT, self.lines.recv()).await;
             let (number, line) = next.expect("timed out waiting for a line").unwrap();
             let line = line.unwrap_or_else(|| panic!("node {number} exited"));
             assert_eq!(line.by, number);
@@ -105,7 +105,7 @@ impl Nodes {
     async fn kill(&mut self, number: usize) {
         self.children.remove(&number).unwrap().kill().await.unwrap();
         loop {
-            match timeout(STEP, self.lines.recv())
+            match timeout(STEP_TIMEOUT, self.lines.recv())
                 .await
                 .expect("timed out waiting for the end of the output")
                 .unwrap()
@@ -140,8 +140,8 @@ fn faults(mut totals: Vec<u64>) -> (usize, usize) {
 
 #[tokio::test]
 async fn every_number_appears_once_despite_killed_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes = Nodes::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = Nodes::new(dir.path());
     for number in 1..=3 {
         nodes.start(number, number == 1);
     }

@@ -15,9 +15,9 @@ use crate::device::Devices;
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Timeout for a cluster to become ready and fully replicated.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The running nodes. Commands are sent through the first.
 pub struct Nodes {
@@ -26,7 +26,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts a single node in `folder` or, if `addresses` is not empty, a cluster over plain TCP
+    /// Starts a single node in `dir` or, if `addresses` is not empty, a cluster over plain TCP
     /// with one node per address. `fresh` means that the directory is empty.
     ///
     /// # Errors
@@ -34,18 +34,18 @@ impl Nodes {
     /// Returns an error if a directory or an address is in use, or if the cluster is not ready
     /// within a minute.
     pub async fn start(
-        folder: &Path,
+        dir: &Path,
         addresses: &[SocketAddr],
         fresh: bool,
         devices: &Devices,
     ) -> Result<Self, Failure> {
         let mut all = Self { nodes: Vec::new(), clusters: Vec::new() };
         if addresses.is_empty() {
-            all.nodes.push(Node::builder(folder).register(devices.clone()).start().await?);
+            all.nodes.push(Node::builder(dir).register(devices.clone()).start().await?);
             return Ok(all);
         }
         for number in 1..=addresses.len() {
-            let config = config(folder, addresses, number)?;
+            let config = config(dir, addresses, number)?;
             let cluster = match fresh && number == 1 {
                 true => Cluster::bootstrap(config, Env::production()).await?,
                 false => Cluster::start(config, Env::production()).await?,
@@ -54,38 +54,38 @@ impl Nodes {
             // A new node joins a running one, whereas restarted nodes need each other to become
             // ready.
             if fresh {
-                all.add(folder, devices).await?;
+                all.add(dir, devices).await?;
             }
         }
         while all.nodes.len() < all.clusters.len() {
-            all.add(folder, devices).await?;
+            all.add(dir, devices).await?;
         }
         all.wait_replicated().await?;
         Ok(all)
     }
 
-    async fn add(&mut self, folder: &Path, devices: &Devices) -> Result<(), Failure> {
+    async fn add(&mut self, dir: &Path, devices: &Devices) -> Result<(), Failure> {
         let cluster = &self.clusters[self.nodes.len()];
-        let builder = Node::builder(data(folder, self.nodes.len() + 1)).cluster(cluster);
+        let builder = Node::builder(data(dir, self.nodes.len() + 1)).cluster(cluster);
         // Start before the cluster is ready, because other nodes may send commands as soon as this
         // one is linked.
         self.nodes.push(builder.register(devices.clone()).start().await?);
-        cluster.wait_ready(READY).await?;
+        cluster.wait_ready(READY_TIMEOUT).await?;
         Ok(())
     }
 
     async fn wait_replicated(&self) -> Result<(), Failure> {
-        let give_up = Instant::now() + READY;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let everywhere = |cluster: &Cluster| {
             let groups = cluster.status().groups;
             let all = groups.iter().all(|group| group.voters.len() == self.clusters.len());
             groups.len() == usize::from(cluster.groups().shards()) && all
         };
         while !self.clusters.iter().all(everywhere) {
-            if Instant::now() > give_up {
+            if Instant::now() > deadline {
                 return Err("timed out waiting for every node to replicate all shards".into());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl Nodes {
     ///
     /// No error is expected, because the kind is registered.
     pub fn active(&self) -> Result<usize, Failure> {
-        let counts = self.nodes.iter().map(|node| Ok(node.active::<Devices>()?));
+        let counts = self.nodes.iter().map(|node| Ok(node.active_entity_count::<Devices>()?));
         counts.sum()
     }
 
@@ -126,15 +126,15 @@ impl Nodes {
     }
 }
 
-fn data(folder: &Path, number: usize) -> std::path::PathBuf {
-    folder.join(format!("node{number}"))
+fn data(dir: &Path, number: usize) -> std::path::PathBuf {
+    dir.join(format!("node{number}"))
 }
 
-fn config(folder: &Path, addresses: &[SocketAddr], number: usize) -> Result<Config, Failure> {
+fn config(dir: &Path, addresses: &[SocketAddr], number: usize) -> Result<Config, Failure> {
     let seeds: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let config = Loader::new()
         .set("node.number", number.to_string())
-        .set("node.data_dir", data(folder, number).display().to_string())
+        .set("node.data_dir", data(dir, number).display().to_string())
         .set("cluster.name", "devices")
         .set("net.listen", seeds[number - 1].as_str())
         .set("net.insecure", "true")

@@ -21,13 +21,13 @@ const CALLERS: usize = 512;
 /// Number of additional readings that each active device reports.
 const REPORTS: u64 = 10;
 /// Command timeout. After a restart, the first commands wait until their shard is served.
-const ANSWER: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory is sampled at this interval until it has grown by at most `STEADY_BYTES` over
-/// `STEADY_LOOKS` samples.
-const LOOK: Duration = Duration::from_millis(100);
+/// `STEADY_SAMPLES` samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const STEADY_BYTES: u64 = 1 << 20;
-const STEADY_LOOKS: u32 = 10;
-const MAX_LOOKS: u32 = 100;
+const STEADY_SAMPLES: u32 = 10;
+const MAX_SAMPLES: u32 = 100;
 
 /// A measurement stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -89,7 +89,7 @@ impl Task {
 
     /// Returns whether the device has all acknowledged readings: one, plus the additional ones if
     /// it is active. It may have been marked as silent since.
-    fn is_sound(&self, device: usize, found: &Device) -> bool {
+    fn has_expected_readings(&self, device: usize, found: &Device) -> bool {
         let count = if device < self.active { 1 + REPORTS } else { 1 };
         (found.last, found.count) == (Some(Self::reading(device, count)), count)
     }
@@ -132,7 +132,7 @@ impl Task {
     }
 
     async fn empty(&self, nodes: &Arc<Nodes>) -> Result<Measured, Failure> {
-        look(nodes, self.sampled()).await?;
+        read_devices(nodes, self.sampled()).await?;
         Ok(Measured { rss_served: settled().await?, ..Measured::default() })
     }
 
@@ -151,11 +151,11 @@ impl Task {
     }
 
     async fn serve(&self, nodes: &Arc<Nodes>, begun: Instant) -> Result<Measured, Failure> {
-        let found = look(nodes, self.sampled()).await?;
+        let found = read_devices(nodes, self.sampled()).await?;
         let served_ms = millis(begun);
         let mut wrong = self.wrong(&found);
         let (rss_served, active_served) = (settled().await?, nodes.active()?);
-        let found = look(nodes, (0..self.active).collect()).await?;
+        let found = read_devices(nodes, (0..self.active).collect()).await?;
         wrong += self.wrong(&found);
         let (rss_active, active) = (settled().await?, nodes.active()?);
         let measured = Measured { served_ms, rss_served, active_served, ..Measured::default() };
@@ -163,7 +163,8 @@ impl Task {
     }
 
     fn wrong(&self, found: &[(usize, Device)]) -> u64 {
-        let wrong = found.iter().filter(|(device, found)| !self.is_sound(*device, found));
+        let wrong =
+            found.iter().filter(|(device, found)| !self.has_expected_readings(*device, found));
         let wrong = wrong.inspect(|(device, found)| eprintln!("device {device}: {found:?}"));
         wrong.count() as u64
     }
@@ -173,9 +174,9 @@ async fn report(nodes: &Arc<Nodes>, devices: Vec<usize>, n: u64) -> Result<(), F
     let report = move |nodes: Arc<Nodes>, device: usize| async move {
         let command = Report { milli: Task::reading(device, n) };
         let entity = nodes.device(device)?;
-        let ask = entity.ask(command).timeout(ANSWER);
+        let ask = entity.ask(command).timeout(COMMAND_TIMEOUT);
         // Leadership may change meanwhile, and only commands with a request ID are retried then.
-        let ask = if nodes.is_cluster() { ask.once() } else { ask };
+        let ask = if nodes.is_cluster() { ask.with_generated_request_id() } else { ask };
         match ask.await? {
             count if count == n => Ok(()),
             count => Err(format!("device {device} has {count} readings instead of {n}").into()),
@@ -184,11 +185,14 @@ async fn report(nodes: &Arc<Nodes>, devices: Vec<usize>, n: u64) -> Result<(), F
     each(nodes, devices, report).await.map(drop)
 }
 
-async fn look(nodes: &Arc<Nodes>, devices: Vec<usize>) -> Result<Vec<(usize, Device)>, Failure> {
-    let look = |nodes: Arc<Nodes>, device: usize| async move {
-        Ok((device, nodes.device(device)?.ask(Look).timeout(ANSWER).await?))
+async fn read_devices(
+    nodes: &Arc<Nodes>,
+    devices: Vec<usize>,
+) -> Result<Vec<(usize, Device)>, Failure> {
+    let read_devices = |nodes: Arc<Nodes>, device: usize| async move {
+        Ok((device, nodes.device(device)?.ask(Look).timeout(COMMAND_TIMEOUT).await?))
     };
-    each(nodes, devices, look).await
+    each(nodes, devices, read_devices).await
 }
 
 /// Runs `what` for each device, many at a time.
@@ -224,14 +228,14 @@ fn millis(begun: Instant) -> f64 {
 /// the index of entities with reminders.
 async fn settled() -> Result<u64, Failure> {
     let (mut high, mut steady) = (rss()?, 0);
-    for _ in 0..MAX_LOOKS {
-        sleep(LOOK).await;
+    for _ in 0..MAX_SAMPLES {
+        sleep(SAMPLE_INTERVAL).await;
         let now = rss()?;
         steady = if now > high + STEADY_BYTES { 0 } else { steady + 1 };
         if steady == 0 {
             high = now;
         }
-        if steady == STEADY_LOOKS {
+        if steady == STEADY_SAMPLES {
             break;
         }
     }

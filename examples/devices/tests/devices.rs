@@ -13,16 +13,16 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 fn run(arguments: &[&str]) -> Value {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_devices"))
         .args(["--json", "--entities", "300", "--active", "40", "--sample", "30"])
         .args(arguments)
         .arg("--data")
-        .arg(folder.path())
+        .arg(dir.path())
         .output()
         .unwrap();
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
-    let left: Vec<_> = folder.path().read_dir().unwrap().collect();
+    let left: Vec<_> = dir.path().read_dir().unwrap().collect();
     assert!(left.is_empty(), "left behind: {left:?}");
     serde_json::from_slice(&run.stdout).unwrap()
 }
@@ -51,19 +51,19 @@ fn silent_devices_are_not_reported_as_wrong() {
     assert_eq!(outcome["wrong"], 0, "{outcome}");
 }
 
-async fn start(folder: &Path, fresh: bool, silent_after: Duration) -> Nodes {
+async fn start(dir: &Path, fresh: bool, silent_after: Duration) -> Nodes {
     let devices = Devices { active: 1, silent_after };
-    Nodes::start(folder, &[], fresh, &devices).await.unwrap()
+    Nodes::start(dir, &[], fresh, &devices).await.unwrap()
 }
 
 #[tokio::test]
 async fn silent_device_is_marked_across_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = start(folder.path(), true, Duration::from_secs(1)).await;
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(dir.path(), true, Duration::from_secs(1)).await;
     assert_eq!(nodes.device(1).unwrap().ask(Report { milli: 7 }).await.unwrap(), 1);
     nodes.stop().await;
 
-    let nodes = start(folder.path(), false, Duration::from_secs(3600)).await;
+    let nodes = start(dir.path(), false, Duration::from_secs(3600)).await;
     let device = nodes.device(1).unwrap();
     // `history` reads the log without activating the device.
     let marked = async {

@@ -111,10 +111,10 @@ impl EventSourced for Accounts {
     }
 }
 
-type Answer = Effect<Accounts, Result<(), Declined>>;
+type AccountEffect = Effect<Accounts, Result<(), Declined>>;
 
 /// Persists `event` if money is reserved for `order`, and rejects the command otherwise.
-fn reserved(account: &Account, order: String, event: fn(String) -> AccountEvent) -> Answer {
+fn reserved(account: &Account, order: String, event: fn(String) -> AccountEvent) -> AccountEffect {
     match account.reserved.contains_key(&order) {
         true => Accounts::persist(event(order)).reply_with(Ok(())),
         false => Effect::reply(Err(Declined::NotReserved { order })),
@@ -137,7 +137,12 @@ impl Handle<Deposit> for Accounts {
 }
 
 impl Handle<Reserve> for Accounts {
-    fn handle(&self, account: &Account, Reserve { order, cents }: Reserve, _: &Context) -> Answer {
+    fn handle(
+        &self,
+        account: &Account,
+        Reserve { order, cents }: Reserve,
+        _: &Context,
+    ) -> AccountEffect {
         if account.reserved.contains_key(&order) {
             return Effect::reply(Err(Declined::Reserved { order }));
         }
@@ -149,13 +154,13 @@ impl Handle<Reserve> for Accounts {
 }
 
 impl Handle<Capture> for Accounts {
-    fn handle(&self, account: &Account, Capture { order }: Capture, _: &Context) -> Answer {
+    fn handle(&self, account: &Account, Capture { order }: Capture, _: &Context) -> AccountEffect {
         reserved(account, order, |order| AccountEvent::Captured { order })
     }
 }
 
 impl Handle<Release> for Accounts {
-    fn handle(&self, account: &Account, Release { order }: Release, _: &Context) -> Answer {
+    fn handle(&self, account: &Account, Release { order }: Release, _: &Context) -> AccountEffect {
         reserved(account, order, |order| AccountEvent::Released { order })
     }
 }

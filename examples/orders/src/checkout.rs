@@ -24,7 +24,7 @@
 
 #![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
-use duractor::{Outcome, Undelivered, prelude::*};
+use duractor::{DeliveryError, Outcome, prelude::*};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -110,7 +110,7 @@ pub struct AlreadyStarted;
 pub struct LookAtCheckout;
 
 /// Failure of a step.
-struct Miss {
+struct StepFailure {
     why: String,
     /// Whether the step was executed anyway, but its reply cannot be decoded.
     done: bool,
@@ -132,12 +132,12 @@ macro_rules! outcomes {
         impl $name {
             /// Returns the step's successful reply. Fails if the step was rejected or
             /// dead-lettered, or if its reply cannot be decoded.
-            fn reply(&self) -> Result<<<$step as Command>::Reply as Answer>::Good, Miss> {
+            fn reply(&self) -> Result<<<$step as Command>::Reply as StepReply>::Success, StepFailure> {
                 match self.0.reply() {
-                    Ok(reply) => reply.answer().map_err(|why| Miss { why, done: false }),
+                    Ok(reply) => reply.into_result().map_err(|why| StepFailure { why, done: false }),
                     Err(error) => {
-                        let done = matches!(error, Undelivered::Unreadable(_));
-                        Err(Miss { why: error.to_string(), done })
+                        let done = matches!(error, DeliveryError::Unreadable(_));
+                        Err(StepFailure { why: error.to_string(), done })
                     }
                 }
             }
@@ -146,14 +146,14 @@ macro_rules! outcomes {
 }
 
 /// A reply that may be a rejection.
-trait Answer {
-    type Good;
-    fn answer(self) -> Result<Self::Good, String>;
+trait StepReply {
+    type Success;
+    fn into_result(self) -> Result<Self::Success, String>;
 }
 
-impl<T, E: std::fmt::Display> Answer for Result<T, E> {
-    type Good = T;
-    fn answer(self) -> Result<T, String> {
+impl<T, E: std::fmt::Display> StepReply for Result<T, E> {
+    type Success = T;
+    fn into_result(self) -> Result<T, String> {
         self.map_err(|refusal| refusal.to_string())
     }
 }
@@ -218,13 +218,13 @@ fn end(event: CheckoutEvent, cx: &Context, text: String) -> Step {
     Checkouts::persist(event).deliver::<Outbox, Put>(OUTBOX, Put { notice }).no_reply()
 }
 
-fn refuse(why: String, cx: &Context) -> Step {
+fn reject(why: String, cx: &Context) -> Step {
     let text = format!("refused: {why}");
     end(Refused { why }, cx, text)
 }
 
 /// Compensates the earlier steps, and the current one if it was executed anyway.
-fn undo(checkout: &Checkout, Miss { why, done }: Miss, cx: &Context) -> Step {
+fn undo(checkout: &Checkout, StepFailure { why, done }: StepFailure, cx: &Context) -> Step {
     let order = cx.key().to_owned();
     let (paid, dispatched) = match checkout.stage {
         Stage::Paying => (done, false),
@@ -271,8 +271,8 @@ impl Handle<AfterReserve> for Checkouts {
             Ok(()) => Self::persist(Reserved)
                 .deliver_then::<Orders, Pay, AfterPay>(cx.key(), pay)
                 .no_reply(),
-            Err(miss) if miss.done => undo(checkout, miss, cx),
-            Err(miss) => refuse(miss.why, cx),
+            Err(failure) if failure.done => undo(checkout, failure, cx),
+            Err(failure) => reject(failure.why, cx),
         }
     }
 }
@@ -281,7 +281,7 @@ impl Handle<AfterPay> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterPay, cx: &Context) -> Step {
         let order = match after.reply() {
             Ok(order) => order,
-            Err(miss) => return undo(checkout, miss, cx),
+            Err(failure) => return undo(checkout, failure, cx),
         };
         let pieces: Pieces =
             order.lines.into_iter().map(|line| (line.sku, line.quantity)).collect();
@@ -298,7 +298,7 @@ impl Handle<AfterDispatch> for Checkouts {
             Ok(tracking) => Self::persist(Dispatched { tracking: tracking.clone() })
                 .deliver_then::<Orders, Ship, AfterShip>(cx.key(), Ship { tracking })
                 .no_reply(),
-            Err(miss) => undo(checkout, miss, cx),
+            Err(failure) => undo(checkout, failure, cx),
         }
     }
 }
@@ -307,7 +307,7 @@ impl Handle<AfterShip> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterShip, cx: &Context) -> Step {
         let capture = Capture { order: cx.key().to_owned() };
         match after.reply() {
-            Err(miss) if !miss.done => undo(checkout, miss, cx),
+            Err(failure) if !failure.done => undo(checkout, failure, cx),
             // The order has shipped, whether or not the reply can be decoded.
             _ => end(Shipped, cx, "shipped".to_owned())
                 .deliver::<Accounts, Capture>(&checkout.account, capture),
@@ -318,15 +318,15 @@ impl Handle<AfterShip> for Checkouts {
 impl Handle<AfterRelease> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterRelease, cx: &Context) -> Step {
         let why = checkout.why.clone().unwrap_or_default();
-        if let Err(Miss { why: kept, done: false }) = after.reply() {
+        if let Err(StepFailure { why: release_error, done: false }) = after.reply() {
             // This needs an operator's attention: the money is still reserved.
             tracing::error!(
                 order = cx.key(),
-                kept,
+                release_error,
                 "failed to release the money reserved for the order"
             );
         }
-        refuse(why, cx)
+        reject(why, cx)
     }
 }
 

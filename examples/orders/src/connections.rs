@@ -46,32 +46,32 @@ pub async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     let stop = stop.boxed().shared();
-    let places = Arc::new(Semaphore::new(count as usize));
+    let permits = Arc::new(Semaphore::new(count as usize));
     loop {
         let next = async {
             // The semaphore is never closed.
-            let place = places.clone().acquire_owned().await;
+            let permit = permits.clone().acquire_owned().await;
             // If no file descriptor is available, this waits for a second and retries.
             let (stream, _) = Listener::accept(&mut listener).await;
-            (stream, place)
+            (stream, permit)
         };
-        let (stream, place) = tokio::select! {
+        let (stream, permit) = tokio::select! {
             biased;
             () = stop.clone() => break,
             next = next => next,
         };
-        let answered = answer(stream, routes.clone(), head, stop.clone());
+        let handler = handle_connection(stream, routes.clone(), head, stop.clone());
         tokio::spawn(async move {
-            answered.await;
-            drop(place);
+            handler.await;
+            drop(permit);
         });
     }
     drop(listener);
     // All permits are available once every connection has closed.
-    let _ = places.acquire_many(count).await;
+    let _ = permits.acquire_many(count).await;
 }
 
-async fn answer(
+async fn handle_connection(
     stream: TcpStream,
     routes: Router,
     head: Duration,

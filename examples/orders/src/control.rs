@@ -17,7 +17,7 @@ use axum::{
 };
 use duractor::{
     NodeId, ShardId,
-    cluster::{Cluster, ClusterError, DrainMode, DrainStatus, Forecast, Refusal, WhatIf},
+    cluster::{Cluster, ClusterError, DrainMode, DrainStatus, RebalancePlan, RejectReason, WhatIf},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -59,10 +59,10 @@ impl<S: Send + Sync> FromRequest<S> for Reason {
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
-        struct Why {
+        struct ReasonBody {
             reason: String,
         }
-        let Body(Why { reason }) = Body::<Why>::from_request(request, state).await?;
+        let Body(ReasonBody { reason }) = Body::<ReasonBody>::from_request(request, state).await?;
         check_text("reason", &reason)?;
         Ok(Self(reason))
     }
@@ -71,7 +71,7 @@ impl<S: Send + Sync> FromRequest<S> for Reason {
 /// Query parameters of a dry run.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Suppose {
+struct PlanQuery {
     without: Option<u32>,
 }
 
@@ -79,21 +79,21 @@ struct Suppose {
 /// decommissioning that node. Moves nothing.
 async fn plan(
     State(cluster): State<Cluster>,
-    suppose: Result<Query<Suppose>, QueryRejection>,
-) -> Result<Json<Forecast>, ApiError> {
-    let Query(Suppose { without }) = suppose?;
+    query: Result<Query<PlanQuery>, QueryRejection>,
+) -> Result<Json<RebalancePlan>, ApiError> {
+    let Query(PlanQuery { without }) = query?;
     let what_if = match without {
         None => WhatIf::Nothing,
         Some(node) => WhatIf::Drain { node: NodeId(node), mode: DrainMode::Decommission },
     };
-    Ok(Json(cluster.plan_if(what_if).await?))
+    Ok(Json(cluster.dry_run(what_if).await?))
 }
 
 /// `POST /cluster/pause`. This and the following routes respond with the resulting rebalance plan.
 async fn pause(
     State(cluster): State<Cluster>,
     Reason(reason): Reason,
-) -> Result<Json<Forecast>, ApiError> {
+) -> Result<Json<RebalancePlan>, ApiError> {
     cluster.rebalance_pause(&reason).await?;
     Ok(Json(cluster.plan().await?))
 }
@@ -102,7 +102,7 @@ async fn pause(
 async fn cancel(
     State(cluster): State<Cluster>,
     Reason(reason): Reason,
-) -> Result<Json<Forecast>, ApiError> {
+) -> Result<Json<RebalancePlan>, ApiError> {
     cluster.rebalance_cancel(&reason).await?;
     Ok(Json(cluster.plan().await?))
 }
@@ -111,7 +111,7 @@ async fn cancel(
 async fn unpause(
     State(cluster): State<Cluster>,
     Reason(reason): Reason,
-) -> Result<Json<Forecast>, ApiError> {
+) -> Result<Json<RebalancePlan>, ApiError> {
     cluster.rebalance_resume(&reason).await?;
     Ok(Json(cluster.plan().await?))
 }
@@ -131,7 +131,7 @@ async fn lead(
     State(cluster): State<Cluster>,
     Number(shard): Number<u16>,
     Body(Lead { node, reason }): Body<Lead>,
-) -> Result<Json<Forecast>, ApiError> {
+) -> Result<Json<RebalancePlan>, ApiError> {
     check_text("reason", &reason)?;
     let (shard, node) = (ShardId(shard), node.map(NodeId));
     // The cluster would accept a preference for a non-voter and then ignore it. This node knows the
@@ -141,7 +141,7 @@ async fn lead(
         && !voters.is_empty()
         && voters.iter().all(|voter| voter.node != node)
     {
-        return Err(ClusterError::from(Refusal::NoVote { node, shard }).into());
+        return Err(ClusterError::from(RejectReason::NoVote { node, shard }).into());
     }
     cluster.prefer_leader(shard, node, &reason).await?;
     Ok(Json(cluster.plan().await?))
@@ -198,7 +198,7 @@ async fn remove(
     let removed = cluster.remove(NodeId(node), false, &reason).await;
     removed.map_err(|error| match error {
         // The framework's message is worded for a node that is being replaced.
-        ClusterError::Refused(Refusal::StillUp { node }) => {
+        ClusterError::Refused(RejectReason::StillUp { node }) => {
             let text = format!("node {node} is up: stop it first");
             ApiError::new(StatusCode::CONFLICT, "still-up", text)
         }
@@ -210,23 +210,23 @@ async fn remove(
 impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
         if let ClusterError::Refused(refusal) = &error
-            && let Some((status, code)) = refused(refusal)
+            && let Some((status, code)) = permanent_rejection(refusal)
         {
             return Self::new(status, code, error.to_string());
         }
-        Self::no_answer(error.effect(), error.to_string())
+        Self::no_reply(error.commit_status(), error.to_string())
     }
 }
 
 /// Returns the status and code for a permanent rejection, which has had no effect.
-fn refused(refusal: &Refusal) -> Option<(StatusCode, &'static str)> {
+fn permanent_rejection(refusal: &RejectReason) -> Option<(StatusCode, &'static str)> {
     Some(match refusal {
-        Refusal::UnknownNode { .. } => (StatusCode::NOT_FOUND, "no-such-node"),
-        Refusal::UnknownShard { .. } => (StatusCode::NOT_FOUND, "no-such-shard"),
-        Refusal::WouldBreakQuorum { .. } => (StatusCode::CONFLICT, "would-break-quorum"),
-        Refusal::NobodyTakesOver { .. } => (StatusCode::CONFLICT, "nobody-takes-over"),
-        Refusal::NoVote { .. } => (StatusCode::CONFLICT, "no-vote"),
-        Refusal::LastNode { .. } => (StatusCode::CONFLICT, "last-node"),
+        RejectReason::UnknownNode { .. } => (StatusCode::NOT_FOUND, "no-such-node"),
+        RejectReason::UnknownShard { .. } => (StatusCode::NOT_FOUND, "no-such-shard"),
+        RejectReason::WouldBreakQuorum { .. } => (StatusCode::CONFLICT, "would-break-quorum"),
+        RejectReason::NobodyTakesOver { .. } => (StatusCode::CONFLICT, "nobody-takes-over"),
+        RejectReason::NoVote { .. } => (StatusCode::CONFLICT, "no-vote"),
+        RejectReason::LastNode { .. } => (StatusCode::CONFLICT, "last-node"),
         _ => return None,
     })
 }

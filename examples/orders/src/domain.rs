@@ -219,8 +219,8 @@ impl Order {
         self.check_status(&[Status::Open])?;
         check_text("sku", &sku)?;
         let before = self.line(&sku);
-        let room = MAX_QUANTITY - before.map_or(0, |line| line.quantity);
-        check_range("quantity", quantity.into(), 1..=room.into())?;
+        let remaining = MAX_QUANTITY - before.map_or(0, |line| line.quantity);
+        check_range("quantity", quantity.into(), 1..=remaining.into())?;
         check_range("unit_cents", unit_cents, 0..=MAX_UNIT_CENTS)?;
         match before {
             Some(line) if line.unit_cents != unit_cents => {
@@ -349,57 +349,57 @@ impl EventSourced for Orders {
     }
 }
 
-type Answer = Effect<Orders, OrderReply>;
+type OrderEffect = Effect<Orders, OrderReply>;
 
 /// Converts a decision to an effect. Its events are written atomically, and the reply is the
 /// resulting order. The caller receives the reply once the events are on disk.
-fn effect(decision: Decision) -> Answer {
+fn effect(decision: Decision) -> OrderEffect {
     match decision {
         Ok(events) => Orders::persist_all(events).reply(|order| find(order).cloned()),
-        Err(refused) => Effect::reply(Err(refused)),
+        Err(rejection) => Effect::reply(Err(rejection)),
     }
 }
 
 // One handler per command: each takes the state and the command, and returns an effect.
 
 impl Handle<Place> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Place, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: Place, _: &Context) -> OrderEffect {
         effect(command.decide(order))
     }
 }
 
 impl Handle<AddLine> for Orders {
-    fn handle(&self, order: &Option<Order>, command: AddLine, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: AddLine, _: &Context) -> OrderEffect {
         effect(find(order).and_then(|order| order.add(command.line)))
     }
 }
 
 impl Handle<RemoveLine> for Orders {
-    fn handle(&self, order: &Option<Order>, command: RemoveLine, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: RemoveLine, _: &Context) -> OrderEffect {
         effect(find(order).and_then(|order| order.remove(command.sku)))
     }
 }
 
 impl Handle<Pay> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Pay, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: Pay, _: &Context) -> OrderEffect {
         effect(find(order).and_then(|order| order.pay(command.amount_cents)))
     }
 }
 
 impl Handle<Ship> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Ship, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: Ship, _: &Context) -> OrderEffect {
         effect(find(order).and_then(|order| order.ship(command.tracking)))
     }
 }
 
 impl Handle<Cancel> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Cancel, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, command: Cancel, _: &Context) -> OrderEffect {
         effect(find(order).and_then(|order| order.cancel(command.reason)))
     }
 }
 
 impl Handle<Read> for Orders {
-    fn handle(&self, order: &Option<Order>, _: Read, _: &Context) -> Answer {
+    fn handle(&self, order: &Option<Order>, _: Read, _: &Context) -> OrderEffect {
         Effect::reply(find(order).cloned())
     }
 }

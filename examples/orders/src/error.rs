@@ -9,7 +9,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use duractor::{AskError, TookEffect};
+use duractor::{AskError, CommitStatus};
 use serde_json::json;
 
 use crate::domain::Refused;
@@ -39,10 +39,10 @@ impl ApiError {
 
     /// Creates the error for a request that got no reply. Its code says whether the request may
     /// have taken effect.
-    pub(crate) fn no_answer(effect: TookEffect, message: String) -> Self {
+    pub(crate) fn no_reply(effect: CommitStatus, message: String) -> Self {
         let code = match effect {
-            TookEffect::None => "unavailable",
-            TookEffect::Unknown => "outcome-unknown",
+            CommitStatus::None => "unavailable",
+            CommitStatus::Unknown => "outcome-unknown",
         };
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
     }
@@ -69,8 +69,8 @@ impl IntoResponse for ApiError {
 
 /// Maps rejections by the order's own rules.
 impl From<Refused> for ApiError {
-    fn from(refused: Refused) -> Self {
-        let (status, code) = match &refused {
+    fn from(rejection: Refused) -> Self {
+        let (status, code) = match &rejection {
             Refused::NoSuchOrder => (StatusCode::NOT_FOUND, "no-such-order"),
             Refused::NoSuchLine { .. } => (StatusCode::NOT_FOUND, "no-such-line"),
             Refused::AlreadyPlaced => (StatusCode::CONFLICT, "already-placed"),
@@ -80,7 +80,7 @@ impl From<Refused> for ApiError {
             Refused::WrongAmount { .. } => (StatusCode::CONFLICT, "wrong-amount"),
             Refused::Invalid { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "invalid"),
         };
-        Self::new(status, code, refused.to_string())
+        Self::new(status, code, rejection.to_string())
     }
 }
 
@@ -89,11 +89,11 @@ impl From<Refused> for ApiError {
 impl From<AskError> for ApiError {
     fn from(error: AskError) -> Self {
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
-        let is_unknown = error.effect() == TookEffect::Unknown;
+        let is_unknown = error.commit_status() == CommitStatus::Unknown;
         match &error {
             // Retrying is useless, and once the key is forgotten it would execute the command
             // again.
-            _ if is_unknown && !error.may_pass() => {
+            _ if is_unknown && !error.is_transient() => {
                 let text = "the request was executed, but its reply cannot be decoded; check its \
                             result, and do not retry it";
                 Self::new(StatusCode::CONFLICT, "answer-unreadable", text)
@@ -109,7 +109,7 @@ impl From<AskError> for ApiError {
                 Self::new(unavailable, "busy", error.to_string())
             }
             AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
-            _ if error.may_pass() => Self::new(unavailable, "unavailable", error.to_string()),
+            _ if error.is_transient() => Self::new(unavailable, "unavailable", error.to_string()),
             // The ID is not a valid entity key.
             AskError::InvalidId(_) => {
                 Self::new(StatusCode::BAD_REQUEST, "bad-id", error.to_string())

@@ -30,16 +30,16 @@ use crate::{
 /// Maximum size of a request body, in bytes. The largest order fits.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Timeout for receiving a request body.
-const ARRIVAL: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of events in one page of an order's history.
 pub const MAX_HISTORY: u64 = 1000;
 
 /// Command timeout. A command keeps looking for its order's node this long, for example when that
 /// node was just killed and no successor is elected yet.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of the health check.
-const HEALTHY: Duration = Duration::from_secs(2);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Response header with the number of the cluster node that ran the order.
 pub const SERVED_BY: HeaderName = HeaderName::from_static("served-by");
@@ -68,11 +68,11 @@ pub fn router(node: Node, more: Router) -> Router {
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", text)
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(map_request(in_time))
+        .layer(map_request(with_body_timeout))
 }
 
-async fn in_time(request: Request) -> Request {
-    request.map(|body| within(ARRIVAL, body))
+async fn with_body_timeout(request: Request) -> Request {
+    request.map(|body| within(BODY_TIMEOUT, body))
 }
 
 /// JSON representation of an order.
@@ -109,10 +109,10 @@ impl Target {
     {
         let id = self.key.request()?;
         // There are two kinds of failure: a framework error, and a rejection by the order.
-        Ok(self.order.ask(command).request_id(id).timeout(PATIENCE).await??)
+        Ok(self.order.ask(command).request_id(id).timeout(COMMAND_TIMEOUT).await??)
     }
 
-    fn answer(&self, code: StatusCode, order: &Order) -> Response {
+    fn respond(&self, code: StatusCode, order: &Order) -> Response {
         let mut response = view(code, self.order.id().key(), order);
         if let Some(node) = self.order.owner() {
             response.headers_mut().insert(SERVED_BY, HeaderValue::from(node.0));
@@ -186,7 +186,7 @@ async fn place(
     let target = Target { order: node.entity(&id)?, key };
     let order = target.ask(place).await?;
     let location = [(header::LOCATION, format!("/orders/{id}"))];
-    Ok((location, target.answer(StatusCode::CREATED, &order)).into_response())
+    Ok((location, target.respond(StatusCode::CREATED, &order)).into_response())
 }
 
 /// Returns the ID for a new order.
@@ -207,7 +207,7 @@ where
     C: Command<Reply = OrderReply> + DeserializeOwned,
     Orders: Handle<C>,
 {
-    answer(target, command).await
+    respond(target, command).await
 }
 
 /// `DELETE /orders/{id}/lines/{sku}`
@@ -215,22 +215,22 @@ async fn remove_line(
     target: Target,
     Path((_, sku)): Path<(String, String)>,
 ) -> Result<Response, ApiError> {
-    answer(target, RemoveLine { sku }).await
+    respond(target, RemoveLine { sku }).await
 }
 
 /// `GET /orders/{id}`. Reads go through the entity too, so they see every previously acknowledged
 /// write.
 async fn read(target: Target) -> Result<Response, ApiError> {
-    answer(target, Read).await
+    respond(target, Read).await
 }
 
-async fn answer<C>(target: Target, command: C) -> Result<Response, ApiError>
+async fn respond<C>(target: Target, command: C) -> Result<Response, ApiError>
 where
     C: Command<Reply = OrderReply>,
     Orders: Handle<C>,
 {
     let order = target.ask(command).await?;
-    Ok(target.answer(StatusCode::OK, &order))
+    Ok(target.respond(StatusCode::OK, &order))
 }
 
 /// Query parameters that select a page of the history.
@@ -318,6 +318,6 @@ async fn alive(State(node): State<Node>) -> Result<Response, ApiError> {
 /// node accepts no commands or no node can serve the order.
 async fn health(State(node): State<Node>) -> Result<Response, ApiError> {
     // The reply is a rejection by the order. Only the fact that there is a reply matters.
-    let _ = node.entity::<Orders>("health")?.ask(Read).timeout(HEALTHY).await?;
+    let _ = node.entity::<Orders>("health")?.ask(Read).timeout(HEALTH_TIMEOUT).await?;
     Ok(Json(json!({ "status": "ok" })).into_response())
 }

@@ -21,7 +21,7 @@ use duractor::{CoordinationError, Env, Node};
 /// The lock's name.
 const LOCK: &str = "invoices";
 /// How long a request waits for the lock.
-const TURN: Duration = Duration::from_secs(4);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long after its last heartbeat a dead node loses the lock.
 ///
 /// This is a few times the duration of a failover, which takes about a second. A node that stalls
@@ -77,7 +77,7 @@ impl Book {
     /// Returns an [`InvoiceError`]. Retrying is safe, because an order that already has an invoice
     /// gets the same one.
     pub async fn invoice(&self, node: &Node, order: &str) -> Result<Invoice, InvoiceError> {
-        let guard = node.lock(LOCK)?.try_acquire(TURN).await?;
+        let guard = node.lock(LOCK)?.try_acquire(LOCK_TIMEOUT).await?;
         let (book, order, token) = (self.clone(), order.to_owned(), guard.token());
         let entered = Env::production().offload(move || book.enter(token, &order)).await;
         if let Err(error) = guard.release().await {
@@ -113,10 +113,10 @@ impl Book {
         file.write_all(format!("{} {token} {order}\n", invoice.number).as_bytes())?;
         file.sync_data()?;
         if end == 0
-            && let Some(folder) = self.path.canonicalize()?.parent()
+            && let Some(dir) = self.path.canonicalize()?.parent()
         {
             // A new file is durable only once its directory is synced too.
-            File::open(folder)?.sync_all()?;
+            File::open(dir)?.sync_all()?;
         }
         Ok(invoice)
     }

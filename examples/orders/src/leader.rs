@@ -15,7 +15,7 @@ use axum::{
     routing::post,
 };
 use duractor::{
-    Command, Forward, LeaderCall, LeaderError, LeaderInfo, Leadership, Member, Node, TookEffect,
+    Command, CommitStatus, Forward, LeaderCall, LeaderError, LeaderInfo, Leadership, Member, Node,
 };
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -66,19 +66,20 @@ impl Forward for HttpForward {
         &self,
         to: LeaderInfo,
         call: LeaderCall,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
         let (pool, address) = (self.pool.clone(), self.nodes.get(&to.member.node.0).copied());
         Box::pin(async move {
-            let nowhere = || unreachable(to.member, "its address is not known", TookEffect::None);
-            let uri = format!("http://{}/leader", address.ok_or_else(nowhere)?);
-            let bring = bring(&pool, uri, to.member, call);
-            timeout(patience, bring).await.unwrap_or(Err(LeaderError::Timeout))
+            let no_address =
+                || unreachable(to.member, "its address is not known", CommitStatus::None);
+            let uri = format!("http://{}/leader", address.ok_or_else(no_address)?);
+            let bring = send_call(&pool, uri, to.member, call);
+            timeout(time_limit, bring).await.unwrap_or(Err(LeaderError::Timeout))
         })
     }
 }
 
-async fn bring(
+async fn send_call(
     pool: &Pool,
     uri: String,
     leader: Member,
@@ -86,7 +87,7 @@ async fn bring(
 ) -> Result<Bytes, LeaderError> {
     let LeaderCall { name, version, payload } = call;
     let request = Request::post(format!("{uri}/{name}/{version}")).body(Body::from(payload));
-    let request = request.map_err(|error| unreachable(leader, error, TookEffect::None))?;
+    let request = request.map_err(|error| unreachable(leader, error, CommitStatus::None))?;
     match web::exchange(pool, request).await {
         Ok((StatusCode::OK, reply)) => Ok(reply),
         // Another node leads. The framework finds it and retries.
@@ -94,29 +95,29 @@ async fn bring(
         // A proxy also returns 503, even if the leader died during the call. Only this service's
         // own 503 has an error code.
         Ok((StatusCode::SERVICE_UNAVAILABLE, text)) => {
-            let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
-            let effect = match answer["error"]["code"].as_str() {
-                Some("unavailable" | "stopping") => TookEffect::None,
-                _ => TookEffect::Unknown,
+            let body: Value = serde_json::from_slice(&text).unwrap_or_default();
+            let effect = match body["error"]["code"].as_str() {
+                Some("unavailable" | "stopping") => CommitStatus::None,
+                _ => CommitStatus::Unknown,
             };
             Err(unreachable(leader, String::from_utf8_lossy(&text), effect))
         }
-        Ok((status, _)) => Err(unreachable(leader, status, TookEffect::Unknown)),
-        Err(error @ NoAnswer::NotSent(_)) => Err(unreachable(leader, error, TookEffect::None)),
-        Err(error @ NoAnswer::Cut(_)) => Err(unreachable(leader, error, TookEffect::Unknown)),
+        Ok((status, _)) => Err(unreachable(leader, status, CommitStatus::Unknown)),
+        Err(error @ NoAnswer::NotSent(_)) => Err(unreachable(leader, error, CommitStatus::None)),
+        Err(error @ NoAnswer::Cut(_)) => Err(unreachable(leader, error, CommitStatus::Unknown)),
     }
 }
 
-fn unreachable(leader: Member, reason: impl ToString, effect: TookEffect) -> LeaderError {
+fn unreachable(leader: Member, reason: impl ToString, effect: CommitStatus) -> LeaderError {
     LeaderError::Unreachable { leader, reason: reason.to_string(), effect }
 }
 
 /// Returns the receiving route, `POST /leader/{command}/{version}`.
 pub(crate) fn routes(node: Node) -> Router {
-    Router::new().route("/leader/{command}/{version}", post(arrived)).with_state(node)
+    Router::new().route("/leader/{command}/{version}", post(handle_call)).with_state(node)
 }
 
-async fn arrived(
+async fn handle_call(
     State(node): State<Node>,
     Path((name, version)): Path<(String, u16)>,
     payload: Bytes,
@@ -124,8 +125,8 @@ async fn arrived(
     match node.leader().handle(LeaderCall { name, version, payload }).await {
         Ok(reply) => reply.into_response(),
         Err(LeaderError::NotLeader { .. }) => StatusCode::MISDIRECTED_REQUEST.into_response(),
-        Err(error) if error.effect() == TookEffect::None => {
-            ApiError::no_answer(TookEffect::None, error.to_string()).into_response()
+        Err(error) if error.commit_status() == CommitStatus::None => {
+            ApiError::no_reply(CommitStatus::None, error.to_string()).into_response()
         }
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     }

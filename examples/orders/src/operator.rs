@@ -13,7 +13,7 @@ use axum::{
 use clap::Args;
 use duractor::{
     Env, ShardId,
-    cluster::{BalanceStatus, Cluster, ClusterError, DrainMode, DrainStatus, Forecast},
+    cluster::{BalanceStatus, Cluster, ClusterError, DrainMode, DrainStatus, RebalancePlan},
     config::Loader,
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -26,9 +26,9 @@ use crate::web::{self, NoAnswer};
 ///
 /// This is longer than the cluster's own timeout (`timing.operation_timeout_ms`, one minute), after
 /// which the cluster reports its progress.
-const PATIENCE: Duration = Duration::from_secs(90);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Polling interval.
-const AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The reason for a change, and the node to send it to.
 #[derive(Args, Debug, Clone)]
@@ -110,7 +110,7 @@ impl OperatorError {
 ///
 /// The [`OperatorError`] says whether the node may have been drained anyway.
 pub async fn drain(change: &Change) -> Result<(), OperatorError> {
-    let give_up = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + OPERATION_TIMEOUT;
     let mut begun = false;
     loop {
         // The node now leads no shards, but the others may not yet be able to continue without it.
@@ -119,11 +119,11 @@ pub async fn drain(change: &Change) -> Result<(), OperatorError> {
         if safe_to_stop {
             return Ok(());
         }
-        if Instant::now() > give_up {
+        if Instant::now() > deadline {
             let text = format!("node {node} leads no shards, but is not safe to stop yet: {why}");
             return Err(OperatorError::Unfinished(text));
         }
-        sleep(AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -149,7 +149,7 @@ pub async fn decommission(change: &Change) -> Result<(), OperatorError> {
             why,
             "decommissioning in progress; the node still has replicas"
         );
-        sleep(AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -178,7 +178,7 @@ pub async fn resume(change: &Change) -> Result<(), OperatorError> {
 ///
 /// Returns an error if there is no response, or it is not that of a cluster node.
 pub async fn nodes(at: &str) -> Result<Nodes, OperatorError> {
-    look(format!("{at}/cluster")).await
+    fetch(format!("{at}/cluster")).await
 }
 
 /// Returns the moves that would be made now, or after decommissioning node `without`. Moves
@@ -187,9 +187,9 @@ pub async fn nodes(at: &str) -> Result<Nodes, OperatorError> {
 /// # Errors
 ///
 /// Fails like [`nodes`], or if there is no such node.
-pub async fn plan(at: &str, without: Option<u32>) -> Result<Forecast, OperatorError> {
+pub async fn plan(at: &str, without: Option<u32>) -> Result<RebalancePlan, OperatorError> {
     let without = without.map(|node| format!("?without={node}")).unwrap_or_default();
-    look(format!("{at}/cluster/plan{without}")).await
+    fetch(format!("{at}/cluster/plan{without}")).await
 }
 
 /// Pauses rebalancing until [`unpause`]. Returns the moves that are held back.
@@ -197,7 +197,7 @@ pub async fn plan(at: &str, without: Option<u32>) -> Result<Forecast, OperatorEr
 /// # Errors
 ///
 /// The [`OperatorError`] says whether the command may have taken effect.
-pub async fn pause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
+pub async fn pause(Asked { reason, at }: &Asked) -> Result<RebalancePlan, OperatorError> {
     send(format!("{at}/cluster/pause"), json!({ "reason": reason })).await
 }
 
@@ -206,7 +206,7 @@ pub async fn pause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorErr
 /// # Errors
 ///
 /// Same as [`pause`].
-pub async fn cancel(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
+pub async fn cancel(Asked { reason, at }: &Asked) -> Result<RebalancePlan, OperatorError> {
     send(format!("{at}/cluster/cancel"), json!({ "reason": reason })).await
 }
 
@@ -215,7 +215,7 @@ pub async fn cancel(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorEr
 /// # Errors
 ///
 /// Same as [`pause`].
-pub async fn unpause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorError> {
+pub async fn unpause(Asked { reason, at }: &Asked) -> Result<RebalancePlan, OperatorError> {
     send(format!("{at}/cluster/unpause"), json!({ "reason": reason })).await
 }
 
@@ -224,7 +224,7 @@ pub async fn unpause(Asked { reason, at }: &Asked) -> Result<Forecast, OperatorE
 /// # Errors
 ///
 /// Same as [`pause`].
-pub async fn lead(lead: &Lead) -> Result<Forecast, OperatorError> {
+pub async fn lead(lead: &Lead) -> Result<RebalancePlan, OperatorError> {
     let Lead { shard, node, asked: Asked { reason, at } } = lead;
     let body = json!({ "node": node, "reason": reason });
     send(format!("{at}/cluster/shards/{shard}/leader"), body).await
@@ -269,10 +269,10 @@ async fn send<T: DeserializeOwned>(url: String, body: Value) -> Result<T, Operat
     ask(request.body(Body::from(body.to_string()))).await
 }
 
-async fn look<T: DeserializeOwned>(url: String) -> Result<T, OperatorError> {
-    let answer = ask(Request::get(url).body(Body::empty())).await;
+async fn fetch<T: DeserializeOwned>(url: String) -> Result<T, OperatorError> {
+    let response = ask(Request::get(url).body(Body::empty())).await;
     // A read has no effect, so it is never unfinished.
-    answer.map_err(|error| match error {
+    response.map_err(|error| match error {
         OperatorError::Unfinished(why) => OperatorError::Refused(why),
         error => error,
     })
@@ -283,17 +283,18 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<T, OperatorError> {
     let request = request.map_err(|error| OperatorError::Refused(error.to_string()))?;
     let to = request.uri().to_string();
-    let answer = web::exchange_within(PATIENCE, &web::pool(), request).await;
-    let (status, answer) = answer.map_err(|error| match error {
+    let response = web::exchange_within(OPERATION_TIMEOUT, &web::pool(), request).await;
+    let (status, response) = response.map_err(|error| match error {
         NoAnswer::NotSent(_) => OperatorError::Refused(format!("{to}: {error}")),
         NoAnswer::Cut(_) => OperatorError::Unfinished(format!("{to}: {error}")),
     })?;
     if status.is_success() {
-        let odd = |error| OperatorError::Unfinished(format!("{to}: unexpected response: {error}"));
-        return serde_json::from_slice(&answer).map_err(odd);
+        let unexpected =
+            |error| OperatorError::Unfinished(format!("{to}: unexpected response: {error}"));
+        return serde_json::from_slice(&response).map_err(unexpected);
     }
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let error = &answer["error"];
+    let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+    let error = &response["error"];
     let text = error["message"].as_str().map_or_else(|| format!("{to}: {status}"), str::to_owned);
     let unknown = match error["code"].as_str() {
         Some(code) => code == "outcome-unknown",

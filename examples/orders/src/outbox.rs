@@ -16,7 +16,7 @@ use axum::{
     body::Body,
     http::{HeaderName, Request, Uri, header},
 };
-use duractor::{SideError, Singleton, prelude::*};
+use duractor::{BoxError, Singleton, prelude::*};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -33,7 +33,7 @@ pub const TOKEN: HeaderName = HeaderName::from_static("fencing-token");
 /// Number of notices fetched at once.
 const BATCH: u32 = 100;
 /// Polling interval while the outbox is empty.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A notice about an order, for the external service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,11 +152,11 @@ impl Handle<CountNotices> for Outbox {
 /// Returns an error if a notice is not accepted or a command to the outbox fails. The mailer is
 /// then restarted, here or on another node, and resumes with the notices not known to have been
 /// sent.
-pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Result<(), SideError> {
+pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Result<(), BoxError> {
     let outbox = mailer.entity::<Outbox>(OUTBOX)?;
     loop {
         let notices = outbox.ask(Oldest { count: BATCH }).await?;
-        let pause = if notices.is_empty() { LOOK } else { Duration::ZERO };
+        let pause = if notices.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
         // Check for shutdown between batches too: the mailer's shard cannot move until this
         // function returns.
         tokio::select! {
@@ -197,7 +197,7 @@ async fn send(
     token: u64,
     number: u64,
     notice: &Notice,
-) -> Result<(), SideError> {
+) -> Result<(), BoxError> {
     let request = Request::post(receiver.clone())
         .header(header::CONTENT_TYPE, "application/json")
         .header(NUMBER, number)

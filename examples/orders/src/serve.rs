@@ -54,14 +54,14 @@ use crate::{
 /// Time allowed for in-flight requests after a shutdown signal.
 const GRACE: Duration = Duration::from_secs(10);
 /// How long a cluster node rejects requests after a shutdown signal, with 503 and a `Retry-After`
-/// of [`AWAY_SECONDS`].
+/// of [`SHUTDOWN_RETRY_AFTER`].
 ///
 /// This makes clients stop sending before the port closes. A request that arrives as it closes gets
 /// no response at all, which is indistinguishable from a crash.
-const FAREWELL: Duration = Duration::from_secs(1);
-const AWAY_SECONDS: &str = "2";
+const REJECT_PERIOD: Duration = Duration::from_secs(1);
+const SHUTDOWN_RETRY_AFTER: &str = "2";
 /// How long a node waits for its cluster to become ready before it listens anyway.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options for the service's external integrations.
 #[derive(Args, Debug, Clone, Default)]
@@ -138,7 +138,7 @@ pub async fn serve(
 ) -> Result<(), Box<dyn Error>> {
     let stop = stop();
     let start = outside.add(Node::builder(data), 1).start();
-    let Some(node) = unless(&stop, start).await else { return Ok(()) };
+    let Some(node) = unless_stopped(&stop, start).await else { return Ok(()) };
     let node = node?;
     let served =
         run(listen, outside.routes(&node, Router::new()), Duration::ZERO, stop, ready).await;
@@ -172,7 +172,7 @@ pub async fn serve_member(
             false => Cluster::start(config, Env::production()).await,
         }
     };
-    let Some(cluster) = unless(&stop, start).await else { return Ok(()) };
+    let Some(cluster) = unless_stopped(&stop, start).await else { return Ok(()) };
     let cluster = cluster?;
     let served = serve_in(&cluster, &data, listen, outside, stop, ready).await;
     cluster.shutdown().await;
@@ -193,13 +193,15 @@ async fn serve_in(
     let builder = Node::builder(data).cluster(cluster);
     let node = outside.add(builder, cluster.me().node.0).start().await?;
     let served = async {
-        let Some(is_ready) = unless(&stop, cluster.wait_ready(READY)).await else { return Ok(()) };
+        let Some(is_ready) = unless_stopped(&stop, cluster.wait_ready(READY_TIMEOUT)).await else {
+            return Ok(());
+        };
         if let Err(error) = is_ready {
             // It may become ready later. Until then, requests get errors that give the reason.
             tracing::warn!(%error, "the cluster is not ready; listening anyway");
         }
         let more = control::routes().route("/cluster", get(status)).with_state(cluster.clone());
-        run(listen, outside.routes(&node, more), FAREWELL, stop.clone(), ready).await
+        run(listen, outside.routes(&node, more), REJECT_PERIOD, stop.clone(), ready).await
     };
     let served = served.await;
     node.shutdown().await;
@@ -234,7 +236,7 @@ async fn status(State(cluster): State<Cluster>) -> Json<Value> {
 async fn run(
     listen: SocketAddr,
     routes: Router,
-    farewell: Duration,
+    reject_period: Duration,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
@@ -242,19 +244,19 @@ async fn run(
     let listener = listener.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
     ready(listener.local_addr()?);
     let stopping = Arc::new(AtomicBool::new(false));
-    let routes = routes.layer(from_fn_with_state(stopping.clone(), refuse_when_stopping));
-    let heard = stop.clone();
-    let told = async move {
-        heard.await;
-        if !farewell.is_zero() {
+    let routes = routes.layer(from_fn_with_state(stopping.clone(), reject_when_stopping));
+    let stop_signal = stop.clone();
+    let stop_requested = async move {
+        stop_signal.await;
+        if !reject_period.is_zero() {
             stopping.store(true, Relaxed);
-            sleep(farewell).await;
+            sleep(reject_period).await;
         }
     };
-    let served = connections::serve(listener, routes, Bounds::default(), told);
+    let served = connections::serve(listener, routes, Bounds::default(), stop_requested);
     let overdue = async {
         stop.await;
-        sleep(farewell + GRACE).await;
+        sleep(reject_period + GRACE).await;
     };
     tokio::select! {
         biased;
@@ -267,7 +269,7 @@ async fn run(
 
 /// During shutdown, rejects new requests without effect so that clients use other nodes. Requests
 /// in flight are finished, and their connections are then closed.
-async fn refuse_when_stopping(
+async fn reject_when_stopping(
     State(stopping): State<Arc<AtomicBool>>,
     request: Request,
     next: Next,
@@ -283,7 +285,7 @@ async fn refuse_when_stopping(
     if stops() {
         let headers = response.headers_mut();
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-        headers.insert(header::RETRY_AFTER, HeaderValue::from_static(AWAY_SECONDS));
+        headers.insert(header::RETRY_AFTER, HeaderValue::from_static(SHUTDOWN_RETRY_AFTER));
     }
     response
 }
@@ -295,7 +297,7 @@ pub(crate) type Stop = Shared<BoxFuture<'static, ()>>;
 /// this is called, they kill the process.
 pub(crate) fn stop() -> Stop {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
-    let told = async move {
+    let stop_requested = async move {
         let (Ok(mut term), Ok(mut interrupt)) = signals else {
             tracing::warn!("cannot install signal handlers; only SIGKILL will stop this process");
             return std::future::pending::<()>().await;
@@ -306,12 +308,12 @@ pub(crate) fn stop() -> Stop {
             _ = interrupt.recv() => {}
         }
     };
-    told.boxed().shared()
+    stop_requested.boxed().shared()
 }
 
 /// Runs a startup step, or returns `None` if a shutdown signal arrives first. The rest of the step
 /// is dropped, as in a crash, which is safe because nothing has been acknowledged yet.
-async fn unless<T>(stop: &Stop, start: impl Future<Output = T>) -> Option<T> {
+async fn unless_stopped<T>(stop: &Stop, start: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         () = stop.clone() => None,

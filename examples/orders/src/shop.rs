@@ -18,14 +18,14 @@ use crate::{
     depot::{DEPOT, Depot, Depots, LookInto, Stock},
     domain::{Orders, Read, Status, check_text},
     error::ApiError,
-    http::{Body, Key, PATIENCE},
+    http::{Body, COMMAND_TIMEOUT, Key},
     invoices::{Book, InvoiceError},
     leader::{Leads, WhoLeads},
     outbox::{CountNotices, OUTBOX, Outbox},
 };
 
 /// Timeout of a call to the leader. Electing a new leader takes about a second.
-const LEADER: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 struct Shop {
@@ -59,7 +59,12 @@ where
     E: EventSourced + Handle<C>,
     C: Command,
 {
-    Ok(node.entity::<E>(id)?.ask(command).request_id(key.request()?).timeout(PATIENCE).await?)
+    Ok(node
+        .entity::<E>(id)?
+        .ask(command)
+        .request_id(key.request()?)
+        .timeout(COMMAND_TIMEOUT)
+        .await?)
 }
 
 /// `POST /orders/{id}/checkout`. The checkout continues in the background after the response.
@@ -139,7 +144,7 @@ async fn outbox(State(node): State<Node>, key: Key) -> Result<Json<Value>, ApiEr
 
 /// `GET /leader`: handled by the leader, whichever node receives the request.
 async fn leader(State(node): State<Node>) -> Result<Json<Leads>, ApiError> {
-    Ok(Json(node.leader().forward(WhoLeads, LEADER).await?))
+    Ok(Json(node.leader().forward(WhoLeads, LEADER_TIMEOUT).await?))
 }
 
 impl From<Declined> for ApiError {
@@ -168,6 +173,6 @@ impl From<InvoiceError> for ApiError {
 
 impl From<LeaderError> for ApiError {
     fn from(error: LeaderError) -> Self {
-        Self::no_answer(error.effect(), error.to_string())
+        Self::no_reply(error.commit_status(), error.to_string())
     }
 }

@@ -14,13 +14,13 @@ use hyper_util::{
 use tokio::time::timeout;
 
 /// Default timeout for a request and its response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size, so that an endless response cannot exhaust memory.
-const MAX_ANSWER_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// How long an idle connection may be reused. Servers close idle connections (this service after
 /// 30 s), and a request sent at that moment is lost.
-pub(crate) const IDLE: Duration = Duration::from_secs(20);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A pool of reusable connections.
 pub type Pool = Client<HttpConnector, Body>;
@@ -42,7 +42,7 @@ pub fn pool() -> Pool {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     let mut pool = Client::builder(TokioExecutor::new());
-    pool.pool_idle_timeout(IDLE).pool_timer(TokioTimer::new()).build(connector)
+    pool.pool_idle_timeout(IDLE_TIMEOUT).pool_timer(TokioTimer::new()).build(connector)
 }
 
 /// Sends a request and waits for the complete response.
@@ -54,7 +54,7 @@ pub async fn exchange(
     pool: &Pool,
     request: Request<Body>,
 ) -> Result<(StatusCode, Bytes), NoAnswer> {
-    exchange_within(PATIENCE, pool, request).await
+    exchange_within(DEFAULT_TIMEOUT, pool, request).await
 }
 
 /// Like [`exchange`], but with a custom timeout.
@@ -63,7 +63,7 @@ pub async fn exchange(
 ///
 /// Same as [`exchange`].
 pub async fn exchange_within(
-    patience: Duration,
+    time_limit: Duration,
     pool: &Pool,
     request: Request<Body>,
 ) -> Result<(StatusCode, Bytes), NoAnswer> {
@@ -73,9 +73,9 @@ pub async fn exchange_within(
             false => NoAnswer::Cut(error.to_string()),
         })?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         Ok((status, body.map_err(|error| NoAnswer::Cut(error.to_string()))?.to_bytes()))
     };
-    let late = |_| NoAnswer::Cut(format!("timed out after {patience:?}"));
-    timeout(patience, exchange).await.map_err(late)?
+    let late = |_| NoAnswer::Cut(format!("timed out after {time_limit:?}"));
+    timeout(time_limit, exchange).await.map_err(late)?
 }

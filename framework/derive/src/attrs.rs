@@ -245,7 +245,7 @@ fn parse_retired(meta: &ParseNestedMeta<'_>) -> Result<Retired> {
 
 /// Rejects generic types. A stored name identifies one byte layout, so a type parameter would make
 /// it ambiguous.
-pub(crate) fn refuse_generics(input: &DeriveInput, what: &str) -> Result<()> {
+pub(crate) fn reject_generics(input: &DeriveInput, what: &str) -> Result<()> {
     let text = match input.generics.params.first() {
         None => return Ok(()),
         Some(GenericParam::Lifetime(_)) => {

@@ -5,7 +5,7 @@ use quote::{quote, quote_spanned};
 use syn::{Data, DeriveInput, Error, Result, spanned::Spanned};
 
 use crate::{
-    attrs::{Attrs, Place, refuse_generics},
+    attrs::{Attrs, Place, reject_generics},
     fields::Fields,
     history::{History, value},
 };
@@ -13,7 +13,7 @@ use crate::{
 const PATHS: &[&str] = &["command"];
 
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
-    refuse_generics(input, "a command")?;
+    reject_generics(input, "a command")?;
     let data = match &input.data {
         Data::Struct(data) => data,
         Data::Enum(data) => {

@@ -7,7 +7,7 @@ use quote::{quote, quote_spanned};
 use syn::{Data, DeriveInput, Error, Ident, Result, spanned::Spanned};
 
 use crate::{
-    attrs::{Attrs, Place, refuse_generics},
+    attrs::{Attrs, Place, reject_generics},
     fields::Fields,
     history::History,
 };
@@ -22,7 +22,7 @@ struct Live {
 }
 
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
-    refuse_generics(input, "an event")?;
+    reject_generics(input, "an event")?;
     let (live, retired) = match &input.data {
         Data::Enum(data) => {
             let attrs = Attrs::parse(&input.attrs, PATHS, Place::EventEnum)?;
@@ -47,7 +47,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let retired = collect(retired.into_iter().map(History::retired))?;
     // Retired names come first, so that a duplicate is reported on the name in use, which is the
     // one to change.
-    refuse_duplicates(retired.iter().chain(live.iter().map(|live| &live.history)))?;
+    reject_duplicates(retired.iter().chain(live.iter().map(|live| &live.history)))?;
     Ok(implement(&input.ident, &live, &retired))
 }
 
@@ -75,7 +75,7 @@ fn collect<T>(results: impl Iterator<Item = Result<T>>) -> Result<Vec<T>> {
     errors.map_or(Ok(values), Err)
 }
 
-fn refuse_duplicates<'a>(histories: impl Iterator<Item = &'a History>) -> Result<()> {
+fn reject_duplicates<'a>(histories: impl Iterator<Item = &'a History>) -> Result<()> {
     let mut seen = BTreeMap::new();
     for History { name, name_span, .. } in histories {
         if seen.insert(name, ()).is_some() {

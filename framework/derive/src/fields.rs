@@ -58,7 +58,7 @@ impl Fields {
                 Ok((Field { member, variable, stable, ty, since, default }, span))
             })
             .collect::<Result<Vec<_>>>()?;
-        refuse_duplicates(&ordered)?;
+        reject_duplicates(&ordered)?;
         if matches!(fields, syn::Fields::Named(_)) {
             ordered.sort_by(|(a, _), (b, _)| a.stable.cmp(&b.stable));
         }
@@ -145,7 +145,7 @@ fn at(ty: &Type) -> Span {
     ty.span().resolved_at(Span::call_site())
 }
 
-fn refuse_duplicates(fields: &[(Field, Span)]) -> Result<()> {
+fn reject_duplicates(fields: &[(Field, Span)]) -> Result<()> {
     let mut seen = BTreeMap::new();
     for (field, span) in fields {
         if seen.insert(&field.stable, ()).is_some() {

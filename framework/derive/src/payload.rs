@@ -5,14 +5,14 @@ use quote::quote;
 use syn::{Data, DeriveInput, Error, Result};
 
 use crate::{
-    attrs::{Attrs, Place, refuse_generics},
+    attrs::{Attrs, Place, reject_generics},
     fields::Fields,
 };
 
 const PATHS: &[&str] = &["event", "command"];
 
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
-    refuse_generics(input, "the payload of an old version")?;
+    reject_generics(input, "the payload of an old version")?;
     let Data::Struct(data) = &input.data else {
         let text = "the payload of an old version must be a struct with the fields of that \
                     version";

@@ -22,19 +22,19 @@ use super::{
     protocol::{
         connect::Connect,
         discovery::{self, Dialled, Discovery, find_all},
-        peer_filter::Gate,
+        peer_filter::PeerFilter,
         wire::{Message, decode},
     },
 };
 use crate::{
     config::Config,
-    net::link::draw_client,
+    net::link::random_client_id,
     support::task::{AbortOnDrop, until},
 };
 
 /// The components from which a client is started.
 #[derive(Clone)]
-pub struct ClientParts {
+pub struct ClientComponents {
     /// The configuration. A client uses `cluster.name`, `tls`, `net.insecure`, `discovery`, and the
     /// `timing` keys for links and joining.
     pub config: Config,
@@ -46,7 +46,7 @@ pub struct ClientParts {
     pub discovery: Vec<Arc<dyn Discovery>>,
 }
 
-impl ClientParts {
+impl ClientComponents {
     /// Creates the components for a client that connects over TCP as configured.
     ///
     /// # Errors
@@ -67,15 +67,15 @@ impl ClientParts {
 }
 
 /// A client's links to the members of a cluster.
-pub(crate) struct Visit {
-    gate: Arc<Gate>,
+pub(crate) struct ClientConnection {
+    gate: Arc<PeerFilter>,
     connect: Arc<dyn Connect>,
     known: Mutex<Known>,
     /// Held while a member list is applied, so that concurrent updates from two members do not
     /// interleave.
-    telling: Mutex<()>,
+    update_lock: Mutex<()>,
     changed: Notify,
-    finding: Mutex<Option<AbortOnDrop>>,
+    discovery_task: Mutex<Option<AbortOnDrop>>,
 }
 
 #[derive(Default)]
@@ -90,7 +90,7 @@ struct Known {
     problem: Option<String>,
 }
 
-impl Visit {
+impl ClientConnection {
     /// Connects to one member, and afterwards to all of them. Also returns the number of shards.
     ///
     /// # Errors
@@ -98,33 +98,36 @@ impl Visit {
     /// - [`ClusterError::TimedOut`] if no member was found within `timing.join_timeout_ms`.
     /// - [`ClusterError::Links`] if the links cannot start, for example because a node's
     ///   certificate was configured.
-    pub(crate) async fn begin(parts: ClientParts) -> Result<(Arc<Self>, u16), ClusterError> {
-        let ClientParts { config, env, connect, discovery } = parts;
-        let mut begun = Begun { connect: connect.clone(), armed: true };
-        let transport = connect.connect(draw_client(&*env.entropy)).await?;
-        let visit = Arc::new(Self {
-            gate: Gate::new(transport),
+    pub(crate) async fn begin(parts: ClientComponents) -> Result<(Arc<Self>, u16), ClusterError> {
+        let ClientComponents { config, env, connect, discovery } = parts;
+        let mut guard = DisconnectGuard { connect: connect.clone(), armed: true };
+        let transport = connect.connect(random_client_id(&*env.entropy)).await?;
+        let connection = Arc::new(Self {
+            gate: PeerFilter::new(transport),
             connect,
             known: Mutex::default(),
-            telling: Mutex::default(),
+            update_lock: Mutex::default(),
             changed: Notify::new(),
-            finding: Mutex::default(),
+            discovery_task: Mutex::default(),
         });
-        visit.gate.listen(Channel::Cluster, Arc::new(Ear(Arc::downgrade(&visit))));
-        let finding = tokio::spawn(find(Arc::downgrade(&visit), (config.clone(), env), discovery));
-        *visit.finding.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(AbortOnDrop::new(&finding));
+        connection
+            .gate
+            .listen(Channel::Cluster, Arc::new(MemberListReceiver(Arc::downgrade(&connection))));
+        let discovery_task =
+            tokio::spawn(find(Arc::downgrade(&connection), (config.clone(), env), discovery));
+        *connection.discovery_task.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(AbortOnDrop::new(&discovery_task));
 
         let after_ms = config.timing.join_timeout_ms;
-        let linked = until(&visit.changed, || visit.shards());
+        let linked = until(&connection.changed, || connection.shards());
         let linked = timeout(Duration::from_millis(after_ms), linked).await;
-        begun.armed = false;
+        guard.armed = false;
         match linked {
-            Ok(shards) => Ok((visit, shards)),
+            Ok(shards) => Ok((connection, shards)),
             Err(_) => {
-                let nobody = "no cluster member accepted this client; see the log for details";
-                let last = visit.lock().problem.take().unwrap_or_else(|| nobody.to_owned());
-                visit.end().await;
+                let fallback = "no cluster member accepted this client; see the log for details";
+                let last = connection.lock().problem.take().unwrap_or_else(|| fallback.to_owned());
+                connection.end().await;
                 Err(ClusterError::TimedOut { what: "connecting to the cluster", after_ms, last })
             }
         }
@@ -150,13 +153,18 @@ impl Visit {
 
     /// Closes all links and waits until they are closed.
     pub(crate) async fn end(&self) {
-        drop(self.finding.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.discovery_task.lock().unwrap_or_else(PoisonError::into_inner).take());
         self.connect.disconnect().await;
     }
 
     /// Applies a member list received from a member.
-    fn told(&self, (from, session): (Member, u64), cluster: (u64, u16), said: Said) {
-        let _telling = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
+    fn apply_member_list(
+        &self,
+        (from, session): (Member, u64),
+        cluster: (u64, u16),
+        list: MemberList,
+    ) {
+        let _update_guard = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = self.lock();
         let expected = *known.cluster.get_or_insert(cluster);
         if expected != cluster {
@@ -168,8 +176,8 @@ impl Visit {
             return self.gate.expel(from);
         }
         // A partitioned member may send an outdated list.
-        if said.revision >= known.revision {
-            (known.revision, known.members) = (said.revision, said.members);
+        if list.revision >= known.revision {
+            (known.revision, known.members) = (list.revision, list.members);
         }
         let members = known.members.clone();
         let wanted: BTreeSet<String> = members.values().cloned().collect();
@@ -181,8 +189,8 @@ impl Visit {
         for address in wanted.difference(&reached) {
             self.gate.reach(address);
         }
-        for gone in self.gate.peers().iter().filter(|peer| !members.contains_key(peer)) {
-            self.gate.expel(*gone);
+        for removed in self.gate.peers().iter().filter(|peer| !members.contains_key(peer)) {
+            self.gate.expel(*removed);
         }
         if members.contains_key(&from) {
             self.gate.admit(from, session);
@@ -193,21 +201,21 @@ impl Visit {
 
 /// Closes the links of a client that was dropped without being shut down. Each link counts against
 /// its node's limit on clients.
-impl Drop for Visit {
+impl Drop for ClientConnection {
     fn drop(&mut self) {
-        // `finding` is set until `end` is called.
-        let finding = self.finding.get_mut().unwrap_or_else(PoisonError::into_inner);
-        drop(Begun { connect: self.connect.clone(), armed: finding.is_some() });
+        // `discovery_task` is set until `end` is called.
+        let discovery_task = self.discovery_task.get_mut().unwrap_or_else(PoisonError::into_inner);
+        drop(DisconnectGuard { connect: self.connect.clone(), armed: discovery_task.is_some() });
     }
 }
 
 /// Guard that closes the links if the connection attempt is cancelled.
-struct Begun {
+struct DisconnectGuard {
     connect: Arc<dyn Connect>,
     armed: bool,
 }
 
-impl Drop for Begun {
+impl Drop for DisconnectGuard {
     fn drop(&mut self) {
         // Links cannot exist without a runtime.
         if let (true, Ok(runtime)) = (self.armed, tokio::runtime::Handle::try_current()) {
@@ -218,25 +226,29 @@ impl Drop for Begun {
 }
 
 /// A member list received from a member.
-struct Said {
+struct MemberList {
     revision: u64,
     members: BTreeMap<Member, String>,
 }
 
 /// Runs discovery for as long as the client lives, because all members may change their addresses
 /// while it is disconnected.
-async fn find(visit: Weak<Visit>, (config, env): (Config, Env), ways: Vec<Arc<dyn Discovery>>) {
+async fn find(
+    connection: Weak<ClientConnection>,
+    (config, env): (Config, Env),
+    discoveries: Vec<Arc<dyn Discovery>>,
+) {
     let (mut pause, longest) = (config.discovery.retry_min_ms, config.discovery.retry_max_ms);
     let mut dialled = Dialled::default();
     loop {
-        let (found, errors) = find_all(&ways).await;
-        let Some(visit) = visit.upgrade() else { return };
-        visit.lock().problem = errors.first().map(ToString::to_string);
-        let is_away =
-            |address: &str| errors.is_empty() && visit.connect.unreached(address).is_some();
-        let is_member = |address: &str| visit.members().values().any(|known| known == address);
-        dialled.follow(found, &visit.gate, is_away, is_member);
-        drop(visit);
+        let (found, errors) = find_all(&discoveries).await;
+        let Some(connection) = connection.upgrade() else { return };
+        connection.lock().problem = errors.first().map(ToString::to_string);
+        let is_unreachable =
+            |address: &str| errors.is_empty() && connection.connect.unreached(address).is_some();
+        let is_member = |address: &str| connection.members().values().any(|known| known == address);
+        dialled.follow(found, &connection.gate, is_unreachable, is_member);
+        drop(connection);
         let jitter = env.entropy.next_u64() % (pause / 2 + 1);
         sleep(Duration::from_millis(pause + jitter)).await;
         pause = (pause * 2).min(longest);
@@ -244,18 +256,22 @@ async fn find(visit: Weak<Visit>, (config, env): (Config, Env), ways: Vec<Arc<dy
 }
 
 /// Receiver of messages from members.
-struct Ear(Weak<Visit>);
+struct MemberListReceiver(Weak<ClientConnection>);
 
-impl Receiver for Ear {
+impl Receiver for MemberListReceiver {
     fn event(&self, event: Event) {
-        let Some(visit) = self.0.upgrade() else { return };
+        let Some(connection) = self.0.upgrade() else { return };
         match event {
             Event::Up { .. } => {}
-            Event::Down { peer, .. } => visit.gate.expel(peer),
+            Event::Down { peer, .. } => connection.gate.expel(peer),
             Event::Frame { from, session, frame } => match decode(&frame) {
                 Ok(Message::Members { cluster_id, shards, revision, members }) => {
                     let members = members.into_iter().collect();
-                    visit.told((from, session), (cluster_id, shards), Said { revision, members });
+                    connection.apply_member_list(
+                        (from, session),
+                        (cluster_id, shards),
+                        MemberList { revision, members },
+                    );
                 }
                 // Messages between members do not concern clients.
                 Ok(_) => {}

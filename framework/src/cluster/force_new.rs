@@ -20,21 +20,21 @@ use super::{
     },
     model::error::ClusterError,
     protocol::groups::Groups,
-    start::Parts,
+    start::ClusterComponents,
 };
 use crate::cluster::model::error::file_error;
 
 /// The file name of the snapshot store in a node's data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots.redb";
 /// The number of entities checked concurrently, so that their deletions share an fsync.
-const AT_ONCE: usize = 4_096;
+const CONCURRENCY: usize = 4_096;
 /// The election timeout. A healthy group elects its only voter well within this time of missing its
 /// old leader.
-const LED_WITHIN: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval while waiting for an election.
-const AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Parts {
+impl ClusterComponents {
     /// Makes this node the only member of a new cluster. Returns the shards whose local replica is
     /// missing, outdated or incomplete; they start empty or from that replica.
     pub(super) async fn force(&self, confirm: &str) -> Result<Vec<ShardId>, ClusterError> {
@@ -112,7 +112,7 @@ impl Parts {
         replication.timing = self.config.timing();
         let log = self.log_config(identity).await?;
         let groups = self.open.open(log, self.env.clone(), replication).await?;
-        let led = self.wait_led(&*groups, kept).await;
+        let led = self.wait_for_leadership(&*groups, kept).await;
         let dropped = self.drop_lost(&*groups, &led, kept).await;
         groups.shutdown().await;
         dropped
@@ -120,10 +120,10 @@ impl Parts {
 
     /// Waits for this node to lead the groups, and returns those that it leads. Only for those does
     /// it know how much of its log is committed.
-    async fn wait_led(&self, groups: &dyn Groups, kept: &[ShardId]) -> Vec<ShardId> {
+    async fn wait_for_leadership(&self, groups: &dyn Groups, kept: &[ShardId]) -> Vec<ShardId> {
         // The node waits for its old peers before it starts an election.
         let election = Duration::from_millis(self.config.timing.election_max_ms);
-        let until = Instant::now() + LED_WITHIN + 4 * election;
+        let until = Instant::now() + LEADER_TIMEOUT + 4 * election;
         let mut led = Vec::new();
         for shard in kept {
             loop {
@@ -133,7 +133,7 @@ impl Parts {
                         break tracing::error!(shard = shard.0, %error, "this node did not become the shard's leader in time; its \
                                  snapshots are not checked");
                     }
-                    Err(_) => sleep(AGAIN).await,
+                    Err(_) => sleep(POLL_INTERVAL).await,
                 }
             }
         }
@@ -166,14 +166,14 @@ impl Parts {
                     };
                     Ok(drop_ahead(store, &entity, head).await?)
                 };
-                let checks = stream::iter(entities).map(check).buffer_unordered(AT_ONCE);
+                let checks = stream::iter(entities).map(check).buffer_unordered(CONCURRENCY);
                 checks.try_collect::<Vec<_>>().await
             }
             Err(error) => Err(ClusterError::from(error)),
         };
         snapshots.shutdown().await;
         let done = done?;
-        let count = |what| done.iter().filter(|done| **done == what).count();
+        let count = |outcome| done.iter().filter(|done| **done == outcome).count();
         Ok(format!(
             "snapshots of {} entities dropped because their events are lost; snapshots of {} \
              entities kept because they are unchecked or are the only record of deleted events",

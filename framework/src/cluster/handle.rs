@@ -17,17 +17,17 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     controller::{
-        context::{Shared, TICK},
-        execute::{HOPS, hand_over},
-        handoff_hooks::Tenant,
+        context::{ClusterContext, TICK},
+        execute::{MAX_HOPS, hand_over},
+        handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
-        request_handler::{Desk, Refused},
-        state_store::Records,
+        request_handler::{Refused, RequestHandler},
+        state_store::StateStore,
     },
     data_dir::identity::Identity,
     links::watch_certificate,
     model::{
-        error::{ClusterError, Refusal},
+        error::{ClusterError, RejectReason},
         state::{ClusterState, Phase},
     },
     planner::balance::Rules,
@@ -37,15 +37,15 @@ use super::{
         groups::Groups,
         wire::{Reply, Request},
     },
-    start::{Opened, Parts},
+    start::{ClusterComponents, Opened},
     status::{ClusterStatus, not_ready, status},
 };
 use crate::{config::Config, support::task::deadline};
 
 /// The polling interval while waiting for a condition.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay between attempts to reach the leader.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle to this process's node in its cluster. Cheap to clone; all clones refer to the same
 /// node.
@@ -53,7 +53,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 /// Dropping the handle does not stop the node. Call [`shutdown`](Cluster::shutdown) instead.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ClusterContext>,
     connect: Arc<dyn Connect>,
     manager: ActorRef<ManagerMessage>,
 }
@@ -74,7 +74,7 @@ impl Cluster {
     ///
     /// After any other error, `start` resumes the interrupted bootstrap.
     pub async fn bootstrap(config: Config, env: Env) -> Result<Self, ClusterError> {
-        Self::bootstrap_with(Parts::configured(config, env)?).await
+        Self::bootstrap_with(ClusterComponents::configured(config, env)?).await
     }
 
     /// Starts this node as the member that owns its data directory or, if that is empty, by joining
@@ -90,7 +90,7 @@ impl Cluster {
     ///
     /// Returns a [`ClusterError`], whose message describes the remedy.
     pub async fn start(config: Config, env: Env) -> Result<Self, ClusterError> {
-        Self::start_with(Parts::configured(config, env)?).await
+        Self::start_with(ClusterComponents::configured(config, env)?).await
     }
 
     /// Makes this node the only member of a new cluster, to recover from the permanent loss of a
@@ -121,7 +121,7 @@ impl Cluster {
         env: Env,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
-        Self::force_new_cluster_with(Parts::configured(config, env)?, confirm).await
+        Self::force_new_cluster_with(ClusterComponents::configured(config, env)?, confirm).await
     }
 
     /// Forms a cluster like [`bootstrap`](Self::bootstrap), using the given components.
@@ -129,7 +129,7 @@ impl Cluster {
     /// # Errors
     ///
     /// See [`bootstrap`](Self::bootstrap).
-    pub async fn bootstrap_with(parts: Parts) -> Result<Self, ClusterError> {
+    pub async fn bootstrap_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
         Self::begin(parts, true).await
     }
 
@@ -138,7 +138,7 @@ impl Cluster {
     /// # Errors
     ///
     /// See [`start`](Self::start).
-    pub async fn start_with(parts: Parts) -> Result<Self, ClusterError> {
+    pub async fn start_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
         Self::begin(parts, false).await
     }
 
@@ -146,7 +146,10 @@ impl Cluster {
     /// compiled once in this crate; the body of an `async fn` is compiled again by every crate that
     /// awaits it.
     #[inline(never)]
-    fn begin(parts: Parts, new: bool) -> BoxFuture<'static, Result<Self, ClusterError>> {
+    fn begin(
+        parts: ClusterComponents,
+        new: bool,
+    ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
             let identity = if new { parts.form().await? } else { parts.identify().await? };
             Self::run(parts, identity).await
@@ -161,7 +164,7 @@ impl Cluster {
     ///
     /// See [`force_new_cluster`](Self::force_new_cluster).
     pub async fn force_new_cluster_with(
-        parts: Parts,
+        parts: ClusterComponents,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
         Self::force_new_cluster_with_boxed(parts, confirm).await
@@ -169,26 +172,26 @@ impl Cluster {
 
     #[inline(never)]
     fn force_new_cluster_with_boxed(
-        parts: Parts,
+        parts: ClusterComponents,
         confirm: &str,
     ) -> Boxed<'_, Result<Vec<ShardId>, ClusterError>> {
         Boxed::new(Self::force_new_cluster_with_inner(parts, confirm))
     }
 
     async fn force_new_cluster_with_inner(
-        parts: Parts,
+        parts: ClusterComponents,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
         parts.force(confirm).await
     }
 
-    async fn run(parts: Parts, identity: Identity) -> Result<Self, ClusterError> {
+    async fn run(parts: ClusterComponents, identity: Identity) -> Result<Self, ClusterError> {
         let Opened { identity, address, gate, groups } = parts.open(identity).await?;
-        let Parts { config, env, connect, discovery, entities, rules, .. } = parts;
+        let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
-        let records = Records::new(groups.clone(), env.clone())?;
+        let records = StateStore::new(groups.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
-        let shared = Shared::new((config, env), identity, address, gate.clone(), groups);
+        let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
         if !entities {
             shared.tenancy.nobody();
         }
@@ -198,21 +201,21 @@ impl Cluster {
         let (manager, _) = spawned.map_err(|error| ClusterError::Links {
             reason: format!("the cluster manager failed to start: {error}"),
         })?;
-        let desk = Desk {
+        let desk = RequestHandler {
             shared: Arc::downgrade(&shared),
             manager: manager.clone(),
-            refused: Refused::default(),
+            rejected: Refused::default(),
         };
         gate.listen(Channel::Cluster, Arc::new(desk));
         for address in known.iter().filter(|address| **address != shared.address) {
             gate.reach(address);
         }
         shared.spawn(tick(shared.clone(), manager.clone(), ticking.clone()));
-        shared.spawn(nudge(shared.groups.clone(), manager.clone(), ticking));
+        shared.spawn(tick_on_change(shared.groups.clone(), manager.clone(), ticking));
         let dialled = Dialled(known.into_iter().collect());
         shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
-        shared.spawn(part_with_log(shared.groups.clone(), connect.clone()));
+        shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
         tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
         Ok(Self { shared, connect, manager })
     }
@@ -252,7 +255,7 @@ impl Cluster {
         self.shared.tenancy.nobody();
     }
 
-    pub(crate) fn occupy(&self, tenant: Weak<dyn Tenant>) {
+    pub(crate) fn install_hooks(&self, tenant: Weak<dyn HandoffHooks>) {
         if let Some(tenant) = tenant.upgrade() {
             tenant.set_mixed(self.shared.state().is_mixed());
         }
@@ -268,12 +271,12 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Refused`] with one of these reasons:
     ///
-    /// - [`Refusal::NotNow`] if the shard has no known leader or is being changed. Nothing was
+    /// - [`RejectReason::NotNow`] if the shard has no known leader or is being changed. Nothing was
     ///   done.
-    /// - [`Refusal::UnknownNode`], [`Refusal::NoVote`], [`Refusal::Unreachable`],
-    ///   [`Refusal::Drained`] or [`Refusal::Lags`] if the target cannot lead the shard. Nothing was
+    /// - [`RejectReason::UnknownNode`], [`RejectReason::NoVote`], [`RejectReason::Unreachable`],
+    ///   [`RejectReason::Drained`] or [`RejectReason::Lags`] if the target cannot lead the shard. Nothing was
     ///   done.
-    /// - [`Refusal::Unfinished`] if the target did not take over in time. Whichever node then leads
+    /// - [`RejectReason::Unfinished`] if the target did not take over in time. Whichever node then leads
     ///   the shard serves it.
     pub async fn hand_over(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
         self.hand_over_boxed(shard, to).await
@@ -285,7 +288,7 @@ impl Cluster {
     }
 
     async fn hand_over_inner(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
-        hand_over(&self.shared, shard, to, HOPS).await.map_err(ClusterError::Refused)
+        hand_over(&self.shared, shard, to, MAX_HOPS).await.map_err(ClusterError::Refused)
     }
 
     /// Returns the address at which other nodes reach this node.
@@ -317,7 +320,7 @@ impl Cluster {
         let until = deadline(timeout);
         loop {
             let Some(last) = not_ready(&self.shared) else { return Ok(()) };
-            if let Some(refusal) = self.shared.refused() {
+            if let Some(refusal) = self.shared.rejected() {
                 return Err(refusal.into());
             }
             if Instant::now() >= until {
@@ -328,7 +331,7 @@ impl Cluster {
                     last,
                 });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -340,17 +343,17 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - A [`Refusal`] if the node cannot leave. Nothing was done.
+    /// - A [`RejectReason`] if the node cannot leave. Nothing was done.
     /// - [`ClusterError::TimedOut`], which says what is missing. The node may still be leaving.
     ///   Call this method again to keep waiting, and keep the data directory until it returns `Ok`.
     pub async fn leave(&self) -> Result<(), ClusterError> {
         let left = async {
             self.ask_leader("leaving", Request::Leave).await?;
-            self.wait_gone("leaving", self.shared.me).await
+            self.wait_removed("leaving", self.shared.me).await
         };
         match left.await {
             // A node that has been removed learns of its success through this rejection.
-            Err(ClusterError::Refused(Refusal::Removed { .. })) => Ok(()),
+            Err(ClusterError::Refused(RejectReason::Removed { .. })) => Ok(()),
             other => other,
         }
     }
@@ -363,8 +366,8 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - [`Refusal::StillUp`], [`Refusal::WouldBreakQuorum`], [`Refusal::UnknownNode`] or
-    ///   [`Refusal::LastNode`] if the node cannot be removed. Nothing was done.
+    /// - [`RejectReason::StillUp`], [`RejectReason::WouldBreakQuorum`], [`RejectReason::UnknownNode`] or
+    ///   [`RejectReason::LastNode`] if the node cannot be removed. Nothing was done.
     /// - [`ClusterError::TimedOut`] if the removal has not finished. It continues; call this method
     ///   again to keep waiting.
     pub async fn remove(
@@ -374,18 +377,18 @@ impl Cluster {
         reason: &str,
     ) -> Result<(), ClusterError> {
         let known = self.state();
-        let member = known.newest(node).ok_or(Refusal::UnknownNode { node })?;
+        let member = known.newest(node).ok_or(RejectReason::UnknownNode { node })?;
         let request = Request::Remove { node, force, reason: reason.to_owned() };
         match self.ask_leader("removing a node", request).await {
             // The removal completed in the meantime.
-            Err(ClusterError::Refused(Refusal::UnknownNode { .. }))
+            Err(ClusterError::Refused(RejectReason::UnknownNode { .. }))
                 if known.phase_of(member) == Some(Phase::Removing) =>
             {
                 return Ok(());
             }
             other => other?,
         };
-        self.wait_gone("removing a node", member).await
+        self.wait_removed("removing a node", member).await
     }
 
     /// Stops the node gracefully. Its entities must be stopped first.
@@ -406,8 +409,8 @@ impl Cluster {
         self.connect.disconnect().await;
     }
 
-    async fn wait_gone(&self, what: &'static str, member: Member) -> Result<(), ClusterError> {
-        let until = Instant::now() + self.operation_time();
+    async fn wait_removed(&self, what: &'static str, member: Member) -> Result<(), ClusterError> {
+        let until = Instant::now() + self.operation_timeout();
         loop {
             let reply = self.ask_leader(what, Request::Standing { member }).await?;
             if reply == (Reply::Standing { present: false }) {
@@ -419,7 +422,7 @@ impl Cluster {
             if Instant::now() >= until {
                 return Err(self.timed_out(what, format!("groups still depend on {member}")));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -438,7 +441,7 @@ impl Cluster {
         what: &'static str,
         request: Request,
     ) -> Result<Reply, ClusterError> {
-        let until = Instant::now() + self.operation_time();
+        let until = Instant::now() + self.operation_timeout();
         let (mut tries, mut last) = (0, String::new());
         loop {
             // Alternate between the known leader and each other peer, because this node may have
@@ -454,32 +457,35 @@ impl Cluster {
                     let wait = Duration::from_secs(10);
                     self.shared.calls.ask(leader, request.clone(), wait).await
                 }
-                None => Err(Refusal::NotNow { reason: "shard 0 has no leader".into() }),
+                None => Err(RejectReason::NotNow { reason: "shard 0 has no leader".into() }),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
                 // Keep the earlier error, because a non-leader does not know what blocks the
                 // request.
-                Err(Refusal::NotLeader { .. }) if !last.is_empty() => {}
+                Err(RejectReason::NotLeader { .. }) if !last.is_empty() => {}
                 // These are transient, and the requests are idempotent.
                 Err(
-                    again @ (Refusal::NotLeader { .. }
-                    | Refusal::NotNow { .. }
-                    | Refusal::Unfinished { .. }),
-                ) => last = again.to_string(),
+                    transient @ (RejectReason::NotLeader { .. }
+                    | RejectReason::NotNow { .. }
+                    | RejectReason::Unfinished { .. }),
+                ) => last = transient.to_string(),
                 Err(refusal) => return Err(refusal.into()),
             }
-            if let Some(refusal) = self.shared.out() {
+            if let Some(refusal) = self.shared.removal() {
                 return Err(refusal.clone().into());
             }
             if Instant::now() >= until {
                 return Err(self.timed_out(what, last));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn ask_self(&self, request: Request) -> Result<Result<Reply, Refusal>, ClusterError> {
+    async fn ask_self(
+        &self,
+        request: Request,
+    ) -> Result<Result<Reply, RejectReason>, ClusterError> {
         let (reply, answer) = oneshot::channel();
         let asked = self.manager.cast(ManagerMessage::Local { request, reply });
         asked.map_err(|_| ClusterError::Closed)?;
@@ -491,7 +497,11 @@ impl Cluster {
 }
 
 /// Sends periodic ticks to the manager, with at most one outstanding.
-async fn tick(shared: Arc<Shared>, manager: ActorRef<ManagerMessage>, ticking: Arc<AtomicBool>) {
+async fn tick(
+    shared: Arc<ClusterContext>,
+    manager: ActorRef<ManagerMessage>,
+    ticking: Arc<AtomicBool>,
+) {
     loop {
         if !ticking.swap(true, Ordering::Relaxed) && manager.cast(ManagerMessage::Tick).is_err() {
             let what = "it has stopped, so this node no longer takes part in cluster changes";
@@ -503,7 +513,7 @@ async fn tick(shared: Arc<Shared>, manager: ActorRef<ManagerMessage>, ticking: A
 }
 
 /// Sends the manager a tick as soon as a group changes.
-async fn nudge(
+async fn tick_on_change(
     groups: Arc<dyn Groups>,
     manager: ActorRef<ManagerMessage>,
     ticking: Arc<AtomicBool>,
@@ -518,12 +528,12 @@ async fn nudge(
 
 /// Disconnects the node when its log stops, so that it counts as down. Other nodes then take over
 /// its leaderships and eventually its replicas, and no quorum relies on it.
-async fn part_with_log(groups: Arc<dyn Groups>, connect: Arc<dyn Connect>) {
-    let why = groups.stopped().await;
-    if matches!(why, JournalError::Closed) {
+async fn disconnect_on_log_stop(groups: Arc<dyn Groups>, connect: Arc<dyn Connect>) {
+    let error = groups.stopped().await;
+    if matches!(error, JournalError::Closed) {
         tracing::info!("the log was closed, as during shutdown; closing the links");
     } else {
-        tracing::error!(%why, "the log no longer accepts writes; this node is disconnected from \
+        tracing::error!(%error, "the log no longer accepts writes; this node is disconnected from \
                                its cluster until it is restarted");
     }
     connect.disconnect().await;
@@ -531,26 +541,27 @@ async fn part_with_log(groups: Arc<dyn Groups>, connect: Arc<dyn Connect>) {
 
 /// Runs discovery for as long as the node runs, because the addresses behind a name can change.
 async fn find(
-    shared: Arc<Shared>,
+    shared: Arc<ClusterContext>,
     connect: Arc<dyn Connect>,
-    ways: Vec<Arc<dyn Discovery>>,
+    sources: Vec<Arc<dyn Discovery>>,
     mut dialled: Dialled,
 ) {
     let discovery = &shared.config.discovery;
     let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
     loop {
-        let (mut found, errors) = find_all(&ways).await;
+        let (mut found, errors) = find_all(&sources).await;
         let problem = errors.first().map(ToString::to_string);
         shared.problem("discovery", problem);
         let own = [shared.address.as_str(), shared.config.net.listen.as_str()];
         found.retain(|address| !own.contains(&address.as_str()));
-        let is_away = |address: &str| errors.is_empty() && connect.unreached(address).is_some();
+        let is_unreachable =
+            |address: &str| errors.is_empty() && connect.unreached(address).is_some();
         // Include the peers from the previous run, which matter until the state is loaded.
         let is_member = |address: &str| {
             let (last, now) = (shared.identity().peers, shared.state().present());
             last.iter().map(|(_, known)| known).chain(now.values()).any(|known| known == address)
         };
-        dialled.follow(found, &shared.gate, is_away, is_member);
+        dialled.follow(found, &shared.gate, is_unreachable, is_member);
         let jitter = shared.env.entropy.next_u64() % (pause / 2 + 1);
         tokio::time::sleep(Duration::from_millis(pause + jitter)).await;
         pause = (pause * 2).min(longest);

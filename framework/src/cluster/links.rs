@@ -10,9 +10,9 @@ use duractor_journal::{Env, Member, Timestamp, Transport};
 use futures_util::future::BoxFuture;
 
 use super::{
-    controller::context::Shared,
+    controller::context::ClusterContext,
     model::error::ClusterError,
-    protocol::connect::{Alone, Connect},
+    protocol::connect::{Connect, NoNetwork},
 };
 use crate::{
     config::Config,
@@ -20,13 +20,13 @@ use crate::{
 };
 
 /// A certificate is reported as a problem if it expires within this many days.
-const SOON_DAYS: u64 = 30;
+const EXPIRY_WARNING_DAYS: u64 = 30;
 const DAY_MS: u64 = 86_400_000;
 /// The interval between certificate expiry checks.
-const LOOK: Duration = Duration::from_secs(3600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A transport factory for the configured TCP links.
-pub(super) struct OverLinks {
+pub(super) struct TcpConnector {
     config: Config,
     env: Env,
     now: Mutex<Option<Arc<Links>>>,
@@ -37,7 +37,7 @@ pub(super) struct OverLinks {
 pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>, ClusterError> {
     let no_files = config.tls.key.as_os_str().is_empty();
     match (no_files && !config.net.insecure, is_alone(config)) {
-        (true, true) => Ok(Arc::new(Alone)),
+        (true, true) => Ok(Arc::new(NoNetwork)),
         (true, false) => Err(ClusterError::Links {
             reason: "set tls.ca, tls.cert and tls.key; or, only for nodes on a single machine, \
                      net.insecure"
@@ -45,7 +45,7 @@ pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>,
         }),
         (false, _) => {
             let (config, env) = (config.clone(), env.clone());
-            Ok(Arc::new(OverLinks { config, env, now: Mutex::default() }))
+            Ok(Arc::new(TcpConnector { config, env, now: Mutex::default() }))
         }
     }
 }
@@ -56,14 +56,14 @@ pub(super) fn is_alone(config: &Config) -> bool {
     discovery.seeds.is_empty() && discovery.dns.is_empty()
 }
 
-impl OverLinks {
+impl TcpConnector {
     fn now(&self) -> Option<Arc<Links>> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     async fn start(&self, me: Member) -> Result<Arc<dyn Transport>, ClusterError> {
-        let refused = |reason: String| ClusterError::Links { reason };
-        let listen = resolve(&self.config.net.listen).await.map_err(refused)?;
+        let links_error = |reason: String| ClusterError::Links { reason };
+        let listen = resolve(&self.config.net.listen).await.map_err(links_error)?;
         let security = if self.config.net.insecure {
             Security::Insecure
         } else {
@@ -78,7 +78,7 @@ impl OverLinks {
         links.silence_ms = self.config.timing.peer_timeout_ms;
         links.max_clients = self.config.net.max_clients;
         links.heartbeat_ms = (links.silence_ms / 5).clamp(1, 24_000);
-        let links = Links::start(links).await.map_err(|error| refused(error.to_string()))?;
+        let links = Links::start(links).await.map_err(|error| links_error(error.to_string()))?;
         *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(links.clone());
         Ok(links)
     }
@@ -91,7 +91,7 @@ async fn resolve(listen: &str) -> Result<SocketAddr, String> {
     first.ok_or_else(|| format!("net.listen = {listen}: the name has no address"))
 }
 
-impl Connect for OverLinks {
+impl Connect for TcpConnector {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
         Box::pin(async move {
             self.disconnect().await;
@@ -123,11 +123,11 @@ impl Connect for OverLinks {
 
 /// Reports this node's certificate expiry once a day, starting a month in advance. Established
 /// links survive expiry, so it would otherwise show only when a node starts or a link breaks.
-pub(super) async fn watch_certificate(shared: Arc<Shared>, connect: Arc<dyn Connect>) {
+pub(super) async fn watch_certificate(shared: Arc<ClusterContext>, connect: Arc<dyn Connect>) {
     let Some(until) = connect.valid_until() else { return };
     loop {
         shared.problem("the certificate", expiry(until, shared.env.clock.now()));
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
     }
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn watch_certificate(shared: Arc<Shared>, connect: Arc<dyn Conn
 fn expiry(until: Timestamp, now: Timestamp) -> Option<String> {
     let days = now.0.abs_diff(until.0) / DAY_MS;
     match now < until {
-        true if days >= SOON_DAYS => None,
+        true if days >= EXPIRY_WARNING_DAYS => None,
         true => Some(format!("it expires in {days} days")),
         false => Some(format!("it expired {days} days ago, so no new links can be established")),
     }

@@ -55,21 +55,21 @@ pub use planner::{
 };
 
 pub use changes::ClusterChange;
-pub use client_connection::ClientParts;
-pub(crate) use client_connection::Visit;
-pub(crate) use controller::handoff_hooks::Tenant;
+pub use client_connection::ClientComponents;
+pub(crate) use client_connection::ClientConnection;
+pub(crate) use controller::handoff_hooks::HandoffHooks;
 pub(crate) use force_new::SNAPSHOTS;
 pub use handle::Cluster;
 pub use model::{
-    error::{ClusterError, Refusal},
+    error::{ClusterError, RejectReason},
     properties::{Affinity, DrainMode},
     state::{ClusterState, Phase},
 };
 pub use planner::{
     balance_status::BalanceStatus,
-    dry_run::{Forecast, WhatIf},
+    dry_run::{RebalancePlan, WhatIf},
     safety_checks::DrainStatus,
 };
 pub use protocol::groups::Groups;
-pub use start::Parts;
+pub use start::ClusterComponents;
 pub use status::ClusterStatus;

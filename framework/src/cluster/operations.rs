@@ -9,14 +9,14 @@ use duractor_journal::{NodeId, ShardId, wait::Boxed};
 use tokio::time::Instant;
 
 use super::{
-    controller::execute::hand_over_all,
+    controller::execute::transfer_all,
     handle::Cluster,
     model::{
-        error::{ClusterError, Refusal},
+        error::{ClusterError, RejectReason},
         properties::{Affinity, DrainMode},
     },
     planner::{
-        dry_run::{Forecast, WhatIf},
+        dry_run::{RebalancePlan, WhatIf},
         safety_checks::DrainStatus,
     },
     protocol::wire::{Operation, Reply, Request},
@@ -24,7 +24,7 @@ use super::{
 use crate::cluster::model::load::Load;
 
 /// The polling interval while waiting for progress.
-const AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Draining nodes, for maintenance or permanently.
 impl Cluster {
@@ -43,10 +43,10 @@ impl Cluster {
     ///
     /// Nothing has been done after these errors:
     ///
-    /// - [`Refusal::WouldBreakQuorum`] if the named shards would have no quorum without this node
+    /// - [`RejectReason::WouldBreakQuorum`] if the named shards would have no quorum without this node
     ///   and all others that are drained or down.
-    /// - [`Refusal::NobodyTakesOver`] if no other node is up and not drained.
-    /// - [`Refusal::UnknownNode`] if the node is not a member.
+    /// - [`RejectReason::NobodyTakesOver`] if no other node is up and not drained.
+    /// - [`RejectReason::UnknownNode`] if the node is not a member.
     ///
     /// After [`ClusterError::TimedOut`], the drain continues. Call this method again to keep
     /// waiting, or [`resume`](Self::resume) to cancel it.
@@ -75,7 +75,7 @@ impl Cluster {
         mode: DrainMode,
         reason: &str,
     ) -> Result<DrainStatus, ClusterError> {
-        let until = Instant::now() + self.operation_time();
+        let until = Instant::now() + self.operation_timeout();
         self.operate("draining a node", Operation::Drain { node, mode }, reason).await?;
         loop {
             let status = self.draining(node).await?;
@@ -85,10 +85,10 @@ impl Cluster {
                 Some(status) => return Err(self.timed_out("draining a node", status.why)),
                 None => {
                     let reason = format!("node {node} was resumed during the drain");
-                    return Err(Refusal::NotNow { reason }.into());
+                    return Err(RejectReason::NotNow { reason }.into());
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -97,13 +97,13 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - [`Refusal::UnknownNode`] if the node is not a member.
+    /// - [`RejectReason::UnknownNode`] if the node is not a member.
     /// - [`ClusterError::TimedOut`] if shard 0 has no leader.
     pub async fn draining(&self, node: NodeId) -> Result<Option<DrainStatus>, ClusterError> {
         let what = "querying a node's drain status";
         match self.ask_leader(what, Request::Draining { node }).await? {
             Reply::Draining { status } => Ok(status),
-            _ => Err(not_understood()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -111,7 +111,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails with [`Refusal::UnknownNode`] if the node is not a member. Nothing was done.
+    /// Fails with [`RejectReason::UnknownNode`] if the node is not a member. Nothing was done.
     pub async fn resume(&self, node: NodeId, reason: &str) -> Result<(), ClusterError> {
         self.operate("resuming a node", Operation::Resume { node }, reason).await
     }
@@ -135,7 +135,7 @@ impl Cluster {
 
     async fn step_down_inner(&self, within: Duration) {
         self.shared.stopping.store(true, Ordering::Relaxed);
-        hand_over_all(&self.shared, within).await;
+        transfer_all(&self.shared, within).await;
     }
 
     /// Steps down with the configured timeout. Called when the `Node` shuts down.
@@ -155,8 +155,8 @@ impl Cluster {
     /// # Errors
     ///
     /// Returns [`ClusterError::TimedOut`] if shard 0 has no leader.
-    pub async fn plan(&self) -> Result<Forecast, ClusterError> {
-        self.plan_if(WhatIf::Nothing).await
+    pub async fn plan(&self) -> Result<RebalancePlan, ClusterError> {
+        self.dry_run(WhatIf::Nothing).await
     }
 
     /// Performs a dry run of a hypothetical change: returns the moves that it would cause, without
@@ -164,12 +164,12 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails like [`plan`](Self::plan), or with [`Refusal::UnknownNode`] if the node is not a
+    /// Fails like [`plan`](Self::plan), or with [`RejectReason::UnknownNode`] if the node is not a
     /// member.
-    pub async fn plan_if(&self, what_if: WhatIf) -> Result<Forecast, ClusterError> {
+    pub async fn dry_run(&self, what_if: WhatIf) -> Result<RebalancePlan, ClusterError> {
         match self.ask_leader("planning", Request::Forecast { what_if }).await? {
             Reply::Forecast { forecast } => Ok(forecast),
-            _ => Err(not_understood()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -213,7 +213,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails with [`Refusal::UnknownShard`] if the shard does not exist. Nothing was done.
+    /// Fails with [`RejectReason::UnknownShard`] if the shard does not exist. Nothing was done.
     pub async fn bind_shard(
         &self,
         shard: ShardId,
@@ -229,7 +229,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails with [`Refusal::UnknownShard`] or [`Refusal::UnknownNode`] if the shard or the node
+    /// Fails with [`RejectReason::UnknownShard`] or [`RejectReason::UnknownNode`] if the shard or the node
     /// does not exist. Nothing was done.
     pub async fn prefer_leader(
         &self,
@@ -259,7 +259,7 @@ impl Cluster {
     /// # Errors
     ///
     /// See [`rebalance_pause`](Self::rebalance_pause).
-    pub async fn place_in_turn(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
+    pub async fn round_robin_placement(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
         self.operate("setting the placement strategy", Operation::Modulo { on }, reason).await
     }
 
@@ -273,7 +273,7 @@ impl Cluster {
         self.ask_leader(what, Request::Operate { operation, reason }).await.map(drop)
     }
 
-    pub(super) fn operation_time(&self) -> Duration {
+    pub(super) fn operation_timeout(&self) -> Duration {
         Duration::from_millis(self.shared.config.timing.operation_timeout_ms)
     }
 
@@ -290,6 +290,6 @@ impl Cluster {
     }
 }
 
-fn not_understood() -> ClusterError {
-    Refusal::NotNow { reason: "unexpected response from the cluster leader".into() }.into()
+fn unexpected_response() -> ClusterError {
+    RejectReason::NotNow { reason: "unexpected response from the cluster leader".into() }.into()
 }

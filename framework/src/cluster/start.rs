@@ -15,18 +15,18 @@ use super::{
     model::error::ClusterError,
     planner::balance::Rules,
     protocol::{
-        connect::{Connect, OpenGroups, OpenLog},
+        connect::{Connect, FileJournalOpener, OpenGroups},
         discovery::{self, Discovery},
         groups::Groups,
-        join::Asker,
-        peer_filter::Gate,
+        join::Joiner,
+        peer_filter::PeerFilter,
     },
 };
-use crate::{config::Config, net::link::ASKING};
+use crate::{config::Config, net::link::JOINING_INCARNATION};
 
 /// The components from which a cluster node starts.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ClusterComponents {
     /// The node's configuration.
     pub config: Config,
     /// The injectable dependencies, such as the disk and the clock.
@@ -50,11 +50,11 @@ pub struct Parts {
 pub(super) struct Opened {
     pub(super) identity: Identity,
     pub(super) address: String,
-    pub(super) gate: Arc<Gate>,
+    pub(super) gate: Arc<PeerFilter>,
     pub(super) groups: Arc<dyn Groups>,
 }
 
-impl Parts {
+impl ClusterComponents {
     /// Creates the production components for a configuration: TCP links and a file-based journal.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl Parts {
     #[must_use]
     pub fn new(config: Config, env: Env, connect: Arc<dyn Connect>) -> Self {
         let discovery = discovery::configured(&config);
-        let open = Arc::new(OpenLog);
+        let open = Arc::new(FileJournalOpener);
         Self { config, env, connect, open, discovery, entities: true, rules: None }
     }
 
@@ -87,11 +87,11 @@ impl Parts {
             });
         }
         self.expect_empty().await?;
-        let (mut asker, _) = self.asker(BTreeSet::new()).await?;
-        let nobody = asker.expect_no_cluster().await;
-        drop(asker);
+        let (mut joiner, _) = self.joiner(BTreeSet::new()).await?;
+        let no_cluster = joiner.expect_no_cluster().await;
+        drop(joiner);
         self.connect.disconnect().await;
-        nobody?;
+        no_cluster?;
         let cluster_id = self.env.entropy.next_u64();
         let identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
         self.write_identity(&identity).await?;
@@ -121,22 +121,22 @@ impl Parts {
 
     /// Asks the cluster to admit this node with an empty disk.
     async fn join(&self, extra: BTreeSet<String>) -> Result<Identity, ClusterError> {
-        let (mut asker, address) = self.asker(extra).await?;
-        let joined = asker.join(&*self.connect).await;
-        drop(asker);
+        let (mut joiner, address) = self.joiner(extra).await?;
+        let joined = joiner.join(&*self.connect).await;
+        drop(joiner);
         self.connect.disconnect().await;
         let identity = joined?;
         tracing::info!(member = %identity.member(), address, "the cluster admitted this node");
         Ok(identity)
     }
 
-    async fn asker(&self, extra: BTreeSet<String>) -> Result<(Asker, String), ClusterError> {
-        let me = Member { node: self.config.node_id(), incarnation: ASKING };
+    async fn joiner(&self, extra: BTreeSet<String>) -> Result<(Joiner, String), ClusterError> {
+        let me = Member { node: self.config.node_id(), incarnation: JOINING_INCARNATION };
         let transport = self.connect.connect(me).await?;
         let address = self.address();
-        let seams = (&self.config, &self.env);
-        let asker = Asker::new(seams, address.clone(), transport, self.discovery.clone(), extra);
-        Ok((asker, address))
+        let deps = (&self.config, &self.env);
+        let joiner = Joiner::new(deps, address.clone(), transport, self.discovery.clone(), extra);
+        Ok((joiner, address))
     }
 
     fn address(&self) -> String {
@@ -162,21 +162,21 @@ impl Parts {
         let peers = identity.peers.iter().map(|(_, address)| address.clone());
         let next = self.join(peers.collect()).await?;
         let aside = self.blocking(set_aside::set_aside).await?;
-        let what = format!(
+        let message = format!(
             "{} was set aside as {}: {damage}; the node continues as {}",
             self.config.node.data_dir.display(),
             aside.display(),
             next.member()
         );
-        tracing::error!("{what}");
-        self.audit(&what).await?;
+        tracing::error!("{message}");
+        self.audit(&message).await?;
         self.write_identity(&next).await?;
         self.try_open(next).await
     }
 
     async fn try_open(&self, identity: Identity) -> Result<Opened, ClusterError> {
         let transport = self.connect.connect(identity.member()).await?;
-        let gate = Gate::new(transport);
+        let gate = PeerFilter::new(transport);
         match self.open_groups(&identity, gate.clone()).await {
             Ok(groups) => Ok(Opened { identity, address: self.address(), gate, groups }),
             Err(error) => {

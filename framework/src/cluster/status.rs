@@ -6,7 +6,7 @@ use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
 use serde::Serialize;
 
 use super::{
-    controller::context::Shared,
+    controller::context::ClusterContext,
     model::{
         properties::Properties,
         state::{ClusterState, Drain, Phase},
@@ -111,8 +111,8 @@ fn role(role: Role) -> &'static str {
 }
 
 /// Returns why the node is not ready, or `None` if it is ready.
-pub(super) fn not_ready(shared: &Shared) -> Option<String> {
-    if let Some(refusal) = shared.out() {
+pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
+    if let Some(refusal) = shared.removal() {
         return Some(refusal.to_string());
     }
     if let Some(why) = shared.log_failure() {
@@ -133,15 +133,15 @@ pub(super) fn not_ready(shared: &Shared) -> Option<String> {
     None
 }
 
-pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
+pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterStatus {
     let identity = shared.identity();
     let state = shared.state();
     let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
     let groups: Vec<GroupStatus> = groups.collect();
     let forgetful = forgetful(&groups);
     // A failed replica has the role `Outside` until it is restarted.
-    let here = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
-    let groups = groups.into_iter().filter(here).map(|group| GroupRow {
+    let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
+    let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
         shard: group.shard.0,
         role: role(group.role),
         leader: group.leader.map(|leader| leader.to_string()),
@@ -159,13 +159,13 @@ pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
     let mut problems: Vec<_> = why.map(|why| format!("not ready: {why}")).into_iter().collect();
     let broken = groups.iter().filter_map(|group| Some((group.shard, group.problem.as_ref()?)));
     problems.extend(broken.map(|(shard, why)| format!("replica of shard {shard}: {why}")));
-    problems.extend(shared.lacks_room().map(|error| error.to_string()));
-    let away = members.iter().filter(|member| !member.up);
-    problems.extend(away.map(|MemberStatus { member, address, .. }| {
+    problems.extend(shared.disk_full_error().map(|error| error.to_string()));
+    let unreachable_members = members.iter().filter(|member| !member.up);
+    problems.extend(unreachable_members.map(|MemberStatus { member, address, .. }| {
         let why = connect.unreached(address).map(|why| format!(": {why}"));
         format!("node {member}: unreachable{}", why.unwrap_or_default())
     }));
-    let balance = shared.overview().map(|balance| corrected(shared, balance));
+    let balance = shared.overview().map(|balance| with_local_drain_status(shared, balance));
     let sights = balance.iter().flat_map(|balance| &balance.sights);
     problems.extend(sights.filter_map(|sight| {
         let why = sight.sick.as_ref()?;
@@ -185,7 +185,7 @@ pub(super) fn status(shared: &Shared, connect: &dyn Connect) -> ClusterStatus {
         replication: state.replication,
         members,
         groups,
-        clients: shared.guests.count(),
+        clients: shared.clients.count(),
         problems,
         balance,
     }
@@ -199,18 +199,18 @@ fn forgetful(groups: &[GroupStatus]) -> Vec<String> {
             found.entry(*member).or_default().push(group.shard);
         }
     }
-    let say = |(member, shards): (Member, Vec<ShardId>)| {
+    let describe = |(member, shards): (Member, Vec<ShardId>)| {
         let shards = list(&shards);
         format!(
             "node {member}: its disk has lost acknowledged events of {shards}; replace the node"
         )
     };
-    found.into_iter().map(say).collect()
+    found.into_iter().map(describe).collect()
 }
 
 /// Corrects this node's drain status from local state, because the report from the leader of shard
 /// 0 may be slightly stale.
-fn corrected(shared: &Shared, mut balance: BalanceStatus) -> BalanceStatus {
+fn with_local_drain_status(shared: &ClusterContext, mut balance: BalanceStatus) -> BalanceStatus {
     let led: Vec<ShardId> = shared.led().into_iter().map(|group| group.shard).collect();
     for drain in balance.drains.iter_mut().filter(|drain| drain.node == shared.me.node.0) {
         if !led.is_empty() && drain.safe_to_stop {
@@ -222,7 +222,7 @@ fn corrected(shared: &Shared, mut balance: BalanceStatus) -> BalanceStatus {
     balance
 }
 
-fn members(shared: &Shared, state: &ClusterState) -> Vec<MemberStatus> {
+fn members(shared: &ClusterContext, state: &ClusterState) -> Vec<MemberStatus> {
     let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
     let row = |(member, known): (&Member, &super::model::state::MemberState)| MemberStatus {
         member: member.to_string(),

@@ -18,7 +18,7 @@ pub mod event;
 use std::fmt;
 
 use bytes::Bytes;
-use duractor_journal::{Effect, record::MAX_NAME_BYTES};
+use duractor_journal::{CommitStatus, record::MAX_NAME_BYTES};
 use postcard::{
     de_flavors::{self, Slice},
     ser_flavors::Flavor,
@@ -99,7 +99,7 @@ pub enum CodecError {
 impl CodecError {
     /// Returns whether the stored reply belongs to the same command, which means that the reply
     /// type changed.
-    pub(crate) fn is_of_same_command(&self) -> bool {
+    pub(crate) fn is_same_command(&self) -> bool {
         let CodecError::OtherReply { expected, found } = self else { return true };
         let name = |schema: &str| schema.rsplit_once(" version ").map(|(name, _)| name.to_owned());
         name(expected).is_some() && name(expected) == name(found)
@@ -110,8 +110,8 @@ impl CodecError {
     /// Returns the commit status, which is always `None`: encoding precedes every write, and
     /// decoding changes nothing.
     #[must_use]
-    pub fn effect(&self) -> Effect {
-        Effect::None
+    pub fn commit_status(&self) -> CommitStatus {
+        CommitStatus::None
     }
 }
 
@@ -154,8 +154,8 @@ pub enum SchemaError {
 impl SchemaError {
     /// Returns the commit status, which is always `None`: schemas are checked before a node starts.
     #[must_use]
-    pub fn effect(&self) -> Effect {
-        Effect::None
+    pub fn commit_status(&self) -> CommitStatus {
+        CommitStatus::None
     }
 }
 
@@ -257,7 +257,7 @@ pub struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     #[must_use]
     pub fn new(name: &'a str, version: u16, payload: &'a [u8]) -> Self {
-        let input = Input { bytes: Slice::new(payload), began: stack() };
+        let input = Input { bytes: Slice::new(payload), stack_start: stack() };
         Self { name, version, deserializer: postcard::Deserializer::from_flavor(input) }
     }
 
@@ -313,8 +313,8 @@ fn stack() -> usize {
 }
 
 #[inline]
-fn check_stack(began: usize) -> postcard::Result<()> {
-    if stack().abs_diff(began) > MAX_STACK { Err(TOO_DEEP) } else { Ok(()) }
+fn check_stack(stack_start: usize) -> postcard::Result<()> {
+    if stack().abs_diff(stack_start) > MAX_STACK { Err(TOO_DEEP) } else { Ok(()) }
 }
 
 /// Formats a field's error.
@@ -329,7 +329,7 @@ fn reason(field: &str, error: &postcard::Error) -> String {
 struct Input<'a> {
     bytes: Slice<'a>,
     /// The stack address when decoding started.
-    began: usize,
+    stack_start: usize,
 }
 
 impl<'a> de_flavors::Flavor<'a> for Input<'a> {
@@ -338,7 +338,7 @@ impl<'a> de_flavors::Flavor<'a> for Input<'a> {
 
     #[inline]
     fn pop(&mut self) -> postcard::Result<u8> {
-        check_stack(self.began)?;
+        check_stack(self.stack_start)?;
         self.bytes.pop()
     }
 
@@ -366,12 +366,12 @@ struct Buffer {
     len: usize,
     heap: Vec<u8>,
     /// The stack address when encoding started.
-    began: usize,
+    stack_start: usize,
 }
 
 impl Buffer {
     fn new() -> Self {
-        Self { inline: [0; INLINE_BYTES], len: 0, heap: Vec::new(), began: stack() }
+        Self { inline: [0; INLINE_BYTES], len: 0, heap: Vec::new(), stack_start: stack() }
     }
 
     fn into_bytes(self) -> Bytes {
@@ -392,7 +392,7 @@ impl Flavor for Buffer {
     }
 
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        check_stack(self.began)?;
+        check_stack(self.stack_start)?;
         let end = self.len + data.len();
         if self.heap.is_empty() && end <= INLINE_BYTES {
             self.inline[self.len..end].copy_from_slice(data);
@@ -421,7 +421,7 @@ pub(crate) fn write_state<S: Serialize>(state: &S, before: Vec<u8>) -> Result<By
 
 /// Decodes a state written by [`write_state`], and returns it with the remaining bytes.
 pub(crate) fn read_state<S: DeserializeOwned>(bytes: &[u8]) -> Result<(S, &[u8]), String> {
-    let input = Input { bytes: Slice::new(bytes), began: stack() };
+    let input = Input { bytes: Slice::new(bytes), stack_start: stack() };
     let mut input = postcard::Deserializer::from_flavor(input);
     let read = S::deserialize(&mut input).and_then(|state| Ok((state, input.finalize()?)));
     read.map_err(|error| reason("state", &error))

@@ -93,8 +93,8 @@ impl Loader {
     /// Returns a [`ConfigError`] that lists all problems.
     pub fn load(self) -> Result<Config, ConfigError> {
         let mut problems = self.problems;
-        let (variables, strangers) = Texts::from_variables(&self.variables);
-        for name in strangers {
+        let (variables, unknown_variables) = Texts::from_variables(&self.variables);
+        for name in unknown_variables {
             let what = "this variable does not match any key".to_owned();
             let origin = "the environment".to_owned();
             problems.push(Problem { key: name, value: None, origin, what });
@@ -109,7 +109,7 @@ impl Loader {
             }
         }
         let merged = builder.add_source(variables).add_source(Texts(self.flags)).build();
-        let merged = merged.map_err(|error| refused(&mut problems, error.to_string()))?;
+        let merged = merged.map_err(|error| general_error(&mut problems, error.to_string()))?;
 
         let mut found = BTreeMap::new();
         flatten(String::new(), &merged.cache, &mut found);
@@ -121,8 +121,9 @@ impl Loader {
         if !problems.is_empty() {
             return Err(ConfigError { problems });
         }
-        let mut config: Config =
-            merged.try_deserialize().map_err(|error| refused(&mut problems, error.to_string()))?;
+        let mut config: Config = merged
+            .try_deserialize()
+            .map_err(|error| general_error(&mut problems, error.to_string()))?;
         config.origins = origins;
         config.check()?;
         Ok(config)
@@ -130,7 +131,7 @@ impl Loader {
 }
 
 /// Builds an error that is not specific to one key.
-fn refused(problems: &mut Vec<Problem>, what: String) -> ConfigError {
+fn general_error(problems: &mut Vec<Problem>, what: String) -> ConfigError {
     let (key, origin) = ("the configuration".to_owned(), "all sources".to_owned());
     problems.push(Problem { key, value: None, origin, what: redact(&what).to_owned() });
     ConfigError { problems: std::mem::take(problems) }
@@ -156,7 +157,7 @@ fn parse(origin: &str, text: &str) -> Result<Table, Problem> {
         let what = parse_error(&error.to_string(), text);
         Problem { key: origin.into(), value: None, origin: "the configuration file".into(), what }
     })?;
-    let table = table.into_iter().map(|(name, value)| (name, named(value, origin))).collect();
+    let table = table.into_iter().map(|(name, value)| (name, with_origin(value, origin))).collect();
     Ok(Table(table))
 }
 
@@ -170,10 +171,10 @@ fn parse_error(error: &str, text: &str) -> String {
     error.lines().filter(|line| !quote(line)).collect::<Vec<_>>().join(" ")
 }
 
-fn named(value: Value, origin: &str) -> Value {
+fn with_origin(value: Value, origin: &str) -> Value {
     let kind = match value.kind {
         ValueKind::Table(table) => {
-            ValueKind::Table(table.into_iter().map(|(k, v)| (k, named(v, origin))).collect())
+            ValueKind::Table(table.into_iter().map(|(k, v)| (k, with_origin(v, origin))).collect())
         }
         other => other,
     };
@@ -246,15 +247,15 @@ fn text(value: &Value) -> String {
 }
 
 /// A removed key and its migration hint.
-const GONE: (&str, &str) = (
+const REMOVED_KEY: (&str, &str) = (
     "discovery.env",
     "this key was removed; set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS",
 );
 
 /// Returns the message for an unknown key, suggesting a similar key if there is one.
 fn unknown(name: &str) -> String {
-    if name == GONE.0 {
-        return GONE.1.into();
+    if name == REMOVED_KEY.0 {
+        return REMOVED_KEY.1.into();
     }
     let near = KEYS.iter().min_by_key(|key| distance(key.name, name));
     match near.filter(|key| distance(key.name, name) <= 3) {

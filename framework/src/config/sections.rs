@@ -237,7 +237,7 @@ impl Config {
     /// Returns a [`ConfigError`] that lists all problems.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
-        let mut refuse = |key: &str, value: String, what: String| {
+        let mut reject = |key: &str, value: String, what: String| {
             let origin = self.origin(key).unwrap_or("set by the program").to_owned();
             problems.push(Problem { key: key.to_owned(), value: Some(value), origin, what });
         };
@@ -246,44 +246,44 @@ impl Config {
         if min < 3 * heartbeat_ms {
             let least = 3 * heartbeat_ms;
             let what = format!("must be at least three heartbeats, {least} or more");
-            refuse("timing.election_min_ms", min.to_string(), what);
+            reject("timing.election_min_ms", min.to_string(), what);
         }
         if max <= min {
             let what = format!("must be more than timing.election_min_ms, {} or more", min + 1);
-            refuse("timing.election_max_ms", max.to_string(), what);
+            reject("timing.election_max_ms", max.to_string(), what);
         }
         let DiscoverySection { retry_min_ms, retry_max_ms, .. } = self.discovery;
         if retry_max_ms < retry_min_ms {
             let what = format!("must be at least discovery.retry_min_ms, {retry_min_ms} or more");
-            refuse("discovery.retry_max_ms", retry_max_ms.to_string(), what);
+            reject("discovery.retry_max_ms", retry_max_ms.to_string(), what);
         }
         if cfg!(not(feature = "dns")) && !self.discovery.dns.is_empty() {
             let what = "this program was built without duractor's `dns` feature".to_owned();
-            refuse("discovery.dns", self.discovery.dns.clone(), what);
+            reject("discovery.dns", self.discovery.dns.clone(), what);
         }
         if self.log.max_batch_bytes < self.log.max_payload_bytes {
             let what = format!(
                 "must be at least log.max_payload_bytes, {} or more",
                 self.log.max_payload_bytes
             );
-            refuse("log.max_batch_bytes", self.log.max_batch_bytes.to_string(), what);
+            reject("log.max_batch_bytes", self.log.max_batch_bytes.to_string(), what);
         }
         let given = [&self.tls.ca, &self.tls.cert, &self.tls.key];
         let missing = given.iter().filter(|path| path.as_os_str().is_empty()).count();
         let files = || "tls.ca, tls.cert and tls.key must be set together".to_owned();
         if missing == 1 || missing == 2 {
-            refuse("tls", format!("{} of 3 files", 3 - missing), files());
+            reject("tls", format!("{} of 3 files", 3 - missing), files());
         }
         if self.net.insecure && missing < 3 {
             let what = "must be false if certificates are configured".to_owned();
-            refuse("net.insecure", "true".into(), what);
+            reject("net.insecure", "true".into(), what);
         }
         let any = ["0.0.0.0:", "[::]:"].iter().any(|any| self.advertised().starts_with(any));
         if any {
             let what = "other nodes cannot dial a wildcard address; set it to an address of this \
                         node"
                 .to_owned();
-            refuse("net.advertise", self.advertised().to_owned(), what);
+            reject("net.advertise", self.advertised().to_owned(), what);
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }

@@ -25,7 +25,7 @@ impl Texts {
         for (name, value) in variables {
             match find(name) {
                 Some(key) => texts.push((key, value.clone(), format!("the variable {name}"))),
-                None if is_meant_for_us(name) => unknown.push(name.clone()),
+                None if looks_like_config_key(name) => unknown.push(name.clone()),
                 None => {}
             }
         }
@@ -35,7 +35,7 @@ impl Texts {
 
 /// Returns whether a variable looks like a configuration key: it names a section, and is not one
 /// that container platforms set automatically for a service of that name.
-fn is_meant_for_us(name: &str) -> bool {
+fn looks_like_config_key(name: &str) -> bool {
     // This variable is obsolete. If it were ignored, a node that relies on it would not look for
     // its cluster.
     if name == "DURACTOR_SEEDS" {
@@ -43,9 +43,9 @@ fn is_meant_for_us(name: &str) -> bool {
     }
     let Some(rest) = name.strip_prefix("DURACTOR_") else { return false };
     let section = rest.split('_').next().unwrap_or_default().to_lowercase();
-    let of_a_section = rest.contains('_')
+    let names_section = rest.contains('_')
         && KEYS.iter().any(|key| key.name.split('.').next() == Some(section.as_str()));
-    of_a_section && !rest.contains("_SERVICE_") && !rest.contains("_PORT")
+    names_section && !rest.contains("_SERVICE_") && !rest.contains("_PORT")
 }
 
 impl Source for Texts {

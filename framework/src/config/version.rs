@@ -33,7 +33,7 @@ impl FromStr for Version {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("{text:?} is not a version such as 1.4.0 or 2.0.0-rc.1");
+        let invalid = || format!("{text:?} is not a version such as 1.4.0 or 2.0.0-rc.1");
         let (rest, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
         let (core, prerelease) = rest.split_once('-').map_or((rest, None), |(a, b)| (a, Some(b)));
         let fits = |part: &str| {
@@ -44,13 +44,13 @@ impl FromStr for Version {
             parts.iter().all(|part| fits(part)).then_some(parts)
         };
         if build.is_some_and(|build| parts(build).is_none()) {
-            return Err(refused());
+            return Err(invalid());
         }
         let numbers: Option<Vec<u64>> = core.split('.').map(number).collect();
-        let numbers = numbers.and_then(|n| n.try_into().ok()).ok_or_else(refused)?;
+        let numbers = numbers.and_then(|n| n.try_into().ok()).ok_or_else(invalid)?;
         let prerelease = match prerelease {
             None => Vec::new(),
-            Some(text) => parts(text).ok_or_else(refused)?,
+            Some(text) => parts(text).ok_or_else(invalid)?,
         };
         let part = |text: String| number(&text).map_or(Part::Text(text), Part::Number);
         Ok(Self { numbers, prerelease: prerelease.into_iter().map(part).collect() })

@@ -11,7 +11,7 @@ use crate::{
     codec::{CodecError, Schema, command::Command},
     entity::{
         effect::Handle,
-        envelope::{Away, away},
+        envelope::{RemoteReply, remote},
         erased::DynEntity,
         erased_effect::{BoxEnvelope, Options, panic_text},
         error::AskError,
@@ -20,26 +20,26 @@ use crate::{
 };
 
 /// An encoded command with its caller's options and reply handle.
-pub(crate) struct Raw {
+pub(crate) struct RawCommand {
     pub(crate) version: u16,
     pub(crate) payload: Bytes,
     pub(crate) options: Options,
-    pub(crate) reply: Away,
+    pub(crate) reply: RemoteReply,
 }
 
 /// A function that decodes a command. On failure it sends the error to the caller and returns
 /// `None`.
-pub(crate) type Door = fn(Raw) -> Option<BoxEnvelope>;
+pub(crate) type CommandDecoder = fn(RawCommand) -> Option<BoxEnvelope>;
 
-fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope> {
-    let Raw { version, payload, options, reply } = raw;
+fn read<E: Handle<C>, C: Command>(raw: RawCommand) -> Option<BoxEnvelope> {
+    let RawCommand { version, payload, options, reply } = raw;
     // Decoding can run user code, such as an upcast, on the task that reads a link.
     let decoded = catch_unwind(|| C::decode(version, &payload)).unwrap_or_else(|panic| {
         let (name, reason) = (C::NAME.to_owned(), panic_text(panic.as_ref()));
         Err(CodecError::Malformed { name, version, reason })
     });
     match decoded {
-        Ok(command) => Some(away::<E, C>(command, options, reply)),
+        Ok(command) => Some(remote::<E, C>(command, options, reply)),
         Err(error) => {
             reply.send(Err(AskError::Codec(error)));
             None
@@ -48,8 +48,8 @@ fn read<E: Handle<C>, C: Command>(raw: Raw) -> Option<BoxEnvelope> {
 }
 
 /// Returns the decoder for the command with this name.
-pub(crate) fn door(entity: &dyn DynEntity, name: &str) -> Option<Door> {
-    entity.door(name)?.downcast::<Door>().ok().map(|door| *door)
+pub(crate) fn door(entity: &dyn DynEntity, name: &str) -> Option<CommandDecoder> {
+    entity.door(name)?.downcast::<CommandDecoder>().ok().map(|door| *door)
 }
 
 macro_rules! command_sets {
@@ -68,7 +68,7 @@ macro_rules! command_sets {
 
             fn door(name: &str) -> Option<Box<dyn Any>> {
                 $(if name == $command::NAME {
-                    return Some(Box::new(read::<E, $command> as Door));
+                    return Some(Box::new(read::<E, $command> as CommandDecoder));
                 })*
                 None
             }
@@ -110,16 +110,16 @@ mod tests {
     /// error.
     #[test]
     fn panic_while_decoding_rejects_command() {
-        let (said, heard) = mpsc::channel();
+        let (sender, received) = mpsc::channel();
         let entity = EntityId::new("sum", "a").expect("valid");
-        let reply = Away::new(entity, move |answer| drop(said.send(answer)));
+        let reply = RemoteReply::new(entity, move |answer| drop(sender.send(answer)));
         let (payload, options) = (Bytes::new(), Options::default());
         let read =
             door(&*crate::entity::erased::erase(Sum.into()), "Add").expect("a known command");
-        assert!(read(Raw { version: 13, payload, options, reply }).is_none());
-        let heard = heard.recv().expect("a reply");
-        let Err(AskError::Codec(CodecError::Malformed { reason, .. })) = heard else {
-            panic!("{heard:?}")
+        assert!(read(RawCommand { version: 13, payload, options, reply }).is_none());
+        let received = received.recv().expect("a reply");
+        let Err(AskError::Codec(CodecError::Malformed { reason, .. })) = received else {
+            panic!("{received:?}")
         };
         assert!(reason.contains("unlucky"), "{reason}");
     }

@@ -119,15 +119,15 @@ pub fn seen(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp)> {
 /// iterated.
 pub(crate) type Kinds = HashMap<TypeId, Arc<dyn Any + Send + Sync>>;
 
-/// The context passed to a side effect. See [`Unanswered::then`](crate::entity::effect::Unanswered::then).
+/// The context passed to a side effect. See [`EffectBuilder::then`](crate::entity::effect::EffectBuilder::then).
 #[derive(Clone)]
-pub struct SideContext {
+pub struct SideEffectContext {
     pub(crate) entity: EntityId,
     pub(crate) revision: Seq,
     pub(crate) kinds: Weak<Kinds>,
 }
 
-impl SideContext {
+impl SideEffectContext {
     /// Returns the id of the entity whose command produced this side effect.
     #[must_use]
     pub fn id(&self) -> &EntityId {

@@ -37,7 +37,7 @@ use crate::codec::{
 /// }
 /// ```
 pub struct Outcome<C: Command> {
-    told: Told,
+    data: Told,
     command: PhantomData<fn() -> C>,
 }
 
@@ -52,7 +52,7 @@ struct Told {
 /// The reason why a delivery has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Undelivered {
+pub enum DeliveryError {
     /// The receiver rejected every attempt, and the delivery was dead-lettered. The command was not
     /// executed, unless `reason` says otherwise.
     #[error("the delivery was abandoned: {reason}")]
@@ -71,31 +71,31 @@ impl<C: Command> Outcome<C> {
     /// Returns the id of the receiver.
     #[must_use]
     pub fn by(&self) -> &EntityId {
-        &self.told.by
+        &self.data.by
     }
 
     /// Returns the delivery's number, which is unique per sender. Numbers increase, with gaps.
     #[must_use]
     pub fn number(&self) -> u64 {
-        self.told.number
+        self.data.number
     }
 
     /// Returns the receiver's reply.
     ///
     /// # Errors
     ///
-    /// Returns [`Undelivered`] if the delivery was abandoned or the reply cannot be decoded.
-    pub fn reply(&self) -> Result<C::Reply, Undelivered> {
-        match &self.told.result {
-            Ok(reply) => decode_reply::<C>(reply).map_err(Undelivered::Unreadable),
-            Err(reason) => Err(Undelivered::GivenUp { reason: reason.clone() }),
+    /// Returns [`DeliveryError`] if the delivery was abandoned or the reply cannot be decoded.
+    pub fn reply(&self) -> Result<C::Reply, DeliveryError> {
+        match &self.data.result {
+            Ok(reply) => decode_reply::<C>(reply).map_err(DeliveryError::Unreadable),
+            Err(reason) => Err(DeliveryError::GivenUp { reason: reason.clone() }),
         }
     }
 
     /// Creates a placeholder outcome, used to check the encoding of the command that carries it.
     pub(crate) fn sample(by: EntityId) -> Self {
-        let told = Told { by, number: 0, result: Err(String::new()) };
-        Self { told, command: PhantomData }
+        let data = Told { by, number: 0, result: Err(String::new()) };
+        Self { data, command: PhantomData }
     }
 }
 
@@ -105,19 +105,19 @@ pub(crate) fn payload(
     number: u64,
     result: Result<Bytes, String>,
 ) -> Result<Bytes, postcard::Error> {
-    let told = Told { by: by.clone(), number, result };
-    postcard::to_extend(&told, Vec::new()).map(Bytes::from)
+    let data = Told { by: by.clone(), number, result };
+    postcard::to_extend(&data, Vec::new()).map(Bytes::from)
 }
 
 impl<C: Command> Clone for Outcome<C> {
     fn clone(&self) -> Self {
-        Self { told: self.told.clone(), command: PhantomData }
+        Self { data: self.data.clone(), command: PhantomData }
     }
 }
 
 impl<C: Command> fmt::Debug for Outcome<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Told { by, number, result } = &self.told;
+        let Told { by, number, result } = &self.data;
         let answered = result.is_ok();
         f.debug_struct("Outcome")
             .field("by", by)
@@ -129,12 +129,12 @@ impl<C: Command> fmt::Debug for Outcome<C> {
 
 impl<C: Command> Serialize for Outcome<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.told.serialize(serializer)
+        self.data.serialize(serializer)
     }
 }
 
 impl<'de, C: Command> Deserialize<'de> for Outcome<C> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self { told: Told::deserialize(deserializer)?, command: PhantomData })
+        Ok(Self { data: Told::deserialize(deserializer)?, command: PhantomData })
     }
 }

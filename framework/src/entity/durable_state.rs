@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     codec::{CodecError, Decoder, Encoder, Schema, event::Event, unknown},
     entity::{
-        effect::{Effect, Unanswered},
+        effect::{Effect, EffectBuilder},
         event_sourced::{CommandSet, EventSourced},
         settings::EntitySettings,
     },
@@ -179,13 +179,13 @@ impl<T: DurableState> EventSourced for T {
 /// Methods for changing the state of a [`DurableState`] entity.
 pub trait Replace: DurableState {
     /// Starts an effect that persists a new state. The effect still needs a reply.
-    fn replace(state: Self::State) -> Unanswered<Self> {
+    fn replace(state: Self::State) -> EffectBuilder<Self> {
         Effect::persist(Replaced { state, entity: PhantomData })
     }
 
     /// Starts an effect that persists a modified copy of the state:
     /// `Self::update(state, |profile| profile.name = name)`.
-    fn update(state: &Self::State, change: impl FnOnce(&mut Self::State)) -> Unanswered<Self> {
+    fn update(state: &Self::State, change: impl FnOnce(&mut Self::State)) -> EffectBuilder<Self> {
         let mut state = state.clone();
         change(&mut state);
         Self::replace(state)

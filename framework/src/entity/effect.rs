@@ -1,16 +1,16 @@
 //! Effects: values that describe what a command handler decided.
 //!
 //! A handler either builds an [`Effect`] directly with [`Effect::reply`], or starts from events
-//! with [`Effect::persist`], which returns an [`Unanswered`]. That builder holds everything except
-//! the reply, and becomes an effect only through a method such as [`reply`](Unanswered::reply) or
-//! [`no_reply`](Unanswered::no_reply). A handler that forgets to reply therefore fails to compile.
+//! with [`Effect::persist`], which returns an [`EffectBuilder`]. That builder holds everything except
+//! the reply, and becomes an effect only through a method such as [`reply`](EffectBuilder::reply) or
+//! [`no_reply`](EffectBuilder::no_reply). A handler that forgets to reply therefore fails to compile.
 
 use std::marker::PhantomData;
 
 use crate::{
     codec::command::Command,
     entity::{
-        context::Context, erased::Events, erased_effect::Intent, event_sourced::EventSourced,
+        context::Context, erased::Events, erased_effect::ErasedEffect, event_sourced::EventSourced,
     },
 };
 
@@ -33,7 +33,7 @@ pub trait Handle<C: Command>: EventSourced {
 /// The result of a command handler: the events to persist, the reply, and any other actions.
 #[must_use = "an effect does nothing until a handler returns it"]
 pub struct Effect<E: EventSourced, R> {
-    pub(crate) intent: Intent,
+    pub(crate) intent: ErasedEffect,
     pub(crate) answer: Answer<E, R>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Answer<E: EventSourced, R> {
     /// Computed from the state after the events.
     From(Box<ReplyOn<E::State, R>>),
     /// Deferred: the command is stashed and will be handled again.
-    Later(Box<dyn Redo<E, R>>),
+    Stashed(Box<dyn Redo<E, R>>),
 }
 
 /// A stashed command, type-erased except for its reply type.
@@ -65,19 +65,19 @@ impl<E: EventSourced> Effect<E, ()> {
     ///
     /// If the closure passed to `reply` needs to know the state's type, use `Self::persist` instead
     /// (see [`Persist`]).
-    pub fn persist(event: E::Event) -> Unanswered<E> {
-        Unanswered::new(Events::one(event))
+    pub fn persist(event: E::Event) -> EffectBuilder<E> {
+        EffectBuilder::new(Events::one(event))
     }
 
     /// Starts an effect that persists several events atomically. An empty list is equivalent to
     /// [`nothing`](Self::nothing).
-    pub fn persist_all(events: Vec<E::Event>) -> Unanswered<E> {
-        Unanswered::new(Events::many(events))
+    pub fn persist_all(events: Vec<E::Event>) -> EffectBuilder<E> {
+        EffectBuilder::new(Events::many(events))
     }
 
     /// Starts an effect without events, for a command that only has side effects, timers or similar
     /// actions.
-    pub fn nothing() -> Unanswered<E> {
+    pub fn nothing() -> EffectBuilder<E> {
         Self::persist_all(Vec::new())
     }
 }
@@ -86,12 +86,12 @@ impl<E: EventSourced> Effect<E, ()> {
 /// state's type: `Self::persist(event).reply(|state| state.total)`.
 pub trait Persist: EventSourced {
     /// Starts an effect that persists one event. See [`Effect::persist`].
-    fn persist(event: Self::Event) -> Unanswered<Self> {
+    fn persist(event: Self::Event) -> EffectBuilder<Self> {
         Effect::persist(event)
     }
 
     /// Starts an effect that persists several events atomically. See [`Effect::persist_all`].
-    fn persist_all(events: Vec<Self::Event>) -> Unanswered<Self> {
+    fn persist_all(events: Vec<Self::Event>) -> EffectBuilder<Self> {
         Effect::persist_all(events)
     }
 }
@@ -102,7 +102,7 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// Replies without changing anything. The reply is sent once the events that the handler saw
     /// are committed.
     pub fn reply(reply: R) -> Self {
-        Self { intent: Intent::default(), answer: Answer::Ready(reply) }
+        Self { intent: ErasedEffect::default(), answer: Answer::Ready(reply) }
     }
 
     /// Replies without changing anything, like [`reply`](Self::reply), and vetoes the enclosing
@@ -111,11 +111,11 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// No command of a vetoed transaction takes effect. Its caller receives the reply in
     /// [`TransactionError::Vetoed`](crate::TransactionError::Vetoed).
     pub fn veto(reply: R) -> Self {
-        let intent = Intent { veto: true, ..Intent::default() };
+        let intent = ErasedEffect { veto: true, ..ErasedEffect::default() };
         Self { intent, answer: Answer::Ready(reply) }
     }
 
-    /// Stashes the command until a later effect calls [`unstash`](Unanswered::unstash). The command
+    /// Stashes the command until a later effect calls [`unstash`](EffectBuilder::unstash). The command
     /// is then handled as if it had just arrived. Its caller keeps waiting.
     ///
     /// Stashed commands are held in memory. If the entity restarts or is passivated, they return to
@@ -128,21 +128,21 @@ impl<E: EventSourced, R> Effect<E, R> {
         C: Command<Reply = R>,
         E: Handle<C>,
     {
-        let intent = Intent { stash: true, ..Intent::default() };
-        Self { intent, answer: Answer::Later(Box::new(command)) }
+        let intent = ErasedEffect { stash: true, ..ErasedEffect::default() };
+        Self { intent, answer: Answer::Stashed(Box::new(command)) }
     }
 }
 
 /// A builder for an [`Effect`] that still needs its reply.
 #[must_use = "finish it with `reply` or `no_reply` and return it"]
-pub struct Unanswered<E: EventSourced> {
-    pub(crate) intent: Intent,
+pub struct EffectBuilder<E: EventSourced> {
+    pub(crate) intent: ErasedEffect,
     entity: PhantomData<fn() -> E>,
 }
 
-impl<E: EventSourced> Unanswered<E> {
+impl<E: EventSourced> EffectBuilder<E> {
     fn new(events: Events) -> Self {
-        Self { intent: Intent { events, ..Intent::default() }, entity: PhantomData }
+        Self { intent: ErasedEffect { events, ..ErasedEffect::default() }, entity: PhantomData }
     }
 
     /// Finishes the effect with a reply computed from the state after the events.
@@ -161,8 +161,8 @@ impl<E: EventSourced> Unanswered<E> {
     }
 }
 
-impl<E: EventSourced> From<Unanswered<E>> for Effect<E, ()> {
-    fn from(effect: Unanswered<E>) -> Self {
+impl<E: EventSourced> From<EffectBuilder<E>> for Effect<E, ()> {
+    fn from(effect: EffectBuilder<E>) -> Self {
         effect.no_reply()
     }
 }

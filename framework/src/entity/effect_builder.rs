@@ -1,6 +1,6 @@
 //! Effect builder methods for side effects, messages, timers and other actions.
 //!
-//! Each method exists on both [`Effect`] and [`Unanswered`], so it can be called before or after
+//! Each method exists on both [`Effect`] and [`EffectBuilder`], so it can be called before or after
 //! the reply is set.
 
 use std::{future::Future, time::Duration};
@@ -11,14 +11,14 @@ use crate::{
     codec::{CodecError, command::Command},
     entity::{
         command_set::check_known,
-        context::SideContext,
+        context::SideEffectContext,
         delivery_outcome::{self, Outcome},
-        effect::{Effect, Handle, Unanswered},
+        effect::{Effect, EffectBuilder, Handle},
         envelope::told,
-        erased_effect::{Side, SideError, TimerChange},
+        erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Call, Then, When, Wish},
+        system_state::{Call, SystemRequest, Then, When},
     },
 };
 
@@ -27,14 +27,14 @@ fn delivery<F: Handle<C>, C: Command>(
     key: &str,
     command: &C,
     then: Option<Result<Then, AskError>>,
-) -> Wish {
+) -> SystemRequest {
     let wish = || {
         check_known::<F, C>()?;
         let to = EntityId::new(F::KIND, key)?;
-        let call = Call::to_keep(command).map_err(AskError::Codec)?;
-        Ok(Wish::Deliver { to, call, then: then.transpose()? })
+        let call = Call::for_storage(command).map_err(AskError::Codec)?;
+        Ok(SystemRequest::Deliver { to, call, then: then.transpose()? })
     };
-    wish().unwrap_or_else(Wish::Invalid)
+    wish().unwrap_or_else(SystemRequest::Invalid)
 }
 
 /// Describes the command that returns an outcome. Its payload is built when the outcome arrives, so
@@ -59,13 +59,13 @@ fn reminder<E: Handle<C>, C: Command>(
     when: When,
     period: Duration,
     command: &C,
-) -> Wish {
+) -> SystemRequest {
     let wish = || {
         check_known::<E, C>()?;
-        let call = Call::to_keep(command).map_err(AskError::Codec)?;
-        Ok(Wish::Remind { name, when, every_ms: millis(period), call })
+        let call = Call::for_storage(command).map_err(AskError::Codec)?;
+        Ok(SystemRequest::Remind { name, when, every_ms: millis(period), call })
     };
-    wish().unwrap_or_else(Wish::Invalid)
+    wish().unwrap_or_else(SystemRequest::Invalid)
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -84,11 +84,11 @@ macro_rules! parts {
         /// A retry with the same [request id](crate::Ask::request_id) does not run it again. If the
         /// effect has no events, this holds only until the entity is removed from memory, for
         /// example when its shard moves.
-        pub fn then<F>(mut self, side: impl FnOnce(SideContext) -> F + Send + 'static) -> Self
+        pub fn then<F>(mut self, side: impl FnOnce(SideEffectContext) -> F + Send + 'static) -> Self
         where
-            F: Future<Output = Result<(), SideError>> + Send + 'static,
+            F: Future<Output = Result<(), BoxError>> + Send + 'static,
         {
-            let task = Side::Task(Box::new(move |context| Box::pin(side(context))));
+            let task = SideEffect::Task(Box::new(move |context| Box::pin(side(context))));
             self.intent.after.side(task);
             self
         }
@@ -104,8 +104,8 @@ macro_rules! parts {
             C: Command,
         {
             let key = key.into();
-            let call = move |cx: &SideContext| Ok(cx.entity::<F>(&key)?.tell(command)?);
-            self.intent.after.side(Side::Call(Box::new(call)));
+            let call = move |cx: &SideEffectContext| Ok(cx.entity::<F>(&key)?.tell(command)?);
+            self.intent.after.side(SideEffect::Call(Box::new(call)));
             self
         }
 
@@ -121,7 +121,7 @@ macro_rules! parts {
         /// the receiver cannot handle the command, for example because it does not know it or the
         /// handler fails, the delivery is dead-lettered after
         /// [`delivery_attempts`](crate::EntitySettings::delivery_attempts). See
-        /// [`EntityRef::follow_ups`](crate::EntityRef::follow_ups).
+        /// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
         ///
         /// If [`outbox`](crate::EntitySettings::outbox) deliveries are already pending, the command
         /// being handled is rejected with
@@ -213,7 +213,7 @@ macro_rules! parts {
 
         /// Cancels a reminder. It does not fire once this effect is committed.
         pub fn cancel_reminder(mut self, name: impl Into<String>) -> Self {
-            self.intent.wishes.push(Wish::CancelReminder { name: name.into() });
+            self.intent.wishes.push(SystemRequest::CancelReminder { name: name.into() });
             self
         }
 
@@ -260,6 +260,6 @@ impl<E: EventSourced, R> Effect<E, R> {
     parts!();
 }
 
-impl<E: EventSourced> Unanswered<E> {
+impl<E: EventSourced> EffectBuilder<E> {
     parts!();
 }

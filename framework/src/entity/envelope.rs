@@ -15,7 +15,7 @@ use crate::{
         context::Context,
         effect::{Answer, Effect, Handle, Redo},
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent},
+        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
     },
 };
@@ -23,39 +23,39 @@ use crate::{
 /// The channel for sending a reply to the caller.
 pub(crate) enum Reply<C: Command> {
     /// The caller is in this process.
-    Here(oneshot::Sender<Result<C::Reply, AskError>>),
+    Local(oneshot::Sender<Result<C::Reply, AskError>>),
     /// The caller is on another node.
-    Away(Away),
+    RemoteReply(RemoteReply),
 }
 
-type Answered = Box<dyn FnOnce(Result<Bytes, AskError>) + Send>;
+type ReplyCallback = Box<dyn FnOnce(Result<Bytes, AskError>) + Send>;
 
 /// A handle that sends an encoded reply to a caller on another node. If it is dropped unused, the
 /// caller receives [`AskError::Lost`].
-pub(crate) struct Away {
+pub(crate) struct RemoteReply {
     entity: EntityId,
-    answered: Option<Answered>,
+    callback: Option<ReplyCallback>,
 }
 
-impl Away {
+impl RemoteReply {
     pub(crate) fn new(
         entity: EntityId,
-        answered: impl FnOnce(Result<Bytes, AskError>) + Send + 'static,
+        callback: impl FnOnce(Result<Bytes, AskError>) + Send + 'static,
     ) -> Self {
-        Self { entity, answered: Some(Box::new(answered)) }
+        Self { entity, callback: Some(Box::new(callback)) }
     }
 
     pub(crate) fn send(mut self, answer: Result<Bytes, AskError>) {
-        if let Some(answered) = self.answered.take() {
-            answered(answer);
+        if let Some(callback) = self.callback.take() {
+            callback(answer);
         }
     }
 }
 
-impl Drop for Away {
+impl Drop for RemoteReply {
     fn drop(&mut self) {
-        if let Some(answered) = self.answered.take() {
-            answered(Err(AskError::Lost { entity: self.entity.clone() }));
+        if let Some(callback) = self.callback.take() {
+            callback(Err(AskError::Lost { entity: self.entity.clone() }));
         }
     }
 }
@@ -71,7 +71,7 @@ pub(crate) struct Delivery<E: Handle<C>, C: Command> {
 enum Stage<E: Handle<C>, C: Command> {
     Fresh(C),
     /// The command was stashed.
-    Again(Box<dyn Redo<E, C::Reply>>),
+    Stashed(Box<dyn Redo<E, C::Reply>>),
     /// The command was handled; its reply needs the state after the events.
     Decided(Answer<E, C::Reply>),
     Settled(Result<C::Reply, AskError>),
@@ -90,20 +90,20 @@ pub(crate) fn asked<E: Handle<C>, C: Command>(
     Box::new(Delivery::<E, C> {
         stage: Stage::Fresh(command),
         options,
-        reply: Some(Reply::Here(reply)),
+        reply: Some(Reply::Local(reply)),
     })
 }
 
 /// Wraps a command whose caller waits on another node.
-pub(crate) fn away<E: Handle<C>, C: Command>(
+pub(crate) fn remote<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
-    reply: Away,
+    reply: RemoteReply,
 ) -> BoxEnvelope {
     Box::new(Delivery::<E, C> {
         stage: Stage::Fresh(command),
         options,
-        reply: Some(Reply::Away(reply)),
+        reply: Some(Reply::RemoteReply(reply)),
     })
 }
 
@@ -122,7 +122,7 @@ impl<E: Handle<C>, C: Command> Delivery<E, C> {
     ) -> Option<Effect<E, C::Reply>> {
         match mem::replace(&mut self.stage, Stage::Empty) {
             Stage::Fresh(command) => Some(entity.handle(state, command, cx)),
-            Stage::Again(command) => Some(command.redo(entity, state, cx)),
+            Stage::Stashed(command) => Some(command.redo(entity, state, cx)),
             decided => {
                 self.stage = decided;
                 None
@@ -145,17 +145,17 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         entity: &dyn DynEntity,
         state: &dyn DynState,
         context: &Context,
-    ) -> Intent {
+    ) -> ErasedEffect {
         let (entity, state) = (entity.typed::<E>(), state.typed::<E>());
         context.note();
         let Some(Effect { mut intent, answer }) = self.decide(entity, state, context) else {
-            return Intent::default();
+            return ErasedEffect::default();
         };
         self.stage = match answer {
-            Answer::Later(command) => Stage::Again(command),
+            Answer::Stashed(command) => Stage::Stashed(command),
             answer => Stage::Decided(answer),
         };
-        intent.stash = matches!(self.stage, Stage::Again(_));
+        intent.stash = matches!(self.stage, Stage::Stashed(_));
         intent
     }
 
@@ -194,27 +194,27 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         let answer = match self.stage {
             Stage::Settled(answer) => answer,
             Stage::Repeated(reply) => {
-                if let Some(Reply::Away(away)) = self.reply {
-                    away.send(Ok(reply.unwrap_or_default()));
+                if let Some(Reply::RemoteReply(remote)) = self.reply {
+                    remote.send(Ok(reply.unwrap_or_default()));
                 }
                 return Some(Sent::Replied);
             }
             _ => return None,
         };
-        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Refused };
+        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Rejected };
         match (self.reply, answer) {
-            (Some(Reply::Here(reply)), answer) => {
+            (Some(Reply::Local(reply)), answer) => {
                 Some(reply.send(answer).map_or(Sent::DeadLettered, |()| sent))
             }
-            (Some(Reply::Away(away)), answer) => {
+            (Some(Reply::RemoteReply(remote)), answer) => {
                 // The command was executed, even if its reply cannot be encoded.
-                let untold = |error: CodecError| {
-                    let (entity, command) = (away.entity.clone(), C::NAME);
+                let report_lost = |error: CodecError| {
+                    let (entity, command) = (remote.entity.clone(), C::NAME);
                     tracing::error!(%entity, command, %error, "cannot encode the reply for a remote caller");
                     AskError::Lost { entity }
                 };
-                let bytes = answer.and_then(|reply| encode_reply::<C>(&reply).map_err(untold));
-                away.send(bytes);
+                let bytes = answer.and_then(|reply| encode_reply::<C>(&reply).map_err(report_lost));
+                remote.send(bytes);
                 // A remote caller does not report that it stopped waiting, but it stops at its
                 // deadline.
                 let is_late = self.options.is_expired(Instant::now());

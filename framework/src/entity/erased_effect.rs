@@ -11,16 +11,16 @@ use tracing::Span;
 use crate::{
     codec::CodecError,
     entity::{
-        context::{Context, SideContext},
+        context::{Context, SideEffectContext},
         erased::{DynEntity, DynState, Events},
         error::AskError,
-        system_state::{Given, Meta, Origin, Wish},
-        txn::{Readies, TxId},
+        system_state::{AssignedNumbers, Origin, SystemRequest, SystemState},
+        txn::{ReadySender, TxId},
     },
 };
 
 /// An error returned by a side effect. It is only logged.
-pub type SideError = Box<dyn Error + Send + Sync>;
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The options that a caller set on a command.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +49,7 @@ impl Options {
 /// A transaction step at one participant. See [`step`](crate::entity::txn) for their purposes.
 pub(crate) enum Step {
     /// Handles the command without writing, and locks the entity.
-    Consider { command: BoxEnvelope, ready: Readies },
+    Consider { command: BoxEnvelope, ready: ReadySender },
     /// Handles the command, persists the prepared result, and locks the entity.
     Prepare { tx: TxId, command: BoxEnvelope, patience_ms: u64 },
     /// Applies the decision. With a `number`, it applies only to that prepare.
@@ -79,7 +79,7 @@ pub(crate) trait Envelope: Send {
     }
 
     /// Inspects the entity's system state before the command is handled.
-    fn look(&mut self, _: &Meta) {}
+    fn look(&mut self, _: &SystemState) {}
 
     /// Returns whether it is a transaction step. Steps take priority over commands.
     fn is_step(&self) -> bool {
@@ -97,8 +97,12 @@ pub(crate) trait Envelope: Send {
     }
 
     /// Runs the handler. May panic, because the handler is user code.
-    fn handle(&mut self, entity: &dyn DynEntity, state: &dyn DynState, context: &Context)
-    -> Intent;
+    fn handle(
+        &mut self,
+        entity: &dyn DynEntity,
+        state: &dyn DynState,
+        context: &Context,
+    ) -> ErasedEffect;
 
     /// Computes the reply from the state after the events. May panic, because the closure is user
     /// code.
@@ -125,22 +129,22 @@ pub(crate) trait Envelope: Send {
 pub(crate) type BoxEnvelope = Box<dyn Envelope>;
 
 /// The channel that receives the result of a framework command.
-pub(crate) type Tell = oneshot::Sender<Result<(), AskError>>;
+pub(crate) type Completion = oneshot::Sender<Result<(), AskError>>;
 
 /// The outcome of sending a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sent {
     Replied,
-    Refused,
+    Rejected,
     /// The caller had stopped waiting.
     DeadLettered,
 }
 
 /// The actions that a handler requested, without the reply.
-pub(crate) struct Intent {
+pub(crate) struct ErasedEffect {
     pub(crate) events: Events,
     /// Changes to the system state, persisted in the same batch as the events.
-    pub(crate) wishes: Vec<Wish>,
+    pub(crate) wishes: Vec<SystemRequest>,
     /// Whether to abort the transaction that contains this command.
     pub(crate) veto: bool,
     /// Whether to stash the command, which is back in the envelope.
@@ -149,18 +153,18 @@ pub(crate) struct Intent {
     pub(crate) unstash: bool,
     /// Whether to passivate the entity once this command completes.
     pub(crate) passivate: bool,
-    pub(crate) after: After,
+    pub(crate) after: PostCommit,
 }
 
-impl Default for Intent {
+impl Default for ErasedEffect {
     fn default() -> Self {
-        let after = After { sides: Vec::new(), timers: Vec::new(), kept: None };
+        let after = PostCommit { side_effects: Vec::new(), timers: Vec::new(), kept: None };
         let (events, wishes) = (Events::default(), Vec::new());
         Self { events, wishes, veto: false, stash: false, unstash: false, passivate: false, after }
     }
 }
 
-impl Intent {
+impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
         let Self { events, wishes, veto: _, stash, unstash, passivate, after } = self;
@@ -170,35 +174,36 @@ impl Intent {
 }
 
 /// The actions that run once everything that the command depends on is committed.
-pub(crate) struct After {
+pub(crate) struct PostCommit {
     /// The side effects, each with its command's span for logging.
-    pub(crate) sides: Vec<(Span, Side)>,
+    pub(crate) side_effects: Vec<(Span, SideEffect)>,
     pub(crate) timers: Vec<TimerChange>,
     /// Set if system state was persisted: deliveries and reminders up to these numbers are decided.
-    pub(crate) kept: Option<Given>,
+    pub(crate) kept: Option<AssignedNumbers>,
 }
 
-impl After {
+impl PostCommit {
     /// Returns whether there are no side effects or timer changes.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { sides, timers, kept: _ } = self;
-        sides.is_empty() && timers.is_empty()
+        let Self { side_effects, timers, kept: _ } = self;
+        side_effects.is_empty() && timers.is_empty()
     }
 
     /// Adds a side effect of the command that is being handled.
-    pub(crate) fn side(&mut self, side: Side) {
-        self.sides.push((Span::current(), side));
+    pub(crate) fn side(&mut self, side: SideEffect) {
+        self.side_effects.push((Span::current(), side));
     }
 }
 
-type SideTask = dyn FnOnce(SideContext) -> BoxFuture<'static, Result<(), SideError>> + Send;
-type SideCall = dyn FnOnce(&SideContext) -> Result<(), SideError> + Send;
+type SideEffectTask =
+    dyn FnOnce(SideEffectContext) -> BoxFuture<'static, Result<(), BoxError>> + Send;
+type SideEffectCall = dyn FnOnce(&SideEffectContext) -> Result<(), BoxError> + Send;
 
-pub(crate) enum Side {
+pub(crate) enum SideEffect {
     /// Runs in its own task.
-    Task(Box<SideTask>),
+    Task(Box<SideEffectTask>),
     /// Runs inline.
-    Call(Box<SideCall>),
+    Call(Box<SideEffectCall>),
 }
 
 pub(crate) enum TimerChange {

@@ -3,16 +3,15 @@
 use std::{borrow::Cow, sync::Arc};
 
 use duractor_journal::{
-    Effect as TookEffect, EntityId, InvalidId, JournalError, Member, Seq, ShardId,
-    record::InvalidRequestId,
+    CommitStatus, EntityId, InvalidId, JournalError, Member, Seq, ShardId, record::InvalidRequestId,
 };
 
 use crate::codec::CodecError;
 
 /// The reason why a command received no reply.
 ///
-/// [`AskError::effect`] reports whether the command may have taken effect, and
-/// [`AskError::may_pass`] whether a retry can succeed.
+/// [`AskError::commit_status`] reports whether the command may have taken effect, and
+/// [`AskError::is_transient`] whether a retry can succeed.
 ///
 /// A rejection by the entity's own business rules is not an `AskError`. Model it as a reply, with
 /// `reply = Result<_, _>`.
@@ -67,7 +66,7 @@ pub enum AskError {
         actual: Seq,
     },
     /// The entity's state cannot be recovered from its stored events. It rejects commands until the
-    /// cause is fixed; see [`EntityRef::release`](crate::EntityRef::release).
+    /// cause is fixed; see [`EntityRef::clear_quarantine`](crate::EntityRef::clear_quarantine).
     #[error("{entity} is quarantined: {reason}")]
     Quarantined {
         /// The entity.
@@ -142,7 +141,7 @@ pub enum AskError {
         /// The reason why the earlier command was not committed.
         cause: String,
         /// Whether this command may have taken effect.
-        effect: TookEffect,
+        effect: CommitStatus,
     },
     /// Another node runs the shard's entities, or no node currently does. Send the command to the
     /// leader. If the leader is unknown, retry soon: a new one is elected within about a second.
@@ -181,8 +180,8 @@ pub enum AskError {
         /// The error message.
         error: String,
         /// Whether the command may have taken effect.
-        effect: TookEffect,
-        /// Whether the error is transient. See [`AskError::may_pass`].
+        effect: CommitStatus,
+        /// Whether the error is transient. See [`AskError::is_transient`].
         may_pass: bool,
     },
     /// The effect contains something that a transaction does not allow. In a transaction, an effect
@@ -237,34 +236,34 @@ impl AskError {
     /// rejection of the command.
     pub(crate) fn into_delivery(self, shard: ShardId) -> Self {
         let reason = match &self {
-            AskError::Journal(error) if !is_about_batch(error) => error.to_string(),
+            AskError::Journal(error) if !is_batch_rejected(error) => error.to_string(),
             AskError::Aborted { cause, .. } => cause.clone(),
             _ => return self,
         };
-        match self.effect() {
-            TookEffect::None => AskError::Unavailable { shard, reason },
-            TookEffect::Unknown => self,
+        match self.commit_status() {
+            CommitStatus::None => AskError::Unavailable { shard, reason },
+            CommitStatus::Unknown => self,
         }
     }
 
     /// Returns whether the command may have taken effect.
     ///
-    /// - [`TookEffect::None`]: it did not, and it is safe to retry.
-    /// - [`TookEffect::Unknown`]: it may have. Retry only with the same request id, and never after
+    /// - [`CommitStatus::None`]: it did not, and it is safe to retry.
+    /// - [`CommitStatus::Unknown`]: it may have. Retry only with the same request id, and never after
     ///   [`RequestIdReused`](Self::RequestIdReused).
     ///
     /// The result covers only this call, not earlier calls with the same request id.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
             AskError::Timeout { .. }
             | AskError::Lost { .. }
             | AskError::OutcomeUnknown { .. }
-            | AskError::Forgotten { .. } => TookEffect::Unknown,
-            AskError::RequestIdReused(error) if error.is_of_same_command() => TookEffect::Unknown,
-            AskError::Journal(error) => error.effect(),
+            | AskError::Forgotten { .. } => CommitStatus::Unknown,
+            AskError::RequestIdReused(error) if error.is_same_command() => CommitStatus::Unknown,
+            AskError::Journal(error) => error.commit_status(),
             AskError::Aborted { effect, .. } | AskError::Remote { effect, .. } => *effect,
-            _ => TookEffect::None,
+            _ => CommitStatus::None,
         }
     }
 
@@ -272,11 +271,11 @@ impl AskError {
     /// on this or another node.
     ///
     /// For example, a full queue may drain, or a shard may get a new owner. If this returns `true`,
-    /// retry; if [`effect`](Self::effect) is unknown, retry only with the same request id. If it
+    /// retry; if [`commit_status`](Self::commit_status) is unknown, retry only with the same request id. If it
     /// returns `false`, retrying does not help: the command is invalid, or an operator must fix
     /// something.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             AskError::Busy { .. }
             | AskError::NodeBusy { .. }
@@ -290,7 +289,7 @@ impl AskError {
             | AskError::NodeFailed { .. }
             | AskError::Lost { .. } => true,
             AskError::Journal(JournalError::Corrupt(_)) => false,
-            AskError::Journal(error) => !is_about_batch(error),
+            AskError::Journal(error) => !is_batch_rejected(error),
             AskError::Remote { may_pass, .. } => *may_pass,
             _ => false,
         }
@@ -298,7 +297,7 @@ impl AskError {
 }
 
 /// Returns whether the journal will never accept this batch, regardless of disk space and quorum.
-pub(crate) fn is_about_batch(error: &JournalError) -> bool {
+pub(crate) fn is_batch_rejected(error: &JournalError) -> bool {
     matches!(error, JournalError::InvalidBatch { .. } | JournalError::TooLarge { .. })
 }
 

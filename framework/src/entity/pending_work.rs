@@ -3,14 +3,14 @@
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::system_state::{Meta, outbox::Pending};
+use crate::entity::system_state::{SystemState, outbox::Pending};
 
 /// An entity's pending deliveries and reminders, and its dead-lettered deliveries. Returned by
-/// [`EntityRef::follow_ups`](crate::EntityRef::follow_ups).
+/// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
 // Exchanged between releases, so its fields and those of nested types must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct FollowUps {
+pub struct PendingWork {
     /// The pending deliveries, in order.
     pub deliveries: Vec<PendingDelivery>,
     /// The total number of deliveries that were dead-lettered.
@@ -18,7 +18,7 @@ pub struct FollowUps {
     /// Up to 16 of the most recent dead-lettered deliveries, each with the reason.
     pub dead_letters: Vec<(PendingDelivery, String)>,
     /// The pending reminders, ordered by name.
-    pub reminders: Vec<SetReminder>,
+    pub reminders: Vec<PendingReminder>,
 }
 
 /// A command that is waiting to be delivered to another entity.
@@ -38,7 +38,7 @@ pub struct PendingDelivery {
 /// A pending reminder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct SetReminder {
+pub struct PendingReminder {
     /// The reminder's name.
     pub name: String,
     /// The time at which the reminder is due.
@@ -47,8 +47,8 @@ pub struct SetReminder {
     pub command: String,
 }
 
-impl FollowUps {
-    pub(crate) fn of(meta: &Meta) -> Self {
+impl PendingWork {
+    pub(crate) fn of(meta: &SystemState) -> Self {
         let delivery = |number: u64, pending: &Pending| PendingDelivery {
             number,
             to: pending.to.clone(),
@@ -68,7 +68,7 @@ impl FollowUps {
         }
         for (name, set) in meta.reminders().into_iter().flat_map(|it| it.by_name()) {
             let (name, due, command) = (name.clone(), set.due, set.call.command.clone());
-            all.reminders.push(SetReminder { name, due, command });
+            all.reminders.push(PendingReminder { name, due, command });
         }
         all
     }

@@ -17,34 +17,34 @@ use crate::{
     },
     entity::{
         context::Context,
-        envelope::Away,
+        envelope::RemoteReply,
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent, Step},
+        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent, Step},
         error::AskError,
     },
 };
 
 /// A transaction step with its reply handle.
-pub(crate) struct Stepping {
+pub(crate) struct StepEnvelope {
     step: Option<Step>,
     name: &'static str,
     options: Options,
     answer: Option<Result<Bytes, AskError>>,
-    reply: Option<Away>,
+    reply: Option<RemoteReply>,
 }
 
-impl Stepping {
+impl StepEnvelope {
     pub(crate) fn boxed(
         step: Step,
         name: &'static str,
         options: Options,
-        reply: Option<Away>,
+        reply: Option<RemoteReply>,
     ) -> BoxEnvelope {
         Box::new(Self { step: Some(step), name, options, answer: None, reply })
     }
 }
 
-impl Envelope for Stepping {
+impl Envelope for StepEnvelope {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -65,8 +65,8 @@ impl Envelope for Stepping {
         self.step.take()
     }
 
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
-        Intent::default()
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        ErasedEffect::default()
     }
 
     fn settle(&mut self, _: &dyn DynState) {}
@@ -87,7 +87,7 @@ impl Envelope for Stepping {
 
     fn send(self: Box<Self>) -> Option<Sent> {
         let answer = self.answer?;
-        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Refused };
+        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Rejected };
         match self.reply {
             Some(reply) => reply.send(answer),
             None => {

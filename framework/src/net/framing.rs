@@ -4,12 +4,12 @@
 //! strings, intended for the log.
 
 use bytes::Bytes;
-use duractor_journal::Effect;
+use duractor_journal::CommitStatus;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The initial frame capacity, enough for most commands and replies. A frame is written byte by
 /// byte and would otherwise be reallocated repeatedly.
-const USUAL: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 /// The maximum length in bytes of a transmitted error message, which is only for display.
 const MAX_TEXT: usize = 1024;
 
@@ -31,7 +31,7 @@ pub(crate) struct Refusal {
 
 impl Refusal {
     pub(crate) fn new(
-        effect: Effect,
+        effect: CommitStatus,
         may_pass: bool,
         text: impl ToString,
         why: Option<impl Serialize>,
@@ -39,12 +39,12 @@ impl Refusal {
         // The details are plain enums, which always encode. Without them, the other fields are
         // still correct.
         let why = why.and_then(|why| postcard::to_stdvec(&why).ok()).unwrap_or_default();
-        let unknown = effect == Effect::Unknown;
+        let unknown = effect == CommitStatus::Unknown;
         Self { unknown, may_pass, text: short(text), why: why.into() }
     }
 
-    pub(crate) fn effect(&self) -> Effect {
-        if self.unknown { Effect::Unknown } else { Effect::None }
+    pub(crate) fn effect(&self) -> CommitStatus {
+        if self.unknown { CommitStatus::Unknown } else { CommitStatus::None }
     }
 
     /// Returns the protocol-specific detail, if it is present and this release can decode it.
@@ -62,23 +62,27 @@ pub(crate) fn short(text: impl ToString) -> String {
 }
 
 /// Encodes a frame.
-pub(crate) fn pack(version: u8, what: u8, fields: &impl Serialize) -> Result<Bytes, String> {
-    let mut frame = Vec::with_capacity(USUAL);
-    frame.extend_from_slice(&[version, what]);
+pub(crate) fn pack(
+    version: u8,
+    message_type: u8,
+    fields: &impl Serialize,
+) -> Result<Bytes, String> {
+    let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
+    frame.extend_from_slice(&[version, message_type]);
     let frame = postcard::to_extend(fields, frame);
     frame.map(Bytes::from).map_err(|error| error.to_string())
 }
 
 /// Checks a frame's version, and returns its message type and encoded fields.
 pub(crate) fn open(version: u8, frame: &[u8]) -> Result<(u8, &[u8]), String> {
-    let (&[theirs, what], fields) =
+    let (&[theirs, message_type], fields) =
         frame.split_first_chunk().ok_or_else(|| "the frame is too short".to_owned())?;
     if theirs != version {
         return Err(format!(
             "the frame has protocol version {theirs}, but this node supports version {version}"
         ));
     }
-    Ok((what, fields))
+    Ok((message_type, fields))
 }
 
 /// Decodes the fields as `T`, rejecting trailing bytes.

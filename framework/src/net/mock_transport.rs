@@ -5,7 +5,7 @@ use std::{ops::Deref, sync::Arc};
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Class, Receiver, SendError},
+    transport::{Channel, Priority, Receiver, SendError},
 };
 
 /// This node.
@@ -14,8 +14,8 @@ pub(crate) const ME: Member = Member::new(1, 1);
 pub(crate) const PEER: Member = Member::new(2, 1);
 
 /// The behavior of a mock transport. By default, every frame is accepted and nothing is received.
-pub(crate) trait StandIn: Send + Sync + 'static {
-    fn send(&self, _: Class, _: Bytes) -> Result<(), SendError> {
+pub(crate) trait MockTransport: Send + Sync + 'static {
+    fn send(&self, _: Priority, _: Bytes) -> Result<(), SendError> {
         Ok(())
     }
 
@@ -32,12 +32,12 @@ pub(crate) trait StandIn: Send + Sync + 'static {
 
 /// An adapter that implements `Transport` for a mock.
 pub(crate) struct Wire<T> {
-    stand_in: T,
+    mock: T,
 }
 
 impl<T> Wire<T> {
-    pub(crate) fn new(stand_in: T) -> Arc<Self> {
-        Arc::new(Self { stand_in })
+    pub(crate) fn new(mock: T) -> Arc<Self> {
+        Arc::new(Self { mock })
     }
 }
 
@@ -45,11 +45,11 @@ impl<T> Deref for Wire<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.stand_in
+        &self.mock
     }
 }
 
-impl<T: StandIn> Transport for Wire<T> {
+impl<T: MockTransport> Transport for Wire<T> {
     fn me(&self) -> Member {
         ME
     }
@@ -58,23 +58,23 @@ impl<T: StandIn> Transport for Wire<T> {
         64 << 20
     }
 
-    fn send(&self, _: Member, _: Channel, class: Class, frame: Bytes) -> Result<(), SendError> {
-        self.stand_in.send(class, frame)
+    fn send(&self, _: Member, _: Channel, class: Priority, frame: Bytes) -> Result<(), SendError> {
+        self.mock.send(class, frame)
     }
 
     fn listen(&self, _: Channel, receiver: Arc<dyn Receiver>) {
-        self.stand_in.listen(receiver);
+        self.mock.listen(receiver);
     }
 
     fn reach(&self, address: &str) {
-        self.stand_in.reach(address);
+        self.mock.reach(address);
     }
 
     fn forget(&self, address: &str) {
-        self.stand_in.forget(address);
+        self.mock.forget(address);
     }
 
     fn peers(&self) -> Vec<Member> {
-        self.stand_in.peers()
+        self.mock.peers()
     }
 }

@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, join};
 
 use super::Node;
 use crate::{
-    cluster::{Cluster, SNAPSHOTS, Tenant},
+    cluster::{Cluster, HandoffHooks, SNAPSHOTS},
     codec::{Schema, SchemaError, check_schemas, command::Command, event::Event},
     entity::{
         context::Kinds,
@@ -28,12 +28,12 @@ use crate::{
     runtime::{
         error::NodeError,
         handoff::Entities,
-        mailbox::Kind,
-        node_context::{AnyKind, Shard, Shared},
-        ownership_watcher::{AllKinds, Follower},
+        mailbox::EntityRegistry,
+        node_context::{DynRegistry, NodeContext, Shard},
+        ownership_watcher::{AllKinds, OwnershipWatcher},
         remote_inspect,
         supervisor::{Root, RootMessage, actor_error, start_root, start_shard},
-        wakeups::{Agenda, Agendas, keep as keep_agenda, nothing_in},
+        wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups as keep_agenda},
     },
     services::{
         coordination::SessionOptions,
@@ -42,21 +42,21 @@ use crate::{
         transaction::single_shard,
     },
     sharding::{
-        ownership::Hold,
-        router::{Arrived, Host},
+        ownership::ShardOwnership,
+        router::{Host, InboundCommand},
     },
     support::task::{AbortOnDrop, in_background},
 };
 
 /// The interval between sweeps for idle entities. It is reduced if an idle timeout is short.
-const SWEEP: Duration = Duration::from_secs(1);
+const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) type Registration = Box<dyn FnOnce(&Arc<Shared>) -> Registered + Send + Sync>;
+pub(super) type Registration = Box<dyn FnOnce(&Arc<NodeContext>) -> Registered + Send + Sync>;
 
 /// A registered kind, both for typed lookup and as a trait object for operations on all kinds.
 pub(super) struct Registered {
     pub(super) typed: Arc<dyn std::any::Any + Send + Sync>,
-    pub(super) any: Arc<dyn AnyKind>,
+    pub(super) any: Arc<dyn DynRegistry>,
     pub(super) idle_timeout: Duration,
 }
 
@@ -113,17 +113,17 @@ pub(super) async fn stores(
 
 /// Starts the actors on the open stores, and claims the shards that this node leads.
 pub(super) async fn assemble(
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     entries: Vec<Entry>,
     (shutdown_timeout, session, leader): (Duration, SessionOptions, Leader),
     (cluster, listening): (Option<Cluster>, Option<AbortOnDrop>),
     quiet: bool,
 ) -> Result<Node, NodeError> {
     let mut kinds: Kinds = HashMap::new();
-    let mut all: Vec<Arc<dyn AnyKind>> = Vec::new();
-    let mut sweep = SWEEP;
-    let agenda = Kind::new(erase(Arc::new(Agenda)), shared.clone());
-    kinds.insert(TypeId::of::<Agenda>(), agenda.clone());
+    let mut all: Vec<Arc<dyn DynRegistry>> = Vec::new();
+    let mut sweep = IDLE_SWEEP_INTERVAL;
+    let agenda = EntityRegistry::new(erase(Arc::new(WakeupIndex)), shared.clone());
+    kinds.insert(TypeId::of::<WakeupIndex>(), agenda.clone());
     all.push(agenda.clone());
     for entry in entries {
         let Registered { typed, any, idle_timeout } = (entry.register)(&shared);
@@ -132,14 +132,16 @@ pub(super) async fn assemble(
         sweep = sweep.min(idle_timeout / 4).max(Duration::from_millis(10));
     }
     let (kinds, all) = (Arc::new(kinds), Arc::new(all));
-    let agendas = Agendas::new(&shared, &agenda, &all)?;
+    let agendas = Wakeups::new(&shared, &agenda, &all)?;
     // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));
-    let host: Arc<dyn Host> =
-        Arc::new(Desk { shared: Arc::downgrade(&shared), kinds: Arc::downgrade(&all) });
+    let host: Arc<dyn Host> = Arc::new(CommandDispatcher {
+        shared: Arc::downgrade(&shared),
+        kinds: Arc::downgrade(&all),
+    });
     let _ = shared.host.set(host.clone());
     if !quiet {
-        let _ = shared.diary.set(agendas.clone());
+        let _ = shared.wakeups.set(agendas.clone());
     }
     let root = start_root(shared.clone(), all.clone(), sweep).await?;
     // Register the hooks before starting anything that must stop when its shard moves to another
@@ -147,8 +149,8 @@ pub(super) async fn assemble(
     if let Some(cluster) = &cluster {
         occupy(cluster, &shared, &all);
     }
-    let follower = match follow(&shared, &root, &all).await {
-        Ok(follower) => follower,
+    let watcher = match follow(&shared, &root, &all).await {
+        Ok(watcher) => watcher,
         Err(error) => {
             let _ = root.stop_and_wait(None, None).await;
             shared.failing.notify_one();
@@ -158,15 +160,15 @@ pub(super) async fn assemble(
     if let Some(router) = &shared.router {
         router.host(host);
     }
-    let following = AbortOnDrop::new(&tokio::spawn(follower.run()));
-    for task in [Some(following), listening].into_iter().flatten() {
+    let watcher_task = AbortOnDrop::new(&tokio::spawn(watcher.run()));
+    for task in [Some(watcher_task), listening].into_iter().flatten() {
         root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
     }
     for shard in (0..shared.journal.shards()).filter(|_| !quiet).map(ShardId) {
-        let nothing = nothing_in(&shared, &agendas, shard).await;
-        let keeper = keep_agenda(shared.clone(), agendas.clone(), shard, nothing);
-        let keeper = tokio::spawn(keeper);
-        root.cast(RootMessage::Keep(AbortOnDrop::new(&keeper))).map_err(actor_error)?;
+        let nothing = empty_index_epoch(&shared, &agendas, shard).await;
+        let wakeup_task = keep_agenda(shared.clone(), agendas.clone(), shard, nothing);
+        let wakeup_task = tokio::spawn(wakeup_task);
+        root.cast(RootMessage::Keep(AbortOnDrop::new(&wakeup_task))).map_err(actor_error)?;
     }
     tracing::info!(shards = shared.journal.shards(), kinds = all.len(), "the node is up");
     let sessions = Arc::default();
@@ -176,7 +178,7 @@ pub(super) async fn assemble(
         all,
         root,
         cluster,
-        brought: false,
+        owns_cluster: false,
         shutdown_timeout,
         sessions,
         session,
@@ -186,40 +188,40 @@ pub(super) async fn assemble(
 
 /// Registers the hooks through which the cluster consults this node's entities before it changes a
 /// group that this node leads.
-fn occupy(cluster: &Cluster, shared: &Arc<Shared>, kinds: &AllKinds) {
+fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, kinds: &AllKinds) {
     cluster.measure(Arc::downgrade(&shared.load));
-    let tenant: Arc<dyn Tenant> = Arc::new(Entities::new(shared, kinds));
-    cluster.occupy(Arc::downgrade(&tenant));
+    let tenant: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, kinds));
+    cluster.install_hooks(Arc::downgrade(&tenant));
     // This is set only here.
-    let _ = shared.tenant.set(tenant);
+    let _ = shared.handoff_hooks.set(tenant);
 }
 
 /// The dispatcher of encoded commands, both from callers on other nodes and from the framework
 /// itself.
-struct Desk {
-    shared: Weak<Shared>,
-    kinds: Weak<Vec<Arc<dyn AnyKind>>>,
+struct CommandDispatcher {
+    shared: Weak<NodeContext>,
+    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
 }
 
-impl Host for Desk {
+impl Host for CommandDispatcher {
     fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()> {
         let kinds = self.kinds.upgrade().unwrap_or_default();
         let ready = entities.into_iter().filter_map(move |id| {
             let kind = kinds.iter().find(|kind| kind.name() == id.kind())?;
-            Some(kind.clone().make_ready(id))
+            Some(kind.clone().preload(id))
         });
         // The most heavily used entities come first.
         Box::pin(in_background(ready))
     }
 
-    fn arrived(&self, arrived: Arrived) {
+    fn arrived(&self, arrived: InboundCommand) {
         let (Some(shared), Some(kinds)) = (self.shared.upgrade(), self.kinds.upgrade()) else {
             return arrived.reply.send(Err(AskError::ShuttingDown));
         };
         // Check ownership before decoding, because the shard's owner may run a release that knows
         // commands that this one does not.
         let shard = arrived.entity.shard(shared.journal.shards());
-        if let Err(error) = shared.check_taken(shard) {
+        if let Err(error) = shared.check_accepts(shard) {
             return arrived.reply.send(Err(error));
         }
         if arrived.command == DoTogether::NAME {
@@ -243,18 +245,18 @@ impl Host for Desk {
 
 /// Starts the shard actors, and claims the shards that this node leads.
 async fn follow(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     root: &Root,
     kinds: &AllKinds,
-) -> Result<Follower, NodeError> {
+) -> Result<OwnershipWatcher, NodeError> {
     let mut shards = Vec::new();
     for shard in 0..shared.journal.shards() {
-        let hold = Hold::new(ShardId(shard));
+        let hold = ShardOwnership::new(ShardId(shard));
         shards.push(Shard { actor: start_shard(root).await?, hold, runs: Arc::default() });
     }
     // These are set only here.
     let _ = shared.shards.set(shards);
-    Ok(Follower::start(shared.clone(), kinds.clone()).await?)
+    Ok(OwnershipWatcher::start(shared.clone(), kinds.clone()).await?)
 }
 
 /// Validates the names of a kind, its events and its commands.

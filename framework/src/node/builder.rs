@@ -12,7 +12,7 @@ use duractor_journal::{
 use duractor_snapshot::SnapshotStore;
 use futures_util::{FutureExt, future::BoxFuture};
 
-use self::join::{Wanted, wait_ready};
+use self::join::{ClusterSetup, wait_ready};
 use super::{
     Node,
     assemble::{Entry, Registered, Registration, assemble, check, stores},
@@ -25,17 +25,19 @@ use crate::{
         system_state::is_reserved,
         txn_coordinator::Coordinator,
     },
-    runtime::{error::NodeError, mailbox::Kind, node_context::Shared},
+    runtime::{error::NodeError, mailbox::EntityRegistry, node_context::NodeContext},
     services::{
-        coordination::{Barriers, Leases, Locks, Permits, Semaphores, SessionOptions, Warden},
+        coordination::{
+            Barriers, LeaseManager, Leases, Locks, Permits, Semaphores, SessionOptions,
+        },
         leader::{Forward, Handlers, Leader, Setup},
         projection::Cursors,
         schedule::Schedules,
-        singleton::Plan,
+        singleton::SingletonSpec,
     },
     sharding::{
         router::Router,
-        snapshot_replication::{Replicas, Voters},
+        snapshot_replication::{SnapshotReplicator, Voters},
     },
 };
 
@@ -50,7 +52,7 @@ impl Node {
             replicas: None,
             router: None,
             cluster: None,
-            wanted: None,
+            cluster_setup: None,
             shards: DEFAULT_SHARDS,
             recoveries: 50,
             max_open: 1 << 18,
@@ -78,7 +80,7 @@ pub struct NodeBuilder {
     router: Option<Arc<Router>>,
     cluster: Option<Cluster>,
     /// The cluster to start and shut down together with the node.
-    wanted: Option<Wanted>,
+    cluster_setup: Option<ClusterSetup>,
     shards: u16,
     recoveries: usize,
     max_open: u64,
@@ -86,7 +88,7 @@ pub struct NodeBuilder {
     /// Whether background work is disabled, for a node that only inspects entities.
     quiet: bool,
     kinds: Vec<Entry>,
-    singletons: Vec<Result<Plan, NodeError>>,
+    singletons: Vec<Result<SingletonSpec, NodeError>>,
     /// The name and entity kind of each projection.
     projected: Vec<(&'static str, &'static str)>,
     session: SessionOptions,
@@ -119,7 +121,7 @@ impl NodeBuilder {
         let kind = entity.kind();
         let deletes_events = entity.settings().delete_events;
         let register: Registration = Box::new(move |shared| {
-            let kind = Kind::new(entity, shared.clone());
+            let kind = EntityRegistry::new(entity, shared.clone());
             let idle_timeout = kind.settings().idle_timeout;
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
@@ -198,7 +200,7 @@ impl NodeBuilder {
     /// [`ask_timeout`](crate::EntitySettings::ask_timeout) left. After that, their commands are
     /// rejected with [`AskError::Unavailable`](crate::AskError::Unavailable). The framework's own
     /// entities do not wait.
-    pub fn recoveries(self, recoveries: usize) -> Self {
+    pub fn max_concurrent_recoveries(self, recoveries: usize) -> Self {
         Self { recoveries, ..self }
     }
 
@@ -208,7 +210,7 @@ impl NodeBuilder {
     ///
     /// The framework's own entities, such as those behind locks, are exempt and are limited only by
     /// their mailboxes.
-    pub fn max_open(self, commands: u64) -> Self {
+    pub fn max_pending_commands(self, commands: u64) -> Self {
         Self { max_open: commands, ..self }
     }
 
@@ -248,23 +250,23 @@ impl NodeBuilder {
         if let Some(Entry { kind, .. }) = reserved {
             return Err(NodeError::ReservedKind { kind });
         }
-        let warden = Arc::new(Warden::default());
-        self = self.with_own_kinds(&warden);
+        let lease_manager = Arc::new(LeaseManager::default());
+        self = self.with_system_kinds(&lease_manager);
         // Validate before anything is written.
         let registered = self.check()?;
-        let Some(wanted) = self.wanted.take() else {
-            return self.listen().begin(&warden, registered).await;
+        let Some(cluster_setup) = self.cluster_setup.take() else {
+            return self.listen().begin(&lease_manager, registered).await;
         };
-        let cluster = wanted.join(self.env.clone()).await?;
+        let cluster = cluster_setup.join(self.env.clone()).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
-            Ok(()) => builder.begin(&warden, registered).await,
+            Ok(()) => builder.begin(&lease_manager, registered).await,
             Err(error) => Err(error.into()),
         };
         if started.is_err() {
             cluster.shutdown().await;
         }
-        started.map(|node| Node { brought: true, ..node })
+        started.map(|node| Node { owns_cluster: true, ..node })
     }
 
     /// Starts listening for commands from other nodes, to reply that this node does not run their
@@ -280,30 +282,30 @@ impl NodeBuilder {
     }
 
     /// Registers the system kinds that every node has.
-    fn with_own_kinds(self, warden: &Arc<Warden>) -> Self {
-        self.register(Leases::new(warden.clone()))
-            .register(Permits::<Locks>::new(warden.clone()))
-            .register(Permits::<Semaphores>::new(warden.clone()))
-            .register(Barriers::new(warden.clone()))
+    fn with_system_kinds(self, lease_manager: &Arc<LeaseManager>) -> Self {
+        self.register(Leases::new(lease_manager.clone()))
+            .register(Permits::<Locks>::new(lease_manager.clone()))
+            .register(Permits::<Semaphores>::new(lease_manager.clone()))
+            .register(Barriers::new(lease_manager.clone()))
             .register(Coordinator)
             .register(Schedules)
             .register(Cursors)
     }
 
     /// Validates the registrations, and returns the singletons and the leader handlers.
-    fn check(&mut self) -> Result<(Vec<Plan>, Handlers), NodeError> {
+    fn check(&mut self) -> Result<(Vec<SingletonSpec>, Handlers), NodeError> {
         let mut names: Vec<_> = self.kinds.iter().map(|entry| entry.kind).collect();
         names.sort_unstable();
-        if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(NodeError::DuplicateKind { kind: twice[0] });
+        if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(NodeError::DuplicateKind { kind: duplicate[0] });
         }
         self.kinds.iter().try_for_each(|entry| (entry.check)())?;
         self.check_projected()?;
         let singletons = self.singletons.iter().cloned().collect::<Result<Vec<_>, _>>()?;
         let mut names: Vec<_> = singletons.iter().map(|plan| plan.name().to_owned()).collect();
         names.sort_unstable();
-        if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(NodeError::DuplicateSingleton { name: twice[0].clone() });
+        if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(NodeError::DuplicateSingleton { name: duplicate[0].clone() });
         }
 
         let mut handlers = Handlers::default();
@@ -313,18 +315,18 @@ impl NodeBuilder {
 
     async fn begin(
         self,
-        warden: &Warden,
-        (singletons, handlers): (Vec<Plan>, Handlers),
+        lease_manager: &LeaseManager,
+        (singletons, handlers): (Vec<SingletonSpec>, Handlers),
     ) -> Result<Node, NodeError> {
         let (journal, snapshots) =
             stores(self.journal, self.snapshots, &self.dir, &self.env, self.shards).await?;
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
-        let (away, listening) = match self.replicas {
+        let (remote, listening) = match self.replicas {
             None => ((None, None), None),
             Some((transport, voters)) => {
                 let start = || Router::start(transport.clone(), journal.shards(), &self.env);
                 let router = self.router.unwrap_or_else(start);
-                let (replicas, task) = Replicas::start(
+                let (replicas, task) = SnapshotReplicator::start(
                     transport,
                     voters,
                     journal.clone(),
@@ -335,15 +337,15 @@ impl NodeBuilder {
             }
         };
         let env = self.env.clone();
-        let shared = Shared::new(
+        let shared = NodeContext::new(
             self.env,
             journal.clone(),
             snapshots.clone(),
-            away,
+            remote,
             self.recoveries,
             self.max_open,
         );
-        warden.attach(&shared);
+        lease_manager.attach(&shared);
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
         let own = (self.shutdown_timeout, self.session, leader);

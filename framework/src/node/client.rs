@@ -16,16 +16,16 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::{ClientParts, ClusterError, Visit},
+    cluster::{ClientComponents, ClientConnection, ClusterError},
     codec::command::Command,
     config::Config,
     entity::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
         event_sourced::EventSourced,
     },
-    runtime::entity_ref::{draw_request_id, send_off},
-    services::query::keys::{Keys, PATIENCE, Search},
-    sharding::router::{Outgoing, Router, Way},
+    runtime::entity_ref::{generate_request_id, send_in_background},
+    services::query::keys::{Keys, REQUEST_TIMEOUT, Search},
+    sharding::router::{Outgoing, Route, Router},
     support::task::deadline,
 };
 
@@ -95,7 +95,7 @@ pub struct Client {
 }
 
 struct Inner {
-    visit: Arc<Visit>,
+    connection: Arc<ClientConnection>,
     router: Arc<Router>,
     shards: u16,
     closed: AtomicBool,
@@ -117,7 +117,7 @@ impl Client {
     ///
     /// No background task is left running after an error.
     pub async fn connect(config: Config, env: Env) -> Result<Self, ClusterError> {
-        Self::connect_with(ClientParts::configured(config, env)?).await
+        Self::connect_with(ClientComponents::configured(config, env)?).await
     }
 
     /// Connects like [`connect`](Self::connect), using the given components.
@@ -125,21 +125,21 @@ impl Client {
     /// # Errors
     ///
     /// See [`connect`](Self::connect).
-    pub async fn connect_with(parts: ClientParts) -> Result<Self, ClusterError> {
+    pub async fn connect_with(parts: ClientComponents) -> Result<Self, ClusterError> {
         Self::connect_with_boxed(parts).await
     }
 
     #[inline(never)]
-    fn connect_with_boxed(parts: ClientParts) -> Boxed<'static, Result<Self, ClusterError>> {
+    fn connect_with_boxed(parts: ClientComponents) -> Boxed<'static, Result<Self, ClusterError>> {
         Boxed::new(Self::connect_with_inner(parts))
     }
 
-    async fn connect_with_inner(parts: ClientParts) -> Result<Self, ClusterError> {
+    async fn connect_with_inner(parts: ClientComponents) -> Result<Self, ClusterError> {
         let env = parts.env.clone();
-        let (visit, shards) = Visit::begin(parts).await?;
-        let router = Router::start(visit.transport(), shards, &env);
+        let (connection, shards) = ClientConnection::begin(parts).await?;
+        let router = Router::start(connection.transport(), shards, &env);
         let (closed, entropy) = (AtomicBool::new(false), env.entropy);
-        let inner = Inner { visit, router, shards, closed, entropy };
+        let inner = Inner { connection, router, shards, closed, entropy };
         let client = Self { inner: Arc::new(inner) };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
@@ -168,7 +168,7 @@ impl Client {
     ) -> Result<Vec<String>, AskError> {
         let mut search = Search::begin(E::KIND, after, max, self.inner.shards)?;
         let options = Options::default();
-        while let Some((agenda, question)) = search.question()? {
+        while let Some((agenda, question)) = search.next_request()? {
             let payload = question.encode().map_err(AskError::Codec)?;
             let outgoing = Outgoing {
                 entity: &agenda,
@@ -177,8 +177,8 @@ impl Client {
                 payload: &payload,
                 options: &options,
             };
-            let tries = (true, deadline(PATIENCE));
-            search.answered(self.inner.ask::<Keys>(&outgoing, tries).await?);
+            let tries = (true, deadline(REQUEST_TIMEOUT));
+            search.add_page(self.inner.ask::<Keys>(&outgoing, tries).await?);
         }
         Ok(search.keys)
     }
@@ -186,20 +186,20 @@ impl Client {
     /// Returns the members and their addresses, as last reported by a member.
     #[must_use]
     pub fn members(&self) -> BTreeMap<Member, String> {
-        self.inner.visit.members()
+        self.inner.connection.members()
     }
 
     /// Returns the members that are currently connected.
     #[must_use]
     pub fn linked(&self) -> Vec<Member> {
-        self.inner.visit.transport().peers()
+        self.inner.connection.transport().peers()
     }
 
     /// Closes all links. Pending asks fail with an unknown outcome, and new asks fail with
     /// [`AskError::ShuttingDown`].
     pub async fn shutdown(&self) {
         self.inner.closed.store(true, Relaxed);
-        self.inner.visit.end().await;
+        self.inner.connection.end().await;
     }
 }
 
@@ -251,7 +251,7 @@ impl<E: EventSourced> ClientRef<E> {
         let unattended = self.inner.router.unattended()?;
         let mut ask = self.ask(command);
         ask.options.told = true;
-        send_off::<C>(self.id.clone(), ask.into_future(), unattended);
+        send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
         Ok(())
     }
 }
@@ -277,10 +277,10 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         self
     }
 
-    /// Sets a generated [`request_id`](Self::request_id), like [`Ask::once`](crate::Ask::once). The
+    /// Sets a generated [`request_id`](Self::request_id), like [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The
     /// command takes effect once, however often it is retried within its timeout.
-    pub fn once(mut self) -> Self {
-        self.options.request_id = draw_request_id(&*self.entity.inner.entropy);
+    pub fn with_generated_request_id(mut self) -> Self {
+        self.options.request_id = generate_request_id(&*self.entity.inner.entropy);
         self
     }
 
@@ -340,7 +340,7 @@ impl Inner {
             return Err(error);
         }
         let shard: ShardId = outgoing.entity.shard(self.shards);
-        let mut way = Way::new(Some(self.router.clone()), shard, repeatable, deadline);
+        let mut way = Route::new(Some(self.router.clone()), shard, repeatable, deadline);
         loop {
             match way.ask::<C>(outgoing, None).await {
                 Ok(reply) => return Ok(reply),

@@ -21,12 +21,12 @@ use crate::{
     cluster::Cluster,
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{
-        command_counters::LedgerCounts,
+        command_counters::CommandStats,
         dispatch,
         entity_ref::{EntityRef, find_kind},
         error::NodeError,
         metrics::publish,
-        node_context::Shared,
+        node_context::NodeContext,
         ownership_watcher::AllKinds,
         supervisor::{Root, RootMessage, actor_error},
     },
@@ -35,9 +35,9 @@ use crate::{
             Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions, Sessions,
         },
         leader::Leader,
-        query::keys::{PATIENCE, Search},
+        query::keys::{REQUEST_TIMEOUT, Search},
         schedule::{CountAnew, Schedules},
-        singleton::{Plan, keep_all},
+        singleton::{SingletonSpec, supervise_all},
         transaction::Transaction,
     },
     sharding::singleton_tracker::Ending,
@@ -65,13 +65,13 @@ use crate::{
 /// ```
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     kinds: Arc<Kinds>,
     all: AllKinds,
     root: Root,
     cluster: Option<Cluster>,
     /// Whether the node started the cluster, and therefore shuts it down.
-    brought: bool,
+    owns_cluster: bool,
     shutdown_timeout: Duration,
     sessions: Arc<Sessions>,
     session: SessionOptions,
@@ -131,9 +131,9 @@ impl Node {
         max: usize,
     ) -> Result<Vec<String>, AskError> {
         let mut search = Search::begin(E::KIND, after, max, self.shared.journal.shards())?;
-        while let Some((agenda, question)) = search.question()? {
-            let tries = (true, deadline(PATIENCE));
-            search.answered(dispatch::ask(&self.shared, &agenda, &question, tries).await?);
+        while let Some((agenda, question)) = search.next_request()? {
+            let tries = (true, deadline(REQUEST_TIMEOUT));
+            search.add_page(dispatch::ask(&self.shared, &agenda, &question, tries).await?);
         }
         Ok(search.keys)
     }
@@ -211,7 +211,7 @@ impl Node {
     /// # Errors
     ///
     /// Fails like a command to an entity.
-    pub async fn schedule_anew(&self, name: &str) -> Result<bool, AskError> {
+    pub async fn reset_schedule(&self, name: &str) -> Result<bool, AskError> {
         self.entity::<Schedules>(name)?.ask(CountAnew {}).await
     }
 
@@ -227,8 +227,8 @@ impl Node {
     ///   space), `duractor_entities_active` by `kind`, `duractor_shard_commands_per_second` by
     ///   `shard`, and `duractor_hottest_entity_commands_per_second`.
     #[must_use]
-    pub fn ledger(&self) -> LedgerCounts {
-        self.shared.ledger.counts()
+    pub fn command_stats(&self) -> CommandStats {
+        self.shared.counters.counts()
     }
 
     /// Returns the number of entities of a kind that are in memory.
@@ -236,7 +236,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns [`AskError::NotRegistered`] if the kind is not registered on this node.
-    pub fn active<E: EventSourced>(&self) -> Result<usize, AskError> {
+    pub fn active_entity_count<E: EventSourced>(&self) -> Result<usize, AskError> {
         Ok(find_kind::<E>(&self.kinds)?.active())
     }
 
@@ -268,7 +268,7 @@ impl Node {
     }
 
     async fn shutdown_inner(&self) {
-        let began = Instant::now();
+        let started = Instant::now();
         let finish = self.shutdown_timeout / 2;
         let endings = self.end_singletons(finish);
         let is_open = self.shared.check_open().is_ok();
@@ -281,7 +281,7 @@ impl Node {
                 tracing::warn!("singletons did not finish within the shutdown timeout");
             }
         }
-        let left = self.shutdown_timeout.saturating_sub(began.elapsed().min(finish));
+        let left = self.shutdown_timeout.saturating_sub(started.elapsed().min(finish));
         if is_open {
             self.sessions.settle().await;
         }
@@ -300,14 +300,14 @@ impl Node {
         // This stops the remaining entities, which reply to their callers as they stop.
         let _ = self.root.stop_and_wait(None, None).await;
         self.forget_all();
-        self.shared.let_go();
+        self.shared.release_shards();
         self.shared.journal.shutdown().await;
         self.shared.snapshots.shutdown().await;
         publish(&self.shared, self.all.iter().map(AsRef::as_ref));
-        if let (Some(cluster), true) = (&self.cluster, self.brought) {
+        if let (Some(cluster), true) = (&self.cluster, self.owns_cluster) {
             cluster.shutdown().await;
         }
-        tracing::info!(ledger = ?self.ledger(), "the node is shut down");
+        tracing::info!(ledger = ?self.command_stats(), "the node is shut down");
     }
 
     /// Asks all singletons to finish within a time limit. None starts until the returned guards are
@@ -318,9 +318,9 @@ impl Node {
         shards.map(|shard| shard.runs.end(within)).collect()
     }
 
-    fn run_singletons(self, plans: Vec<Plan>) -> Result<Self, NodeError> {
+    fn run_singletons(self, plans: Vec<SingletonSpec>) -> Result<Self, NodeError> {
         for plan in plans {
-            for task in keep_all(&self.shared, &plan)? {
+            for task in supervise_all(&self.shared, &plan)? {
                 self.root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
             }
         }

@@ -6,7 +6,7 @@ use crate::entity::erased_effect::Sent;
 
 /// Counters of command outcomes. They are cheap, so they are always enabled.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct CommandCounters {
     accepted: AtomicU64,
     replied: AtomicU64,
     rejected: AtomicU64,
@@ -18,7 +18,7 @@ pub(crate) struct Ledger {
 /// Once the node has shut down, `accepted` equals the sum of the other three counts. Before that,
 /// the difference is the number of commands in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LedgerCounts {
+pub struct CommandStats {
     /// The number of commands accepted into an entity's mailbox.
     pub accepted: u64,
     /// The number of accepted commands that were executed and replied to.
@@ -30,7 +30,7 @@ pub struct LedgerCounts {
     pub dead_lettered: u64,
 }
 
-impl LedgerCounts {
+impl CommandStats {
     /// Returns the number of accepted commands that have not completed. Saturates at zero if
     /// commands completed while the counts were being read.
     #[must_use]
@@ -39,7 +39,7 @@ impl LedgerCounts {
     }
 }
 
-impl Ledger {
+impl CommandCounters {
     pub(crate) fn accept(&self) {
         self.accepted.fetch_add(1, Relaxed);
     }
@@ -47,16 +47,16 @@ impl Ledger {
     pub(crate) fn finish(&self, sent: Sent) {
         let count = match sent {
             Sent::Replied => &self.replied,
-            Sent::Refused => &self.rejected,
+            Sent::Rejected => &self.rejected,
             Sent::DeadLettered => &self.dead_lettered,
         };
         count.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn counts(&self) -> LedgerCounts {
+    pub(crate) fn counts(&self) -> CommandStats {
         // Load `accepted` last, so that it is never less than the sum of the others.
         let [replied, rejected, dead_lettered] =
             [&self.replied, &self.rejected, &self.dead_lettered].map(|n| n.load(Relaxed));
-        LedgerCounts { accepted: self.accepted.load(Relaxed), replied, rejected, dead_lettered }
+        CommandStats { accepted: self.accepted.load(Relaxed), replied, rejected, dead_lettered }
     }
 }

@@ -12,24 +12,24 @@ use tokio::{
 use crate::{
     codec::command::{Command, decode_reply},
     entity::{
-        envelope::Away,
+        envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
         system_state::{Call, Origin},
     },
-    runtime::node_context::Shared,
-    sharding::router::{Arrived, Outgoing, Way},
+    runtime::node_context::NodeContext,
+    sharding::router::{InboundCommand, Outgoing, Route},
 };
 
 /// An encoded command in transit.
-struct Letter<'a> {
-    shared: &'a Arc<Shared>,
+struct EncodedCommand<'a> {
+    shared: &'a Arc<NodeContext>,
     to: &'a EntityId,
     shard: ShardId,
     call: &'a Call,
     options: Options,
     deadline: Instant,
-    way: Way,
+    way: Route,
 }
 
 /// Sends a command to an entity and waits for the reply.
@@ -41,30 +41,31 @@ struct Letter<'a> {
 /// # Errors
 ///
 /// Fails like an ask.
-pub(crate) async fn carry(
-    shared: &Arc<Shared>,
+pub(crate) async fn dispatch(
+    shared: &Arc<NodeContext>,
     to: &EntityId,
     call: &Call,
     origin: Option<Origin>,
     (repeatable, deadline): (bool, Instant),
 ) -> Result<Bytes, AskError> {
-    let (reply, _) = Letter::new(shared, to, call, origin, (repeatable, deadline)).run().await?;
+    let (reply, _) =
+        EncodedCommand::new(shared, to, call, origin, (repeatable, deadline)).run().await?;
     Ok(reply)
 }
 
-/// Sends one of the framework's own commands, like [`carry`], and decodes the reply.
+/// Sends one of the framework's own commands, like [`dispatch`], and decodes the reply.
 ///
 /// # Errors
 ///
 /// Fails like an ask.
 pub(crate) async fn ask<C: Command>(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     to: &EntityId,
     command: &C,
     tries: (bool, Instant),
 ) -> Result<C::Reply, AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let reply = carry(shared, to, &call, None, tries).await?;
+    let reply = dispatch(shared, to, &call, None, tries).await?;
     decode_reply::<C>(&reply).map_err(AskError::Codec)
 }
 
@@ -74,20 +75,20 @@ pub(crate) async fn ask<C: Command>(
 /// # Errors
 ///
 /// Fails like an ask.
-pub(crate) async fn ask_for_all<C: Command>(
-    shared: &Arc<Shared>,
+pub(crate) async fn ask_tracking_attempts<C: Command>(
+    shared: &Arc<NodeContext>,
     to: &EntityId,
     command: &C,
     tries: (bool, Instant),
 ) -> Result<(C::Reply, bool), AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let (reply, unknown) = Letter::new(shared, to, &call, None, tries).run().await?;
+    let (reply, unknown) = EncodedCommand::new(shared, to, &call, None, tries).run().await?;
     Ok((decode_reply::<C>(&reply).map_err(AskError::Codec)?, unknown))
 }
 
-impl<'a> Letter<'a> {
+impl<'a> EncodedCommand<'a> {
     fn new(
-        shared: &'a Arc<Shared>,
+        shared: &'a Arc<NodeContext>,
         to: &'a EntityId,
         call: &'a Call,
         origin: Option<Origin>,
@@ -96,7 +97,7 @@ impl<'a> Letter<'a> {
         let origin = origin.map(Box::new);
         let options = Options { deadline: Some(deadline), origin, ..Options::default() };
         let shard = to.shard(shared.journal.shards());
-        let way = Way::new(shared.router.clone(), shard, repeatable, deadline);
+        let way = Route::new(shared.router.clone(), shard, repeatable, deadline);
         Self { shared, to, shard, call, options, deadline, way }
     }
 
@@ -110,7 +111,7 @@ impl<'a> Letter<'a> {
         loop {
             match self.attempt().await {
                 Ok(reply) => return Ok((reply, self.way.unknown())),
-                Err(error) => self.way.failed(error, || self.shared.refusal()).await?,
+                Err(error) => self.way.failed(error, || self.shared.closed_error()).await?,
             }
         }
     }
@@ -129,22 +130,22 @@ impl<'a> Letter<'a> {
             payload: &self.call.payload,
             options: &self.options,
         };
-        let (_, reply) = self.way.there(&outgoing, shard.hold.believed()).await?;
+        let (_, reply) = self.way.try_remote(&outgoing, shard.hold.known_leader()).await?;
         Ok(reply)
     }
 
     async fn here(&mut self) -> Result<Bytes, AskError> {
-        self.way.here();
-        let (tell, told) = oneshot::channel();
-        let reply = Away::new(self.to.clone(), move |answer| {
+        self.way.try_local();
+        let (sender, receiver) = oneshot::channel();
+        let reply = RemoteReply::new(self.to.clone(), move |answer| {
             // A caller that stopped waiting will retry.
-            let _ = tell.send(answer);
+            let _ = sender.send(answer);
         });
         let Call { command, version, payload } = self.call.clone();
         let (entity, options) = (self.to.clone(), self.options.clone());
         let host = self.shared.host.get().ok_or(AskError::ShuttingDown)?;
-        host.arrived(Arrived { entity, command, version, payload, options, reply });
-        match timeout_at(self.deadline, told).await {
+        host.arrived(InboundCommand { entity, command, version, payload, options, reply });
+        match timeout_at(self.deadline, receiver).await {
             Ok(answer) => answer.unwrap_or(Err(AskError::Lost { entity: self.to.clone() })),
             Err(_) => Err(AskError::Timeout { entity: self.to.clone() }),
         }

@@ -14,33 +14,33 @@ use crate::{
     codec::command::Command,
     entity::{
         command_set::check_known,
-        context::{Kinds, SideContext},
+        context::{Kinds, SideEffectContext},
         effect::Handle,
         envelope::{asked, told},
         erased_effect::Options,
         error::AskError,
         event_sourced::EventSourced,
-        pending_work::FollowUps,
+        pending_work::PendingWork,
         system_state::is_reserved,
     },
     runtime::{
-        history::{Recorded, Records, read, records},
-        mailbox::{Kind, Slot},
+        history::{RecordedEvent, Records, read, records},
+        mailbox::{EntityRegistry, Mailbox},
         remote_inspect,
-        replica_cache::Shadowed,
+        replica_cache::ReplicaRead,
     },
-    sharding::router::{Outgoing, Router, Unattended, Way},
+    sharding::router::{Outgoing, Route, Router, Unattended},
     support::task::{begin, deadline},
 };
 
 /// The delay between attempts to confirm that this node has the newest events.
-const LOOK: Duration = Duration::from_millis(20);
+const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A reference to one entity, whether or not it is in memory. Cheap to clone.
 ///
 /// Obtain one from [`Node::entity`](crate::Node::entity).
 pub struct EntityRef<E: EventSourced> {
-    pub(crate) kind: Arc<Kind>,
+    pub(crate) kind: Arc<EntityRegistry>,
     pub(crate) id: EntityId,
     entity: PhantomData<fn() -> E>,
 }
@@ -76,7 +76,7 @@ impl<E: EventSourced> EntityRef<E> {
         if self.kind.owns(shard) {
             return Some(router.me().node);
         }
-        self.kind.believed(shard).or_else(|| router.known(shard)).map(|member| member.node)
+        self.kind.known_leader(shard).or_else(|| router.known(shard)).map(|member| member.node)
     }
 
     /// Sends a command and waits for the reply: `entity.ask(Add { by: 2 }).await?`.
@@ -88,12 +88,12 @@ impl<E: EventSourced> EntityRef<E> {
     /// In a cluster, you can call this on any node. The command is routed to the node that runs the
     /// entity, and is retried within the timeout while leadership moves. An attempt that may have
     /// taken effect is retried only if the command has a [`request_id`](Ask::request_id). Otherwise
-    /// the caller receives an error whose [`effect`](AskError::effect) is unknown.
+    /// the caller receives an error whose [`effect`](AskError::commit_status) is unknown.
     ///
     /// # Errors
     ///
-    /// Awaiting the result can fail with any [`AskError`]. Use [`AskError::effect`] to check
-    /// whether the command may have taken effect, and [`AskError::may_pass`] to decide whether to
+    /// Awaiting the result can fail with any [`AskError`]. Use [`AskError::commit_status`] to check
+    /// whether the command may have taken effect, and [`AskError::is_transient`] to decide whether to
     /// retry. Common errors are:
     ///
     /// - [`AskError::Busy`] or [`AskError::NodeBusy`] if too many commands are pending
@@ -153,11 +153,11 @@ impl<E: EventSourced> EntityRef<E> {
         };
         let unattended = router.unattended()?;
         // Timers need a runtime, and the caller may be an application thread without one.
-        let without = tokio::runtime::Handle::try_current().is_err();
-        let _runtime = without.then(|| self.kind.shared.runtime.enter());
+        let no_runtime = tokio::runtime::Handle::try_current().is_err();
+        let _runtime = no_runtime.then(|| self.kind.shared.runtime.enter());
         let mut ask = self.ask(command);
         ask.options.told = true;
-        send_off::<C>(self.id.clone(), ask.into_future(), unattended);
+        send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
         Ok(())
     }
 
@@ -181,7 +181,11 @@ impl<E: EventSourced> EntityRef<E> {
     /// - [`AskError::Codec`] if an event cannot be decoded.
     /// - [`AskError::Unavailable`] or a similar error if this node could not confirm within the
     ///   [`ask_timeout`](crate::EntitySettings::ask_timeout) that it has the newest events.
-    pub async fn history(&self, from: Seq, max: u64) -> Result<Vec<Recorded<E::Event>>, AskError> {
+    pub async fn history(
+        &self,
+        from: Seq,
+        max: u64,
+    ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
         read(self.records(from).await?, max).await
     }
 
@@ -189,13 +193,13 @@ impl<E: EventSourced> EntityRef<E> {
     pub(crate) async fn records(&self, from: Seq) -> Result<Records, AskError> {
         let shared = &self.kind.shared;
         let shard = self.id.shard(shared.journal.shards());
-        let give_up = deadline(self.kind.settings().ask_timeout);
+        let expires_at = deadline(self.kind.settings().ask_timeout);
         loop {
             let here = self.kind.owns(shard) || shared.journal.has_replica(shard);
             if shared.router.is_some() && !here {
-                return Ok(remote_inspect::records(shared, &self.id, from, give_up));
+                return Ok(remote_inspect::records(shared, &self.id, from, expires_at));
             }
-            let make_sure = async {
+            let confirm = async {
                 match &shared.router {
                     Some(_) if !self.kind.owns(shard) => {
                         let barrier = shared.journal.barrier(shard).await;
@@ -204,17 +208,18 @@ impl<E: EventSourced> EntityRef<E> {
                     _ => shared.confirm(shard).await,
                 }
             };
-            let made_sure = timeout_at(give_up, make_sure).await.unwrap_or_else(|_| {
+            let confirmed = timeout_at(expires_at, confirm).await.unwrap_or_else(|_| {
                 let reason =
                     "timed out waiting for the journal to confirm the newest events".to_owned();
                 Err(AskError::Unavailable { shard, reason })
             });
-            match made_sure {
+            match confirmed {
                 Ok(()) => return Ok(records(shared.journal.as_ref(), &self.id, from)),
                 Err(AskError::NotOwner { .. } | AskError::Unavailable { .. })
-                    if shared.router.is_some() && Instant::now() + LOOK < give_up =>
+                    if shared.router.is_some()
+                        && Instant::now() + CONFIRM_RETRY_INTERVAL < expires_at =>
                 {
-                    sleep(LOOK).await;
+                    sleep(CONFIRM_RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -228,7 +233,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// # Errors
     ///
     /// Fails like [`ask`](Self::ask).
-    pub async fn follow_ups(&self) -> Result<FollowUps, AskError> {
+    pub async fn pending_work(&self) -> Result<PendingWork, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::follow_ups(&self.kind.shared, &self.id, until).await
     }
@@ -242,7 +247,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// # Errors
     ///
     /// Fails like [`ask`](Self::ask).
-    pub async fn release(&self) -> Result<bool, AskError> {
+    pub async fn clear_quarantine(&self) -> Result<bool, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::release(&self.kind.shared, &self.id, until).await
     }
@@ -258,13 +263,13 @@ impl<E: EventSourced> EntityRef<E> {
         &self,
         from: Seq,
         max: u64,
-    ) -> Result<Vec<Recorded<E::Event>>, AskError> {
+    ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
         read(records(self.kind.shared.journal.as_ref(), &self.id, from), max).await
     }
 }
 
 /// Generates a random, unique request id.
-pub(crate) fn draw_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
+pub(crate) fn generate_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
     // Cannot fail: the id is neither empty nor too long.
     RequestId::new(&format!("{:016x}{:016x}", entropy.next_u64(), entropy.next_u64())).ok()
 }
@@ -299,8 +304,8 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
     /// In a cluster, an attempt lost with a node or a link is retried until the
     /// [`timeout`](Self::timeout) expires, and the command takes effect once. To retry safely after
     /// the timeout, choose the id yourself instead.
-    pub fn once(mut self) -> Self {
-        self.options.request_id = draw_request_id(&*self.entity.kind.shared.env.entropy);
+    pub fn with_generated_request_id(mut self) -> Self {
+        self.options.request_id = generate_request_id(&*self.entity.kind.shared.env.entropy);
         self
     }
 
@@ -401,12 +406,12 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
                 let reason = "this node has no replica of the shard".to_owned();
                 return Err(AskError::Unavailable { shard, reason });
             }
-            let (reply, answered) = oneshot::channel();
-            let slot = Slot::new(&id, &kind);
-            let looked = slot.look(asked::<E, C>(command, options, reply));
-            match timeout_at(deadline, looked).await {
+            let (reply, receiver) = oneshot::channel();
+            let slot = Mailbox::new(&id, &kind);
+            let read_done = slot.look(asked::<E, C>(command, options, reply));
+            match timeout_at(deadline, read_done).await {
                 Ok(revision) => {
-                    let reply = answer(answered, &id, deadline).await?;
+                    let reply = answer(receiver, &id, deadline).await?;
                     Ok(Stale { reply, revision })
                 }
                 Err(_) => Err(AskError::Timeout { entity: id }),
@@ -416,7 +421,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
 }
 
 /// Sends a command in the background and logs any failure.
-pub(crate) fn send_off<C: Command>(
+pub(crate) fn send_in_background<C: Command>(
     entity: EntityId,
     sent: BoxFuture<'static, Result<C::Reply, AskError>>,
     unattended: Unattended,
@@ -434,7 +439,7 @@ type Answer<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
 
 /// Puts a command in its entity's mailbox on this node.
 fn offer<E: Handle<C>, C: Command>(
-    kind: &Arc<Kind>,
+    kind: &Arc<EntityRegistry>,
     id: &EntityId,
     command: C,
     options: Options,
@@ -459,20 +464,20 @@ async fn answer<R>(
 
 /// A command that is being routed to its shard's leader in a cluster.
 struct Routed {
-    kind: Arc<Kind>,
+    kind: Arc<EntityRegistry>,
     id: EntityId,
     shard: ShardId,
     payload: Bytes,
     options: Options,
     deadline: Instant,
-    way: Way,
+    way: Route,
 }
 
 impl Routed {
     /// Starts routing. If this node runs the entity, the command is enqueued immediately to
     /// preserve command order.
     fn begin<E: Handle<C>, C: Command>(
-        kind: Arc<Kind>,
+        kind: Arc<EntityRegistry>,
         router: Arc<Router>,
         id: EntityId,
         command: C,
@@ -489,9 +494,9 @@ impl Routed {
             let payload = payload.map_err(AskError::Codec)?;
             // Without a deduplication window, a retry is executed again. The framework's own
             // entities need no window.
-            let knows_repeats = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
-            let repeatable = options.request_id.is_some() && knows_repeats;
-            let way = Way::new(Some(router), shard, repeatable, deadline);
+            let deduplicates = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
+            let repeatable = options.request_id.is_some() && deduplicates;
+            let way = Route::new(Some(router), shard, repeatable, deadline);
             Self { kind, id, shard, payload, options, deadline, way }.run::<E, C>(first).await
         })
     }
@@ -503,11 +508,11 @@ impl Routed {
         loop {
             let result = match first.take() {
                 Some(sent) => self.here::<C>(sent).await,
-                None => self.again::<E, C>().await,
+                None => self.retry::<E, C>().await,
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(error) => self.way.failed(error, || self.kind.shared.refusal()).await?,
+                Err(error) => self.way.failed(error, || self.kind.shared.closed_error()).await?,
             }
         }
     }
@@ -516,12 +521,12 @@ impl Routed {
         &mut self,
         sent: Result<Answer<C>, AskError>,
     ) -> Result<C::Reply, AskError> {
-        self.way.here();
+        self.way.try_local();
         answer(sent?, &self.id, self.deadline).await
     }
 
     /// Makes another attempt on the node that currently runs the entity.
-    async fn again<E: Handle<C>, C: Command>(&mut self) -> Result<C::Reply, AskError> {
+    async fn retry<E: Handle<C>, C: Command>(&mut self) -> Result<C::Reply, AskError> {
         if self.kind.owns(self.shard) {
             let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
             let sent = offer::<E, C>(&self.kind, &self.id, command, self.options.clone());
@@ -534,11 +539,11 @@ impl Routed {
             payload: &self.payload,
             options: &self.options,
         };
-        self.way.ask::<C>(&outgoing, self.kind.believed(self.shard)).await
+        self.way.ask::<C>(&outgoing, self.kind.known_leader(self.shard)).await
     }
 }
 
-impl SideContext {
+impl SideEffectContext {
     /// Returns a reference to an entity, like [`Node::entity`](crate::Node::entity).
     ///
     /// # Errors
@@ -552,7 +557,7 @@ impl SideContext {
 }
 
 /// Returns the registry of the entity kind `E`.
-pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<Kind>, AskError> {
+pub(crate) fn find_kind<E: EventSourced>(kinds: &Kinds) -> Result<Arc<EntityRegistry>, AskError> {
     let kind = kinds.get(&TypeId::of::<E>()).and_then(|kind| kind.clone().downcast().ok());
     kind.ok_or(AskError::NotRegistered { kind: E::KIND })
 }

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use duractor_journal::{Effect as TookEffect, InvalidId, JournalError};
+use duractor_journal::{CommitStatus, InvalidId, JournalError};
 use duractor_snapshot::SnapshotError;
 
 use crate::{cluster::ClusterError, codec::SchemaError};
 
-/// The reason why a node failed to start. [`NodeError::effect`] reports whether anything may have
+/// The reason why a node failed to start. [`NodeError::commit_status`] reports whether anything may have
 /// been written.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -107,10 +107,10 @@ impl NodeError {
     /// Returns whether anything may have been written. The node may have joined or formed a cluster
     /// before the failure.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
-            NodeError::Cluster(error) => error.effect(),
-            _ => TookEffect::None,
+            NodeError::Cluster(error) => error.commit_status(),
+            _ => CommitStatus::None,
         }
     }
 }

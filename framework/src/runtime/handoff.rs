@@ -18,48 +18,48 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Tenant,
-    runtime::node_context::{AnyKind, Shard, Shared, Told},
-    sharding::{router::MAX_READY, singleton_tracker::Ending},
+    cluster::HandoffHooks,
+    runtime::node_context::{DynRegistry, NodeContext, OwnershipMessage, Shard},
+    sharding::{router::MAX_PRELOAD, singleton_tracker::Ending},
 };
 
 /// The time within which the journal reports the new leader after a handoff.
-const SAID: Duration = Duration::from_millis(20);
+const LEADER_REPORT_DELAY: Duration = Duration::from_millis(20);
 
 /// The cluster's view of a node's entities.
 pub(crate) struct Entities {
-    shared: Weak<Shared>,
-    kinds: Weak<Vec<Arc<dyn AnyKind>>>,
+    shared: Weak<NodeContext>,
+    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
     /// The number of handoffs so far.
-    hand_overs: AtomicU64,
+    handoffs: AtomicU64,
 }
 
 impl Entities {
-    pub(crate) fn new(shared: &Arc<Shared>, kinds: &Arc<Vec<Arc<dyn AnyKind>>>) -> Self {
+    pub(crate) fn new(shared: &Arc<NodeContext>, kinds: &Arc<Vec<Arc<dyn DynRegistry>>>) -> Self {
         let (shared, kinds) = (Arc::downgrade(shared), Arc::downgrade(kinds));
-        Self { shared, kinds, hand_overs: AtomicU64::new(0) }
+        Self { shared, kinds, handoffs: AtomicU64::new(0) }
     }
 
     /// Returns the node's context, unless the node is shutting down.
-    fn shared(&self) -> Option<Arc<Shared>> {
-        self.shared.upgrade().filter(|shared| shared.refusal().is_none())
+    fn shared(&self) -> Option<Arc<NodeContext>> {
+        self.shared.upgrade().filter(|shared| shared.closed_error().is_none())
     }
 
     /// Asks the next owner to preload the most-used entities, so that they start quickly there.
-    async fn make_ready(&self, shared: &Shared, shard: ShardId, to: Member) {
+    async fn preload(&self, shared: &NodeContext, shard: ShardId, to: Member) {
         let (Some(router), Some(kinds)) = (&shared.router, self.kinds.upgrade()) else { return };
         let millis = shared.millis(Instant::now());
-        let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_READY));
+        let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_PRELOAD));
         let mut hottest: Vec<_> = hottest.flatten().collect();
         hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
-        let hottest: Vec<_> = hottest.into_iter().take(MAX_READY).map(|(_, id)| id).collect();
+        let hottest: Vec<_> = hottest.into_iter().take(MAX_PRELOAD).map(|(_, id)| id).collect();
         if !hottest.is_empty() {
             router.ready(to, &hottest).await;
         }
     }
 }
 
-impl Tenant for Entities {
+impl HandoffHooks for Entities {
     fn prepare(
         self: Arc<Self>,
         shard: ShardId,
@@ -68,7 +68,7 @@ impl Tenant for Entities {
         joining: BTreeSet<Member>,
     ) -> BoxFuture<'static, Result<Box<dyn Any + Send>, String>> {
         Box::pin(async move {
-            let replicas = self.shared().and_then(|shared| shared.replicas.clone());
+            let replicas = self.shared().and_then(|shared| shared.replicator.clone());
             let Some(replicas) = replicas else {
                 return Err("the node is shutting down".to_owned());
             };
@@ -77,9 +77,9 @@ impl Tenant for Entities {
         })
     }
 
-    fn nobody_comes(&self, shard: ShardId) {
-        if let Some(replicas) = self.shared().and_then(|shared| shared.replicas.clone()) {
-            replicas.nobody_comes(shard);
+    fn cancel_preparation(&self, shard: ShardId) {
+        if let Some(replicas) = self.shared().and_then(|shared| shared.replicator.clone()) {
+            replicas.cancel_preparation(shard);
         }
     }
 
@@ -95,7 +95,7 @@ impl Tenant for Entities {
             let Some(shared) = self.shared.upgrade() else { return Box::new(()) as _ };
             let Some(Shard { runs, .. }) = shared.shard(shard) else { return Box::new(()) as _ };
             let ending = runs.end(finish);
-            let ready = self.make_ready(&shared, shard, to);
+            let ready = self.preload(&shared, shard, to);
             let ((), finished) = join(ready, ending.finished()).await;
             if !finished {
                 tracing::warn!(
@@ -104,13 +104,13 @@ impl Tenant for Entities {
                                         and will be aborted"
                 );
             }
-            let number = self.hand_overs.fetch_add(1, Relaxed);
+            let number = self.handoffs.fetch_add(1, Relaxed);
             let (done, stopped) = oneshot::channel();
-            shared.tell_follower(Told::HandOver { number, shard, to, done });
-            let goes_on = HandOver { shared: self.shared.clone(), number, shard, _ending: ending };
+            shared.notify_watcher(OwnershipMessage::Handoff { number, shard, to, done });
+            let guard = Handoff { shared: self.shared.clone(), number, shard, _ending: ending };
             // An error means that the node is down and runs nothing.
             let _ = stopped.await;
-            Box::new(goes_on) as _
+            Box::new(guard) as _
         })
     }
 
@@ -121,27 +121,27 @@ impl Tenant for Entities {
 
     fn set_mixed(&self, mixed: bool) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.mixed.store(mixed, Relaxed);
+            shared.mixed_versions.store(mixed, Relaxed);
         }
     }
 }
 
 /// A guard that ends the handoff when dropped.
-struct HandOver {
-    shared: Weak<Shared>,
+struct Handoff {
+    shared: Weak<NodeContext>,
     number: u64,
     shard: ShardId,
     _ending: Ending,
 }
 
-impl Drop for HandOver {
+impl Drop for Handoff {
     fn drop(&mut self) {
         let (Some(shared), number, shard) = (self.shared.upgrade(), self.number, self.shard) else {
             return;
         };
         tokio::spawn(async move {
-            sleep(SAID).await;
-            shared.tell_follower(Told::HandedOver { number, shard });
+            sleep(LEADER_REPORT_DELAY).await;
+            shared.notify_watcher(OwnershipMessage::HandoffEnded { number, shard });
         });
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 
 /// A stored event with its metadata. Returned by [`EntityRef::history`](crate::EntityRef::history).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recorded<V> {
+pub struct RecordedEvent<V> {
     /// The event's sequence number. Events that an upcaster produced from one stored event share
     /// it.
     pub seq: Seq,
@@ -36,14 +36,14 @@ pub(crate) fn records(journal: &dyn Journal, entity: &EntityId, from: Seq) -> Re
 pub(crate) async fn read<V: Event>(
     mut chunks: Records,
     max: u64,
-) -> Result<Vec<Recorded<V>>, AskError> {
-    let mut events: Vec<Recorded<V>> = Vec::new();
+) -> Result<Vec<RecordedEvent<V>>, AskError> {
+    let mut events: Vec<RecordedEvent<V>> = Vec::new();
     // The log entry of the last event read.
     let mut entry = None;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
-            let (at, is_kept) = (Some(record.position.index()), is_reserved(&record.event.name));
-            if is_kept && at == entry {
+            let (at, is_system) = (Some(record.position.index()), is_reserved(&record.event.name));
+            if is_system && at == entry {
                 // Framework events are hidden, but they come last in a batch, and the last event
                 // carries the request id. If the user event already has one, this record belongs to
                 // a later command in the same entry.
@@ -52,7 +52,7 @@ pub(crate) async fn read<V: Event>(
                 }
             } else if events.len() as u64 >= max {
                 return Ok(events);
-            } else if !is_kept {
+            } else if !is_system {
                 let known = events.len();
                 // Include every event that the record upcasts to, because the next page starts
                 // after its sequence number.
@@ -64,10 +64,17 @@ pub(crate) async fn read<V: Event>(
     Ok(events)
 }
 
-fn decode<V: Event>(record: EventRecord) -> Result<impl Iterator<Item = Recorded<V>>, AskError> {
+fn decode<V: Event>(
+    record: EventRecord,
+) -> Result<impl Iterator<Item = RecordedEvent<V>>, AskError> {
     let EventRecord { seq, timestamp, request, event, .. } = record;
     let events = V::decode(&event.name, event.schema_version, &event.payload);
     let events = events.map_err(AskError::Codec)?.into_iter();
     let request_id = request.map(|request| request.id);
-    Ok(events.map(move |event| Recorded { seq, timestamp, request_id: request_id.clone(), event }))
+    Ok(events.map(move |event| RecordedEvent {
+        seq,
+        timestamp,
+        request_id: request_id.clone(),
+        event,
+    }))
 }

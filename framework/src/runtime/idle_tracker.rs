@@ -20,16 +20,16 @@ pub(crate) struct Usage {
     /// The time of the last use.
     used: AtomicU64,
     /// The key of the entity's entry, valid if `number` is not zero. Modified under the lock around
-    /// [`Idle`].
+    /// [`IdleTracker`].
     recorded: AtomicU64,
     number: AtomicU64,
-    /// The recent use count, halved every [`AGE_MS`], in the low 32 bits. The high bits hold the
-    /// time of the last halving in units of `AGE_MS`.
+    /// The recent use count, halved every [`HALF_LIFE_MS`], in the low 32 bits. The high bits hold the
+    /// time of the last halving in units of `HALF_LIFE_MS`.
     heat: AtomicU64,
 }
 
 /// The half-life of the use count, in milliseconds.
-const AGE_MS: u64 = 8192;
+const HALF_LIFE_MS: u64 = 8192;
 /// The number of longest-idle entities whose use counts are compared.
 const SAMPLE: usize = 8;
 
@@ -38,13 +38,13 @@ impl Usage {
     pub(crate) fn touch(&self, now: u64) {
         self.used.store(now, Relaxed);
         let heat = (self.heat(now) + 1).min(u64::from(u32::MAX));
-        self.heat.store((now / AGE_MS) << 32 | heat, Relaxed);
+        self.heat.store((now / HALF_LIFE_MS) << 32 | heat, Relaxed);
     }
 
     /// Returns the decayed use count.
     pub(crate) fn heat(&self, now: u64) -> u64 {
         let heat = self.heat.load(Relaxed);
-        let halvings = (now / AGE_MS).saturating_sub(heat >> 32).min(32);
+        let halvings = (now / HALF_LIFE_MS).saturating_sub(heat >> 32).min(32);
         (heat & u64::from(u32::MAX)) >> halvings
     }
 
@@ -59,13 +59,13 @@ pub(crate) trait Used {
 }
 
 /// The entities of one kind, ordered by idle time.
-pub(crate) struct Idle<T> {
+pub(crate) struct IdleTracker<T> {
     /// Keyed by time and a unique tiebreaker.
     entries: BTreeMap<(u64, u64), Arc<T>>,
     next: u64,
 }
 
-impl<T: Used> Idle<T> {
+impl<T: Used> IdleTracker<T> {
     pub(crate) fn new() -> Self {
         Self { entries: BTreeMap::new(), next: 0 }
     }
@@ -127,8 +127,8 @@ mod tests {
         }
     }
 
-    fn three() -> (Idle<Usage>, Vec<Arc<Usage>>) {
-        let mut idle = Idle::new();
+    fn three() -> (IdleTracker<Usage>, Vec<Arc<Usage>>) {
+        let mut idle = IdleTracker::new();
         let entities: Vec<_> = (0..3).map(|_| Arc::new(Usage::default())).collect();
         for (time, entity) in (0..).zip(&entities) {
             entity.touch(time);
@@ -159,7 +159,7 @@ mod tests {
         let coldest = idle.coldest(9).expect("three entities are tracked");
         assert!(Arc::ptr_eq(&coldest, &entities[2]), "the oldest of the least-used entities");
         assert_eq!(entities[0].heat(9), 6);
-        assert_eq!(entities[0].heat(9 + 2 * AGE_MS), 1, "halved twice");
+        assert_eq!(entities[0].heat(9 + 2 * HALF_LIFE_MS), 1, "halved twice");
         assert_eq!(entities[0].heat(u64::MAX), 0, "forgotten");
         assert_eq!(idle.entries.len(), 3);
     }

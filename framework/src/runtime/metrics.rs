@@ -9,22 +9,22 @@ use metrics::{Label, counter, gauge};
 
 use crate::{
     entity::erased_effect::panic_text,
-    runtime::node_context::{AnyKind, Shared},
+    runtime::node_context::{DynRegistry, NodeContext},
 };
 
 /// Publishes the current values to the recorder.
-pub(crate) fn publish<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
+pub(crate) fn publish<'a>(shared: &NodeContext, kinds: impl Iterator<Item = &'a dyn DynRegistry>) {
     // The recorder is application code. A panic on the node's actor would silently stop every
     // entity.
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| tell(shared, kinds))) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| record(shared, kinds))) {
         tracing::error!(reason = panic_text(panic.as_ref()), "the metrics recorder panicked");
     }
 }
 
-fn tell<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
+fn record<'a>(shared: &NodeContext, kinds: impl Iterator<Item = &'a dyn DynRegistry>) {
     let node = shared.router.as_ref().map(|router| Label::new("node", router.me().to_string()));
     let labels: Vec<Label> = node.into_iter().collect();
-    let counts = shared.ledger.counts();
+    let counts = shared.counters.counts();
     counter!("duractor_commands_accepted_total", labels.clone()).absolute(counts.accepted);
     counter!("duractor_commands_replied_total", labels.clone()).absolute(counts.replied);
     counter!("duractor_commands_rejected_total", labels.clone()).absolute(counts.rejected);
@@ -33,7 +33,7 @@ fn tell<'a>(shared: &Shared, kinds: impl Iterator<Item = &'a dyn AnyKind>) {
     gauge!("duractor_commands_open", labels.clone()).set(counts.open() as f64);
     // A disk shortage affects all shards equally, so checking one is enough.
     let shortage = shared.journal.shortage(ShardId(0));
-    let full = shortage.is_some_and(|shortage| shortage.is_of_room());
+    let full = shortage.is_some_and(|shortage| shortage.is_disk_full());
     gauge!("duractor_disk_full", labels.clone()).set(f64::from(full));
     // Entities are not used as labels, because their cardinality is unbounded.
     let mut hottest = 0;

@@ -21,31 +21,32 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Tenant, model::load::Load},
+    cluster::{HandoffHooks, model::load::Load},
     entity::{
         context::Kinds,
-        envelope::Away,
-        erased_effect::{Options, Tell},
+        envelope::RemoteReply,
+        erased_effect::{Completion, Options},
         error::{AskError, has_stopped},
-        pending_work::FollowUps,
+        pending_work::PendingWork,
         txn::RawStep,
     },
-    runtime::command_counters::Ledger,
+    runtime::command_counters::CommandCounters,
     sharding::{
-        ownership::{Hold, Tenure},
-        router::{Arrived, Host, Router},
-        singleton_tracker::Runs,
-        snapshot_replication::Replicas,
+        ownership::{OwnershipEpoch, ShardOwnership},
+        router::{Host, InboundCommand, Router},
+        singleton_tracker::SingletonTracker,
+        snapshot_replication::SnapshotReplicator,
     },
     support::task::until,
 };
 
 /// How long commands wait for this node to claim a shard that it leads.
-pub(crate) const CLAIM: Duration = Duration::from_secs(2);
+pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the error for a command that timed out waiting for the claim.
 pub(crate) fn not_claimed(shard: ShardId) -> AskError {
-    let reason = format!("this node leads the shard but could not claim it within {CLAIM:?}");
+    let reason =
+        format!("this node leads the shard but could not claim it within {CLAIM_TIMEOUT:?}");
     AskError::Unavailable { shard, reason }
 }
 
@@ -69,7 +70,7 @@ pub(crate) trait Startable: Send + Sync {
 }
 
 /// A type-erased registry of one entity kind.
-pub(crate) trait AnyKind: Send + Sync {
+pub(crate) trait DynRegistry: Send + Sync {
     /// Returns the kind's name.
     fn name(&self) -> &'static str;
 
@@ -77,29 +78,31 @@ pub(crate) trait AnyKind: Send + Sync {
     fn active(&self) -> usize;
 
     /// Accepts an encoded command, such as one from a caller on another node.
-    fn arrived(self: Arc<Self>, arrived: Arrived);
+    fn arrived(self: Arc<Self>, arrived: InboundCommand);
 
     /// Returns the shard's `n` most-used entities with their recent use counts, hottest first.
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)>;
 
     /// Preloads an entity's state, so that it starts quickly when the shard moves to this node.
-    fn make_ready(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()>;
+    fn preload(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()>;
 
     /// Loads an entity so that it checks for pending work.
-    fn wake(self: Arc<Self>, id: &EntityId, tell: Tell);
+    fn wake(self: Arc<Self>, id: &EntityId, tell: Completion);
 
     /// Returns the pending work of an entity that this node runs.
-    fn follow_ups(self: Arc<Self>, id: EntityId)
-    -> BoxFuture<'static, Result<FollowUps, AskError>>;
+    fn follow_ups(
+        self: Arc<Self>,
+        id: EntityId,
+    ) -> BoxFuture<'static, Result<PendingWork, AskError>>;
 
     /// Clears an entity's quarantine. Returns `false` if it was not quarantined.
     fn release(&self, id: &EntityId) -> bool;
 
     /// Passes a transaction step to an entity.
-    fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: Away);
+    fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: RemoteReply);
 
     /// Passivates entities that have been idle too long or exceed the limit. `now` is from
-    /// [`Shared::millis`].
+    /// [`NodeContext::millis`].
     fn sweep(&self, now: u64);
 
     /// Makes every entity finish or reject its queued commands, and then passivate.
@@ -123,11 +126,11 @@ pub(crate) trait AnyKind: Send + Sync {
 }
 
 /// A callback that receives the result of adding an entity to the wakeup index.
-pub(crate) type Entered = Box<dyn FnOnce(Result<(), AskError>) + Send>;
+pub(crate) type IndexCallback = Box<dyn FnOnce(Result<(), AskError>) + Send>;
 
 /// The scheduler of wakeups for entities with background work, in the shards that this node owns. A
 /// `work` value is opaque to everything but its entity.
-pub(crate) trait Diary: Send + Sync {
+pub(crate) trait WakeupScheduler: Send + Sync {
     /// Records in the journal that the shard's owner must wake the entity no later than `due` or,
     /// with `remember`, start it immediately.
     fn enter(
@@ -136,7 +139,7 @@ pub(crate) trait Diary: Send + Sync {
         shard: ShardId,
         due: Option<Timestamp>,
         remember: bool,
-        done: Entered,
+        done: IndexCallback,
     );
 
     /// Notes that the entity is in the index with this time or an earlier one.
@@ -146,10 +149,10 @@ pub(crate) trait Diary: Send + Sync {
     fn plan(&self, entity: &EntityId, shard: ShardId, due: Timestamp);
 
     /// Schedules a wakeup no later than `after` from now, regardless of the due time.
-    fn again(&self, entity: &EntityId, shard: ShardId, after: Duration);
+    fn recheck(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
     /// Postpones the next check until `after` from now, unless the entity becomes due.
-    fn later(&self, entity: &EntityId, shard: ShardId, after: Duration);
+    fn postpone(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
     /// Records that the entity needs no wakeup before `due`, or none at all.
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool);
@@ -171,30 +174,30 @@ pub(crate) struct Spawned {
 /// A shard's actor and this node's ownership state for the shard.
 pub(crate) struct Shard {
     pub(crate) actor: ActorRef<ShardMessage>,
-    pub(crate) hold: Hold,
-    pub(crate) runs: Arc<Runs>,
+    pub(crate) hold: ShardOwnership,
+    pub(crate) runs: Arc<SingletonTracker>,
 }
 
 /// A message to the node's ownership watcher.
-pub(crate) enum Told {
+pub(crate) enum OwnershipMessage {
     /// The owner found that its epoch is stale. The shard must be claimed again under this term.
     Fenced { shard: ShardId, term: Term, epoch: Term },
     /// The shard is about to move to another node, so its local work must stop. `done` is notified
     /// when it has.
-    HandOver { number: u64, shard: ShardId, to: Member, done: oneshot::Sender<()> },
+    Handoff { number: u64, shard: ShardId, to: Member, done: oneshot::Sender<()> },
     /// The handoff has ended, successfully or not.
-    HandedOver { number: u64, shard: ShardId },
+    HandoffEnded { number: u64, shard: ShardId },
 }
 
 /// A guard for an activity that runs because this node owns a shard.
-pub(crate) struct Guest {
-    shared: Arc<Shared>,
+pub(crate) struct OwnershipGuard {
+    shared: Arc<NodeContext>,
     shard: ShardId,
 }
 
-impl Guest {
+impl OwnershipGuard {
     /// Registers an activity until the guard is dropped.
-    pub(crate) fn enter(shared: &Arc<Shared>, shard: ShardId) -> Self {
+    pub(crate) fn enter(shared: &Arc<NodeContext>, shard: ShardId) -> Self {
         if let Some(Shard { hold, .. }) = shared.shard(shard) {
             hold.enter();
         }
@@ -202,7 +205,7 @@ impl Guest {
     }
 }
 
-impl Drop for Guest {
+impl Drop for OwnershipGuard {
     fn drop(&mut self) {
         if let Some(Shard { hold, .. }) = self.shared.shard(self.shard) {
             hold.leave();
@@ -222,14 +225,14 @@ struct Status {
 }
 
 /// The components and status shared across one node.
-pub(crate) struct Shared {
+pub(crate) struct NodeContext {
     pub(crate) env: Env,
     /// The node's runtime, for work that must outlive the caller's runtime.
     pub(crate) runtime: Handle,
     pub(crate) journal: Arc<dyn Journal>,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
     /// The replicator for snapshots, if there are other nodes.
-    pub(crate) replicas: Option<Arc<Replicas>>,
+    pub(crate) replicator: Option<Arc<SnapshotReplicator>>,
     /// The router to entities on other nodes, if there are any.
     pub(crate) router: Option<Arc<Router>>,
     pub(crate) limits: Limits,
@@ -237,23 +240,23 @@ pub(crate) struct Shared {
     pub(crate) permits: Arc<Semaphore>,
     /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
-    pub(crate) ledger: Ledger,
+    pub(crate) counters: CommandCounters,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
     pub(crate) shards: OnceLock<Vec<Shard>>,
     /// The channel to the ownership watcher.
-    pub(crate) follower: OnceLock<mpsc::UnboundedSender<Told>>,
+    pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
     /// The receiver of encoded commands.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// The wakeup scheduler.
-    pub(crate) diary: OnceLock<Arc<dyn Diary>>,
+    pub(crate) wakeups: OnceLock<Arc<dyn WakeupScheduler>>,
     /// The hooks that the cluster calls, kept alive for as long as the node runs.
-    pub(crate) tenant: OnceLock<Arc<dyn Tenant>>,
+    pub(crate) handoff_hooks: OnceLock<Arc<dyn HandoffHooks>>,
     /// Whether members run different releases, so that one may decode what another cannot.
-    pub(crate) mixed: AtomicBool,
+    pub(crate) mixed_versions: AtomicBool,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
     busy: AtomicUsize,
@@ -265,12 +268,12 @@ pub(crate) struct Shared {
     pub(crate) failing: Notify,
 }
 
-impl Shared {
+impl NodeContext {
     pub(crate) fn new(
         env: Env,
         journal: Arc<dyn Journal>,
         snapshots: Arc<dyn SnapshotStore>,
-        (replicas, router): (Option<Arc<Replicas>>, Option<Arc<Router>>),
+        (replicator, router): (Option<Arc<SnapshotReplicator>>, Option<Arc<Router>>),
         recoveries: usize,
         max_open: u64,
     ) -> Arc<Self> {
@@ -282,20 +285,20 @@ impl Shared {
             runtime: Handle::current(),
             journal,
             snapshots,
-            replicas,
+            replicator,
             router,
             limits,
             permits: Arc::new(Semaphore::new(recoveries.clamp(1, Semaphore::MAX_PERMITS))),
             max_open,
-            ledger: Ledger::default(),
+            counters: CommandCounters::default(),
             start: Instant::now(),
             shards: OnceLock::new(),
-            follower: OnceLock::new(),
+            watcher: OnceLock::new(),
             kinds: OnceLock::new(),
             host: OnceLock::new(),
-            diary: OnceLock::new(),
-            tenant: OnceLock::new(),
-            mixed: AtomicBool::new(false),
+            wakeups: OnceLock::new(),
+            handoff_hooks: OnceLock::new(),
+            mixed_versions: AtomicBool::new(false),
             status: Status::default(),
             busy: AtomicUsize::new(0),
             quiet: Notify::new(),
@@ -316,20 +319,20 @@ impl Shared {
 
     /// Checks that the node accepts commands.
     pub(crate) fn check_open(&self) -> Result<(), AskError> {
-        match self.refusal() {
+        match self.closed_error() {
             None => Ok(()),
             Some(error) => Err(error),
         }
     }
 
     /// Checks that the node accepts commands for the shard's entities.
-    pub(crate) fn check_taken(&self, shard: ShardId) -> Result<(), AskError> {
+    pub(crate) fn check_accepts(&self, shard: ShardId) -> Result<(), AskError> {
         self.check_open()?;
         self.shard(shard).ok_or(AskError::ShuttingDown)?.hold.check()
     }
 
     /// Returns the reason why the node rejects commands, or `None` if it accepts them.
-    pub(crate) fn refusal(&self) -> Option<AskError> {
+    pub(crate) fn closed_error(&self) -> Option<AskError> {
         if let Some(cause) = self.status.failed.get() {
             return Some(AskError::NodeFailed { cause: cause.clone() });
         }
@@ -357,7 +360,7 @@ impl Shared {
 
     /// Waits until the node stops accepting commands.
     pub(crate) async fn closing(&self) {
-        until(&self.closed, || self.refusal().map(drop)).await;
+        until(&self.closed, || self.closed_error().map(drop)).await;
     }
 
     /// Handles a permanent journal failure: stops accepting commands and notifies the root actor.
@@ -365,7 +368,7 @@ impl Shared {
         if self.status.closing.get().is_some() {
             // A journal that closes during shutdown has not failed, but no shard can be owned
             // without it.
-            return self.let_go();
+            return self.release_shards();
         }
         if self.status.failed.set(cause.into()).is_ok() {
             tracing::error!(cause, "the journal stopped permanently; stopping the node");
@@ -375,7 +378,7 @@ impl Shared {
     }
 
     /// Releases all shards, which notifies everything that still runs as a shard's owner.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn release_shards(&self) {
         for shard in (0..self.journal.shards()).filter_map(|shard| self.shard(ShardId(shard))) {
             let _ = shard.hold.other(None);
         }
@@ -388,7 +391,7 @@ impl Shared {
     }
 
     /// Waits until work under this epoch must stop, because another node may run it.
-    pub(crate) async fn lost(&self, hold: &Hold, epoch: Term) {
+    pub(crate) async fn lost(&self, hold: &ShardOwnership, epoch: Term) {
         tokio::select! {
             biased;
             () = hold.lost(epoch) => {}
@@ -401,19 +404,19 @@ impl Shared {
         let Some(Shard { hold, .. }) = self.shard(shard) else {
             return Err(AskError::ShuttingDown);
         };
-        let Ok(tenure) = tokio::time::timeout(CLAIM, hold.tenure()).await else {
+        let Ok(tenure) = tokio::time::timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await else {
             return Err(not_claimed(shard));
         };
-        let Tenure { epoch, for_ever } = tenure?;
+        let OwnershipEpoch { epoch, permanent: for_ever } = tenure?;
         if for_ever {
             return Ok(());
         }
         let confirmed = self.journal.confirm(shard, epoch).await;
-        confirmed.inspect_err(|error| self.refused(error)).map_err(AskError::journal)
+        confirmed.inspect_err(|error| self.on_journal_error(error)).map_err(AskError::journal)
     }
 
     /// Reacts to a journal error that means a permanent stop or a newer owner.
-    pub(crate) fn refused(&self, error: &JournalError) {
+    pub(crate) fn on_journal_error(&self, error: &JournalError) {
         if has_stopped(error) {
             return self.fail(&error.to_string());
         }
@@ -430,15 +433,15 @@ impl Shared {
                     "shard epoch is stale; another owner has claimed \
                                                 the shard"
                 );
-                self.tell_follower(Told::Fenced { shard, term, epoch: stale });
+                self.notify_watcher(OwnershipMessage::Fenced { shard, term, epoch: stale });
             }
         }
     }
 
-    pub(crate) fn tell_follower(&self, told: Told) {
-        if let Some(follower) = self.follower.get() {
+    pub(crate) fn notify_watcher(&self, message: OwnershipMessage) {
+        if let Some(watcher) = self.watcher.get() {
             // This fails only if the node is down.
-            let _ = follower.send(told);
+            let _ = watcher.send(message);
         }
     }
 

@@ -14,84 +14,85 @@ use tokio::{
 use crate::support::planted::{Planted, is};
 use crate::{
     entity::error::{AskError, has_stopped},
-    runtime::node_context::{AnyKind, Shared, Told},
-    sharding::ownership::Hold,
+    runtime::node_context::{DynRegistry, NodeContext, OwnershipMessage},
+    sharding::ownership::ShardOwnership,
     support::task::AbortOnDrop,
 };
 
 /// How long node startup waits for a shard's initial ownership, and for a claim. After that,
 /// startup completes and claiming continues in the background.
-const START: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay between attempts to claim a shard. It doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 /// How long the entities of a lost shard wait for the outcome of their writes. Callers then receive
 /// an unknown outcome.
-const OUTCOME: Duration = Duration::from_secs(1);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a shard handoff waits for work in progress.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The registries of all entity kinds on a node.
-pub(crate) type AllKinds = Arc<Vec<Arc<dyn AnyKind>>>;
+pub(crate) type AllKinds = Arc<Vec<Arc<dyn DynRegistry>>>;
 
-/// The task that drives the state transitions of each shard's [`Hold`].
-pub(crate) struct Follower {
-    shared: Arc<Shared>,
+/// The task that drives the state transitions of each shard's [`ShardOwnership`].
+pub(crate) struct OwnershipWatcher {
+    shared: Arc<NodeContext>,
     kinds: AllKinds,
     ownerships: Ownerships,
-    told: mpsc::UnboundedReceiver<Told>,
+    message: mpsc::UnboundedReceiver<OwnershipMessage>,
     /// The ownership that the journal last reported for each shard.
     last: Vec<Ownership>,
     /// The shards being handed off, each with the number of its latest handoff.
-    handing: BTreeMap<ShardId, u64>,
+    handoffs: BTreeMap<ShardId, u64>,
     /// The running claim task of each shard.
     claims: Vec<Option<AbortOnDrop>>,
     /// Serializes evictions. Evicting the entities of all lost shards at once would occupy every
     /// thread.
-    turn: Arc<Mutex<()>>,
+    eviction_lock: Arc<Mutex<()>>,
 }
 
-impl Follower {
+impl OwnershipWatcher {
     /// Reads the current ownership of all shards and claims those that this node leads.
     ///
     /// # Errors
     ///
     /// Returns an error if a claim fails for a non-transient reason.
     pub(crate) async fn start(
-        shared: Arc<Shared>,
+        shared: Arc<NodeContext>,
         kinds: AllKinds,
-    ) -> Result<Follower, JournalError> {
-        let (teller, told) = mpsc::unbounded_channel();
+    ) -> Result<OwnershipWatcher, JournalError> {
+        let (sender, message) = mpsc::unbounded_channel();
         // Cannot fail: this is the only place that sets it.
-        let _ = shared.follower.set(teller);
+        let _ = shared.watcher.set(sender);
         let shards = shared.journal.shards();
         let ownerships = shared.journal.ownerships();
         let claims = (0..shards).map(|_| None).collect();
         let last = vec![Ownership::Other { leader: None }; usize::from(shards)];
-        let handing = BTreeMap::new();
-        let turn = Arc::default();
-        let mut follower = Self { shared, kinds, ownerships, told, last, handing, claims, turn };
+        let handoffs = BTreeMap::new();
+        let eviction_lock = Arc::default();
+        let mut watcher =
+            Self { shared, kinds, ownerships, message, last, handoffs, claims, eviction_lock };
         for _ in 0..shards {
-            let next = timeout(START, follower.ownerships.next()).await;
+            let next = timeout(STARTUP_TIMEOUT, watcher.ownerships.next()).await;
             let Ok(Some((shard, ownership))) = next else { break };
-            let Some(term) = follower.take(shard, ownership) else { continue };
-            follower.claim_now(shard, term).await?;
+            let Some(term) = watcher.take(shard, ownership) else { continue };
+            watcher.claim_now(shard, term).await?;
         }
-        Ok(follower)
+        Ok(watcher)
     }
 
     /// Claims a shard that this node leads at startup, so that the shard is ready when startup
     /// returns.
     async fn claim_now(&mut self, shard: ShardId, term: Term) -> Result<(), JournalError> {
-        match timeout(START, self.shared.journal.claim(shard)).await {
+        match timeout(STARTUP_TIMEOUT, self.shared.journal.claim(shard)).await {
             Ok(Ok(epoch)) => {
                 if let Some(hold) = self.hold(shard) {
                     hold.claimed(term, epoch);
                 }
                 Ok(())
             }
-            Ok(Err(error)) if !is_passing(&error) => Err(error),
+            Ok(Err(error)) if !is_transient(&error) => Err(error),
             _ => {
                 self.claim(shard, term, RETRY_MIN);
                 Ok(())
@@ -105,8 +106,8 @@ impl Follower {
         loop {
             tokio::select! {
                 biased;
-                why = &mut stopped => return self.shared.fail(&why.to_string()),
-                Some(told) = self.told.recv() => self.hear(told),
+                reason = &mut stopped => return self.shared.fail(&reason.to_string()),
+                Some(message) = self.message.recv() => self.handle_message(message),
                 next = self.ownerships.next() => {
                     // The stream ends when the journal stops.
                     let Some((shard, ownership)) = next else { return };
@@ -119,9 +120,9 @@ impl Follower {
     }
 
     /// Handles a message from another part of the node.
-    pub(crate) fn hear(&mut self, told: Told) {
-        match told {
-            Told::Fenced { shard, term, epoch } => {
+    pub(crate) fn handle_message(&mut self, message: OwnershipMessage) {
+        match message {
+            OwnershipMessage::Fenced { shard, term, epoch } => {
                 self.ended(shard, epoch);
                 // A later term may have been processed before this message. Leave its claim
                 // running.
@@ -129,14 +130,15 @@ impl Follower {
                     self.claim(shard, term, RETRY_MIN);
                 }
             }
-            Told::HandOver { number, shard, to, done } => {
-                self.handing.insert(shard, number);
-                self.hand_over(shard, to, done);
+            OwnershipMessage::Handoff { number, shard, to, done } => {
+                self.handoffs.insert(shard, number);
+                self.start_handoff(shard, to, done);
             }
             // Ignore the message if a newer handoff has already started.
-            Told::HandedOver { number, shard } if self.handing.get(&shard) != Some(&number) => {}
-            Told::HandedOver { shard, .. } => {
-                self.handing.remove(&shard);
+            OwnershipMessage::HandoffEnded { number, shard }
+                if self.handoffs.get(&shard) != Some(&number) => {}
+            OwnershipMessage::HandoffEnded { shard, .. } => {
+                self.handoffs.remove(&shard);
                 let last = self.last[usize::from(shard.0)];
                 if let Some(term) = self.change(shard, last) {
                     self.claim(shard, term, Duration::ZERO);
@@ -147,7 +149,7 @@ impl Follower {
 
     /// Stops the shard's local work for a handoff. Writes in flight receive their outcome, because
     /// this node remains leader until they finish. New commands wait until the next owner is known.
-    fn hand_over(&mut self, shard: ShardId, to: Member, done: oneshot::Sender<()>) {
+    fn start_handoff(&mut self, shard: ShardId, to: Member, done: oneshot::Sender<()>) {
         if let Some(slot) = self.claims.get_mut(usize::from(shard.0)) {
             *slot = None;
         }
@@ -158,7 +160,7 @@ impl Follower {
         let shared = self.shared.clone();
         tokio::spawn(async move {
             if let Some(shard) = shared.shard(shard)
-                && timeout(HAND_OVER, shard.hold.empty()).await.is_err()
+                && timeout(HANDOFF_TIMEOUT, shard.hold.empty()).await.is_err()
             {
                 tracing::warn!(
                     shard = shard.hold.shard().0,
@@ -170,7 +172,7 @@ impl Follower {
         });
     }
 
-    fn hold(&self, shard: ShardId) -> Option<&Hold> {
+    fn hold(&self, shard: ShardId) -> Option<&ShardOwnership> {
         self.shared.shard(shard).map(|shard| &shard.hold)
     }
 
@@ -181,7 +183,7 @@ impl Follower {
         // Do not reclaim a shard until its handoff ends, and keep its commands queued until the
         // next owner is known.
         let known = matches!(ownership, Ownership::Other { leader: Some(_) });
-        if !known && self.handing.contains_key(&shard) {
+        if !known && self.handoffs.contains_key(&shard) {
             None
         } else {
             self.change(shard, ownership)
@@ -225,9 +227,10 @@ impl Follower {
     /// and other shards may be lost meanwhile, whose singletons must stop before the next owners
     /// start them.
     fn ended(&self, shard: ShardId, epoch: Term) {
-        let (shared, kinds, turn) = (self.shared.clone(), self.kinds.clone(), self.turn.clone());
+        let (shared, kinds, eviction_lock) =
+            (self.shared.clone(), self.kinds.clone(), self.eviction_lock.clone());
         tokio::spawn(async move {
-            let _turn = turn.lock().await;
+            let _guard = eviction_lock.lock().await;
             // If the shard was regained meanwhile, keep queued commands for the next incarnations.
             let refuse = shared.shard(shard).and_then(|shard| shard.hold.check().err());
             kinds.iter().for_each(|kind| kind.evict(shard, refuse.as_ref()));
@@ -243,12 +246,12 @@ impl Follower {
         }
     }
 
-    /// Gives the entities of an ended epoch [`OUTCOME`] to learn the outcome of their writes, then
+    /// Gives the entities of an ended epoch [`OUTCOME_TIMEOUT`] to learn the outcome of their writes, then
     /// evicts the idle ones too.
     fn expect_outcomes(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds) = (self.shared.clone(), self.kinds.clone());
         tokio::spawn(async move {
-            sleep(OUTCOME).await;
+            sleep(OUTCOME_TIMEOUT).await;
             if let Some(shard) = shared.shard(shard) {
                 shard.hold.give_up_on(epoch);
             }
@@ -273,7 +276,7 @@ impl Follower {
     }
 }
 
-async fn claim(shared: &Shared, shard: ShardId, term: Term) {
+async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
     let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
     let mut pause = RETRY_MIN;
     #[cfg(feature = "planted")]
@@ -282,7 +285,7 @@ async fn claim(shared: &Shared, shard: ShardId, term: Term) {
         match shared.journal.claim(shard).await {
             Ok(epoch) => {
                 #[cfg(feature = "planted")]
-                planted_made_good(hold, term, epoch);
+                planted_correct_epoch(hold, term, epoch);
                 if hold.claimed(term, epoch) {
                     tracing::info!(
                         shard = shard.0,
@@ -306,7 +309,7 @@ async fn claim(shared: &Shared, shard: ShardId, term: Term) {
 /// Planted bug: runs entities before the claim, under the epoch that the claim will most likely
 /// return.
 #[cfg(feature = "planted")]
-fn planted_early(hold: &Hold, term: Term) {
+fn planted_early(hold: &ShardOwnership, term: Term) {
     if is(Planted::HostedEarly) && term.0 > 0 {
         hold.claimed(term, term);
     }
@@ -314,14 +317,14 @@ fn planted_early(hold: &Hold, term: Term) {
 
 /// Corrects the planted bug's epoch if the claim returned a different one.
 #[cfg(feature = "planted")]
-fn planted_made_good(hold: &Hold, term: Term, epoch: Term) {
+fn planted_correct_epoch(hold: &ShardOwnership, term: Term, epoch: Term) {
     if is(Planted::HostedEarly) && term != epoch {
         let _ = hold.fenced(term);
     }
 }
 
 /// Returns whether the error can clear soon without intervention.
-fn is_passing(error: &JournalError) -> bool {
+fn is_transient(error: &JournalError) -> bool {
     matches!(
         error,
         JournalError::NotLeader { .. }

@@ -15,37 +15,37 @@ use tokio::sync::oneshot;
 use crate::{
     codec::command::Command,
     entity::{
-        command_set::{Raw, door},
-        envelope::Away,
-        erased_effect::{BoxEnvelope, Options, Step, Tell},
+        command_set::{RawCommand, door},
+        envelope::RemoteReply,
+        erased_effect::{BoxEnvelope, Completion, Options, Step},
         error::{AskError, is_unreadable},
-        pending_work::FollowUps,
+        pending_work::PendingWork,
         settings::Eviction,
-        system_state::{Judgement, Meta, Origin, is_reserved},
+        system_state::{DedupResult, Origin, SystemState, is_reserved},
         txn::{Decide, DoTogether, Part, Prepare, RawStep},
-        txn_envelope::Stepping,
+        txn_envelope::StepEnvelope,
     },
     runtime::{
-        idle_tracker::Idle,
-        mailbox::{Kind, Refused, Slot},
-        node_context::AnyKind,
-        replica_cache::Shadowed,
-        system_commands::{look_at_meta, wake},
+        idle_tracker::IdleTracker,
+        mailbox::{EntityRegistry, Mailbox, RejectedCommand},
+        node_context::DynRegistry,
+        replica_cache::ReplicaRead,
+        system_commands::{inspect_system_state, wake},
     },
-    sharding::router::Arrived,
+    sharding::router::InboundCommand,
     support::task::{gradually, spawn},
 };
 
-impl Kind {
+impl EntityRegistry {
     /// Puts a command in its entity's mailbox.
     pub(crate) fn offer(
         self: &Arc<Self>,
         id: &EntityId,
         mut envelope: BoxEnvelope,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RejectedCommand> {
         loop {
             if let Err(error) = self.shared.check_open() {
-                return Err(Refused { error, envelope });
+                return Err(RejectedCommand { error, envelope });
             }
             match self.slot(id).push(envelope)? {
                 None => return Ok(()),
@@ -61,20 +61,20 @@ impl Kind {
     }
 
     /// Returns the shard's leader according to this node's replica.
-    pub(crate) fn believed(&self, shard: ShardId) -> Option<Member> {
-        self.shared.shard(shard).and_then(|shard| shard.hold.believed())
+    pub(crate) fn known_leader(&self, shard: ShardId) -> Option<Member> {
+        self.shared.shard(shard).and_then(|shard| shard.hold.known_leader())
     }
 
-    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Slot> {
+    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Mailbox> {
         // Clone it out immediately: a mailbox must never be locked while a directory lock is held.
         if let Some(slot) = self.slots.get(id) {
             return slot.clone();
         }
-        self.slots.entry(id.clone()).or_insert_with(|| Slot::new(id, self)).clone()
+        self.slots.entry(id.clone()).or_insert_with(|| Mailbox::new(id, self)).clone()
     }
 
     /// Returns the entity's mailbox, if it has one.
-    pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Slot>> {
+    pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Mailbox>> {
         self.slots.get(id).map(|slot| slot.clone())
     }
 
@@ -84,7 +84,7 @@ impl Kind {
     }
 
     /// Records that an incarnation is ready, which makes it eligible for eviction.
-    pub(crate) fn activated(&self, slot: &Arc<Slot>, now: u64) {
+    pub(crate) fn activated(&self, slot: &Arc<Mailbox>, now: u64) {
         slot.usage.touch(now);
         self.idle().insert(now, slot.clone());
         if self.excess() > 0 {
@@ -93,7 +93,7 @@ impl Kind {
     }
 
     /// Returns the mailboxes that match the predicate, ordered by entity id.
-    fn all(&self, wanted: impl Fn(&Slot) -> bool) -> Vec<Arc<Slot>> {
+    fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
         let wanted = self.slots.iter().filter(|slot| wanted(slot));
         let mut ids: Vec<EntityId> = wanted.map(|slot| slot.id.clone()).collect();
         // Sort ids rather than mailboxes, to avoid monomorphizing the sort for each kind.
@@ -111,12 +111,12 @@ impl Kind {
 
     /// Asks one entity to passivate, because the limit is exceeded.
     fn evict_one(&self, now: u64) {
-        let leaver = match self.settings().eviction {
+        let victim = match self.settings().eviction {
             Eviction::LeastRecentlyUsed => self.idle().longest(u64::MAX, now),
             Eviction::LeastFrequentlyUsed => self.idle().coldest(now),
         };
-        if let Some(slot) = leaver {
-            slot.ask_to_leave();
+        if let Some(slot) = victim {
+            slot.request_passivation();
         }
     }
 
@@ -124,7 +124,7 @@ impl Kind {
     /// if there is none.
     fn evict(&self, limit: u64, now: u64) -> bool {
         let longest = self.idle().longest(limit, now);
-        longest.inspect(|slot| slot.ask_to_leave()).is_some()
+        longest.inspect(|slot| slot.request_passivation()).is_some()
     }
 }
 
@@ -156,30 +156,39 @@ fn read_step(
 
 /// Decodes the command of one transaction participant. Its reply becomes part of the transaction's
 /// reply.
-fn read_part(kind: &Kind, part: Part, options: &Options) -> Result<BoxEnvelope, AskError> {
+fn read_part(
+    kind: &EntityRegistry,
+    part: Part,
+    options: &Options,
+) -> Result<BoxEnvelope, AskError> {
     let Part { entity, command, version, payload } = part;
     let Some(door) = door(&*kind.rules.entity, &command) else {
         return Err(AskError::UnknownCommand { kind: kind.name().to_owned(), command });
     };
-    let (tell, mut said) = oneshot::channel();
-    let reply = Away::new(entity.clone(), move |answer| {
+    let (tell, mut decode_result) = oneshot::channel();
+    let reply = RemoteReply::new(entity.clone(), move |answer| {
         // Read below if the command fails to decode, and otherwise unused.
         let _ = tell.send(answer);
     });
-    door(Raw { version, payload, options: options.clone(), reply }).ok_or_else(|| {
-        let said = said.try_recv().ok().and_then(Result::err);
-        said.unwrap_or(AskError::Lost { entity })
+    door(RawCommand { version, payload, options: options.clone(), reply }).ok_or_else(|| {
+        let decode_result = decode_result.try_recv().ok().and_then(Result::err);
+        decode_result.unwrap_or(AskError::Lost { entity })
     })
 }
 
 /// Wraps the reply handle of a delivery. A command that this release cannot decode may have been
 /// executed by another release. The sender then receives the original reply instead of a rejection.
-fn unless_repeated(kind: &Arc<Kind>, entity: &EntityId, origin: Origin, reply: Away) -> Away {
+fn recall_if_undecodable(
+    kind: &Arc<EntityRegistry>,
+    entity: &EntityId,
+    origin: Origin,
+    reply: RemoteReply,
+) -> RemoteReply {
     let (kind, id) = (kind.clone(), entity.clone());
-    Away::new(entity.clone(), move |answer: Result<Bytes, AskError>| match answer {
+    RemoteReply::new(entity.clone(), move |answer: Result<Bytes, AskError>| match answer {
         Err(error) if is_unreadable(&error) => {
             spawn(Box::pin(async move {
-                let before = answered_before(&kind, &id, origin).await;
+                let before = previous_reply(&kind, &id, origin).await;
                 reply.send(before.and_then(|reply| reply.ok_or(error)));
             }));
         }
@@ -188,31 +197,31 @@ fn unless_repeated(kind: &Arc<Kind>, entity: &EntityId, origin: Origin, reply: A
 }
 
 /// Returns the reply to a delivery that was already executed, or `None` if it was not.
-async fn answered_before(
-    kind: &Arc<Kind>,
+async fn previous_reply(
+    kind: &Arc<EntityRegistry>,
     id: &EntityId,
     origin: Origin,
 ) -> Result<Option<Bytes>, AskError> {
     let (rules, now) = (kind.clone(), kind.shared.env.clock.now());
-    let judge = move |meta: &Meta| meta.judge(&origin, now, rules.settings());
-    match look_at_meta(kind, id, judge).await? {
-        Judgement::Repeat(reply) => Ok(Some(reply.unwrap_or_default())),
-        Judgement::TooLate => Err(AskError::Forgotten { entity: id.clone() }),
-        Judgement::New | Judgement::Full => Ok(None),
+    let judge = move |meta: &SystemState| meta.classify(&origin, now, rules.settings());
+    match inspect_system_state(kind, id, judge).await? {
+        DedupResult::Repeat(reply) => Ok(Some(reply.unwrap_or_default())),
+        DedupResult::TooLate => Err(AskError::Forgotten { entity: id.clone() }),
+        DedupResult::New | DedupResult::Full => Ok(None),
     }
 }
 
-impl AnyKind for Kind {
+impl DynRegistry for EntityRegistry {
     fn name(&self) -> &'static str {
         self.rules.entity.kind()
     }
 
     fn active(&self) -> usize {
-        Kind::active(self)
+        EntityRegistry::active(self)
     }
 
-    fn arrived(self: Arc<Self>, arrived: Arrived) {
-        let Arrived { entity, command, version, payload, options, reply } = arrived;
+    fn arrived(self: Arc<Self>, arrived: InboundCommand) {
+        let InboundCommand { entity, command, version, payload, options, reply } = arrived;
         if is_reserved(&command) {
             return match read_step(&entity, &command, version, &payload) {
                 Ok(step) => self.step(entity, step, options, reply),
@@ -220,22 +229,22 @@ impl AnyKind for Kind {
             };
         }
         let reply = match options.origin.as_deref().cloned() {
-            Some(origin) => unless_repeated(&self, &entity, origin, reply),
+            Some(origin) => recall_if_undecodable(&self, &entity, origin, reply),
             None => reply,
         };
         let Some(door) = door(&*self.rules.entity, &command) else {
             let kind = self.name().to_owned();
             return reply.send(Err(AskError::UnknownCommand { kind, command }));
         };
-        let Some(envelope) = door(Raw { version, payload, options, reply }) else { return };
-        if let Err(Refused { error, mut envelope }) = self.offer(&entity, envelope) {
+        let Some(envelope) = door(RawCommand { version, payload, options, reply }) else { return };
+        if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, envelope) {
             envelope.refuse(error);
             envelope.send();
         }
     }
 
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
-        let heat = |slot: Arc<Slot>| (slot.usage.heat(now), slot.id.clone());
+        let heat = |slot: Arc<Mailbox>| (slot.usage.heat(now), slot.id.clone());
         let mut found: Vec<_> =
             self.all(|slot| slot.shard == shard).into_iter().map(heat).collect();
         found.sort_by_key(|hot| std::cmp::Reverse(hot.0));
@@ -243,13 +252,13 @@ impl AnyKind for Kind {
         found
     }
 
-    fn make_ready(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()> {
+    fn preload(self: Arc<Self>, id: EntityId) -> BoxFuture<'static, ()> {
         // The mailbox is not added to the directory, so this does not start the entity.
-        Slot::new(&id, &self).refresh()
+        Mailbox::new(&id, &self).refresh()
     }
 
-    fn wake(self: Arc<Self>, id: &EntityId, tell: Tell) {
-        if let Err(Refused { error, mut envelope }) = self.offer(id, wake(tell)) {
+    fn wake(self: Arc<Self>, id: &EntityId, tell: Completion) {
+        if let Err(RejectedCommand { error, mut envelope }) = self.offer(id, wake(tell)) {
             envelope.refuse(error);
             envelope.send();
         }
@@ -258,15 +267,21 @@ impl AnyKind for Kind {
     fn follow_ups(
         self: Arc<Self>,
         id: EntityId,
-    ) -> BoxFuture<'static, Result<FollowUps, AskError>> {
-        Box::pin(async move { look_at_meta(&self, &id, FollowUps::of).await })
+    ) -> BoxFuture<'static, Result<PendingWork, AskError>> {
+        Box::pin(async move { inspect_system_state(&self, &id, PendingWork::of).await })
     }
 
     fn release(&self, id: &EntityId) -> bool {
         self.find(id).is_some_and(|slot| slot.release())
     }
 
-    fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: Away) {
+    fn step(
+        self: Arc<Self>,
+        entity: EntityId,
+        step: RawStep,
+        options: Options,
+        reply: RemoteReply,
+    ) {
         let (name, step) = match step {
             RawStep::Decide { tx, number, commit } => {
                 (Decide::NAME, Step::Decide { tx, number, commit })
@@ -280,8 +295,8 @@ impl AnyKind for Kind {
                 Err(error) => return reply.send(Err(error)),
             },
         };
-        let stepping = Stepping::boxed(step, name, options, Some(reply));
-        if let Err(Refused { error, mut envelope }) = self.offer(&entity, stepping) {
+        let stepping = StepEnvelope::boxed(step, name, options, Some(reply));
+        if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, stepping) {
             envelope.refuse(error);
             envelope.send();
         }
@@ -311,11 +326,11 @@ impl AnyKind for Kind {
         // notifies the callers.
         let _slots = self.all(|_| true);
         self.slots.clear();
-        *self.idle() = Idle::new();
+        *self.idle() = IdleTracker::new();
     }
 
     fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
-        let works = |slot: &Slot| slot.working.load(SeqCst) || slot.is_busy();
+        let works = |slot: &Mailbox| slot.working.load(SeqCst) || slot.is_busy();
         for slot in self.all(|slot| slot.shard == shard && works(slot)) {
             slot.evict(refuse);
         }

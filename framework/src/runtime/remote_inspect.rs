@@ -18,18 +18,18 @@ use tokio::time::Instant;
 use crate::{
     Command,
     codec::command::encode_reply,
-    entity::{error::AskError, pending_work::FollowUps},
+    entity::{error::AskError, pending_work::PendingWork},
     runtime::{
         dispatch,
         history::Records,
-        node_context::{AnyKind, Shared},
+        node_context::{DynRegistry, NodeContext},
     },
-    sharding::router::Arrived,
+    sharding::router::InboundCommand,
 };
 
 /// Requests the next batch of the entity's records. The reply is empty if there are no more.
 #[derive(Command)]
-#[command(reply = Vec<Line>, name = "duractor.history")]
+#[command(reply = Vec<HistoryRecord>, name = "duractor.history")]
 struct History {
     from: u64,
 }
@@ -37,7 +37,7 @@ struct History {
 /// The parts of a record that a history needs. Exchanged between releases, so its fields must not
 /// change.
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct HistoryRecord {
     seq: u64,
     position: u64,
     timestamp: u64,
@@ -49,7 +49,7 @@ struct Line {
 
 /// Requests the entity's pending work.
 #[derive(Command)]
-#[command(reply = FollowUps, name = "duractor.follow-ups")]
+#[command(reply = PendingWork, name = "duractor.follow-ups")]
 struct Outstanding {}
 
 /// Clears the entity's quarantine. Replies `false` if it was not quarantined.
@@ -59,7 +59,7 @@ struct Release {}
 
 /// Streams the entity's records, without tags and metadata, from the node that runs it.
 pub(crate) fn records(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     entity: &EntityId,
     from: Seq,
     until: Instant,
@@ -68,8 +68,8 @@ pub(crate) fn records(
     let next = move |from: Seq| {
         let (shared, entity) = (shared.clone(), entity.clone());
         async move {
-            let asked = History { from: from.0 };
-            let lines = dispatch::ask(&shared, &entity, &asked, (true, until)).await?;
+            let request = History { from: from.0 };
+            let lines = dispatch::ask(&shared, &entity, &request, (true, until)).await?;
             let records: Vec<_> = lines.into_iter().map(|line| line.record(&entity)).collect();
             let next = records.last().map(|last| last.seq.next());
             Ok::<_, AskError>(next.map(|next| (records, next)))
@@ -80,17 +80,17 @@ pub(crate) fn records(
 
 /// Fetches an entity's pending work from the node that runs it.
 pub(crate) async fn follow_ups(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     entity: &EntityId,
     until: Instant,
-) -> Result<FollowUps, AskError> {
+) -> Result<PendingWork, AskError> {
     dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
 }
 
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not
 /// quarantined.
 pub(crate) async fn release(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     entity: &EntityId,
     until: Instant,
 ) -> Result<bool, AskError> {
@@ -104,29 +104,34 @@ pub(crate) fn is_known(command: &str) -> bool {
 }
 
 /// Handles an inspection command for an entity that this node runs.
-pub(crate) fn arrived(shared: Arc<Shared>, kind: Arc<dyn AnyKind>, arrived: Arrived) {
+pub(crate) fn arrived(
+    shared: Arc<NodeContext>,
+    kind: Arc<dyn DynRegistry>,
+    arrived: InboundCommand,
+) {
     tokio::spawn(async move {
-        let Arrived { entity, command, version, payload, reply, .. } = arrived;
+        let InboundCommand { entity, command, version, payload, reply, .. } = arrived;
         let command = (command.as_str(), version, &payload[..]);
         reply.send(answer(&shared, kind, entity, command).await);
     });
 }
 
 async fn answer(
-    shared: &Shared,
-    kind: Arc<dyn AnyKind>,
+    shared: &NodeContext,
+    kind: Arc<dyn DynRegistry>,
     entity: EntityId,
     (command, version, payload): (&str, u16, &[u8]),
 ) -> Result<Bytes, AskError> {
     let shard = entity.shard(shared.journal.shards());
-    shared.check_taken(shard)?;
+    shared.check_accepts(shard)?;
     let answer = match command {
         History::NAME => {
-            let asked = History::decode(version, payload).map_err(AskError::Codec)?;
+            let request = History::decode(version, payload).map_err(AskError::Codec)?;
             shared.confirm(shard).await?;
-            let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(asked.from)));
+            let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(request.from)));
             let piece = pieces.next().await.transpose().map_err(AskError::Journal)?;
-            let lines: Vec<_> = piece.unwrap_or_default().into_iter().map(Line::of).collect();
+            let lines: Vec<_> =
+                piece.unwrap_or_default().into_iter().map(HistoryRecord::of).collect();
             encode_reply::<History>(&lines)
         }
         Outstanding::NAME => {
@@ -141,7 +146,7 @@ async fn answer(
     answer.map_err(AskError::Codec)
 }
 
-impl Line {
+impl HistoryRecord {
     fn of(record: EventRecord) -> Self {
         let EventRecord { seq, position, timestamp, request, event, .. } = record;
         Self {
@@ -172,13 +177,13 @@ impl Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{PendingDelivery, SetReminder, golden_command};
+    use crate::{PendingDelivery, PendingReminder, golden_command};
 
     /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]
     fn wire_format_is_stable() {
         golden_command(&[(&History { from: 300 }, 1, "duractor.history:ac02")]);
-        let line = Line {
+        let line = HistoryRecord {
             seq: 7,
             position: 5,
             timestamp: 300,
@@ -193,9 +198,9 @@ mod tests {
         let (since, command) = (Timestamp(300), "C".to_owned());
         let to = EntityId::new("order", "1").expect("valid");
         let delivery = PendingDelivery { number: 7, to, command: command.clone(), since };
-        let reminder = SetReminder { name: "n".into(), due: since, command };
+        let reminder = PendingReminder { name: "n".into(), due: since, command };
         let (deliveries, reminders) = (vec![delivery], vec![reminder]);
-        let follow_ups = FollowUps { deliveries, reminders, ..FollowUps::default() };
+        let follow_ups = PendingWork { deliveries, reminders, ..PendingWork::default() };
         let follow_ups = encode_reply::<Outstanding>(&follow_ups).expect("encodes");
         let bytes = b"\x13duractor.follow-ups\x01\x01\x07\x05order\x011\x01C\xac\x02\x00\x00\x01\x01n\xac\x02\x01C";
         assert_eq!(&follow_ups[..], bytes);

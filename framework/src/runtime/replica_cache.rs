@@ -14,18 +14,18 @@ use std::{
 use duractor_journal::{EntityId, Seq};
 use futures_util::future::BoxFuture;
 
-use crate::entity::{erased_effect::BoxEnvelope, state_machine::Core};
+use crate::entity::{erased_effect::BoxEnvelope, state_machine::StateMachine};
 
 /// The maximum number of cached states per kind. Above it, the least recently used is evicted.
-const MAX: usize = 1024;
+const MAX_ENTRIES: usize = 1024;
 /// How long an unused state stays cached, in milliseconds.
 const KEEP_MS: u64 = 10_000;
 
 /// A replica state, locked by one reader at a time. `None` until it is first loaded.
-pub(crate) type Shadow = Arc<tokio::sync::Mutex<Option<Box<Core>>>>;
+pub(crate) type ReplicaState = Arc<tokio::sync::Mutex<Option<Box<StateMachine>>>>;
 
 /// Operations on an entity's replica state.
-pub(crate) trait Shadowed {
+pub(crate) trait ReplicaRead {
     /// Catches the state up with this node's replica.
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
@@ -35,16 +35,16 @@ pub(crate) trait Shadowed {
 }
 
 /// The cached replica states of one kind.
-pub(crate) struct Shadows {
+pub(crate) struct ReplicaCache {
     entries: Mutex<BTreeMap<EntityId, Entry>>,
 }
 
 struct Entry {
-    shadow: Shadow,
+    shadow: ReplicaState,
     used: u64,
 }
 
-impl Shadows {
+impl ReplicaCache {
     pub(crate) fn new() -> Self {
         Self { entries: Mutex::default() }
     }
@@ -54,25 +54,25 @@ impl Shadows {
     }
 
     /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
-    pub(crate) fn get(&self, id: &EntityId, now: u64) -> Shadow {
+    pub(crate) fn get(&self, id: &EntityId, now: u64) -> ReplicaState {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(id) {
             entry.used = now;
             return entry.shadow.clone();
         }
-        if entries.len() >= MAX
+        if entries.len() >= MAX_ENTRIES
             && let Some(oldest) = entries.iter().min_by_key(|(_, entry)| entry.used)
         {
             let oldest = oldest.0.clone();
             entries.remove(&oldest);
         }
-        let shadow = Shadow::default();
+        let shadow = ReplicaState::default();
         entries.insert(id.clone(), Entry { shadow: shadow.clone(), used: now });
         shadow
     }
 
     /// Removes an entity's replica state and returns it, unless it is being read.
-    pub(crate) fn take(&self, id: &EntityId) -> Option<Box<Core>> {
+    pub(crate) fn take(&self, id: &EntityId) -> Option<Box<StateMachine>> {
         let Entry { shadow, .. } = self.lock().remove(id)?;
         shadow.try_lock().ok()?.take()
     }

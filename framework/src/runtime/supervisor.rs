@@ -18,14 +18,14 @@ use crate::{
     runtime::{
         error::NodeError,
         metrics::publish,
-        node_context::{AnyKind, ShardMessage, Shared, Spawned, Startable},
+        node_context::{DynRegistry, NodeContext, ShardMessage, Spawned, Startable},
     },
     support::task::AbortOnDrop,
 };
 
 /// The metrics interval. Slightly under a second, because the sweep that triggers publishing can
 /// run a little early.
-const TOLD_MS: u64 = 900;
+const METRICS_INTERVAL_MS: u64 = 900;
 
 /// The supervisor that spawns and restarts the actors of a shard's entities.
 struct ShardActor;
@@ -96,10 +96,10 @@ impl ractor::Message for RootMessage {}
 pub(crate) type Root = ActorRef<RootMessage>;
 
 struct RootActor {
-    shared: Arc<Shared>,
-    kinds: Arc<Vec<Arc<dyn AnyKind>>>,
+    shared: Arc<NodeContext>,
+    kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
     /// When metrics are next published.
-    telling: AtomicU64,
+    next_publish_ms: AtomicU64,
 }
 
 impl Actor for RootActor {
@@ -128,20 +128,20 @@ impl Actor for RootActor {
         &self,
         _: Root,
         message: RootMessage,
-        beside: &mut Vec<AbortOnDrop>,
+        tasks: &mut Vec<AbortOnDrop>,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             RootMessage::Sweep => {
                 let now = self.shared.millis(tokio::time::Instant::now());
                 self.kinds.iter().for_each(|kind| kind.sweep(now));
                 // With short idle timeouts, sweeps run many times per second.
-                if now >= self.telling.load(Relaxed) {
-                    self.telling.store(now + TOLD_MS, Relaxed);
+                if now >= self.next_publish_ms.load(Relaxed) {
+                    self.next_publish_ms.store(now + METRICS_INTERVAL_MS, Relaxed);
                     publish(&self.shared, self.kinds.iter().map(AsRef::as_ref));
                 }
             }
             RootMessage::Failed => self.kinds.iter().for_each(|kind| kind.close_all(true)),
-            RootMessage::Keep(task) => beside.push(task),
+            RootMessage::Keep(task) => tasks.push(task),
         }
         Ok(())
     }
@@ -161,11 +161,11 @@ impl Actor for RootActor {
 
 /// Starts the node's root actor.
 pub(crate) async fn start_root(
-    shared: Arc<Shared>,
-    kinds: Arc<Vec<Arc<dyn AnyKind>>>,
+    shared: Arc<NodeContext>,
+    kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
     sweep: Duration,
 ) -> Result<Root, NodeError> {
-    let actor = RootActor { shared, kinds, telling: AtomicU64::new(0) };
+    let actor = RootActor { shared, kinds, next_publish_ms: AtomicU64::new(0) };
     let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(actor_error)?;
     Ok(root)
 }

@@ -11,12 +11,12 @@ use crate::{
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Envelope, Intent, Options, Sent, Tell},
+        erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Meta, Origin},
+        system_state::{Origin, SystemState},
     },
-    runtime::mailbox::Kind,
+    runtime::mailbox::EntityRegistry,
 };
 
 /// Reads the state with a closure that is queued like a command.
@@ -25,37 +25,38 @@ use crate::{
 /// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
 /// that is.
 pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
-    kind: &Arc<Kind>,
+    kind: &Arc<EntityRegistry>,
     id: &EntityId,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
 ) -> Result<T, AskError> {
-    let (tell, told) = oneshot::channel();
+    let (tell, receiver) = oneshot::channel();
     let read = Some(move |state: &dyn DynState, seq| read(state.typed::<E>(), seq));
-    kind.offer(id, Box::new(Look { read, seen: None, options: Options::default(), tell }))?;
-    told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+    kind.offer(id, Box::new(InspectState { read, seen: None, options: Options::default(), tell }))?;
+    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
 /// Reads the entity's system state, like [`look`].
-pub(crate) async fn look_at_meta<T: Send + 'static>(
-    kind: &Arc<Kind>,
+pub(crate) async fn inspect_system_state<T: Send + 'static>(
+    kind: &Arc<EntityRegistry>,
     id: &EntityId,
-    read: impl FnOnce(&Meta) -> T + Send + 'static,
+    read: impl FnOnce(&SystemState) -> T + Send + 'static,
 ) -> Result<T, AskError> {
-    let (tell, told) = oneshot::channel();
-    let look = AtMeta { read: Some(read), seen: None, options: Options::default(), tell };
+    let (tell, receiver) = oneshot::channel();
+    let look =
+        InspectSystemState { read: Some(read), seen: None, options: Options::default(), tell };
     kind.offer(id, Box::new(look))?;
-    told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
 /// Builds a command that loads the entity so that it checks for pending work.
-pub(crate) fn wake(tell: Tell) -> BoxEnvelope {
-    Box::new(Quiet { wake: true, options: Options::default(), refused: None, tell })
+pub(crate) fn wake(tell: Completion) -> BoxEnvelope {
+    Box::new(NoOpCommand { wake: true, options: Options::default(), error: None, tell })
 }
 
 /// Builds a command that only records that the work identified by `origin` is complete.
-pub(crate) fn note(origin: Origin, tell: Tell) -> BoxEnvelope {
+pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
     let options = Options { origin: Some(Box::new(origin)), ..Options::default() };
-    Box::new(Quiet { wake: false, options, refused: None, tell })
+    Box::new(NoOpCommand { wake: false, options, error: None, tell })
 }
 
 fn not_stored(name: &'static str) -> CodecError {
@@ -63,19 +64,19 @@ fn not_stored(name: &'static str) -> CodecError {
     CodecError::Encode { name: name.to_owned(), reason }
 }
 
-fn tell<T>(to: oneshot::Sender<Result<T, AskError>>, what: Result<T, AskError>) -> Sent {
-    let sent = if what.is_ok() { Sent::Replied } else { Sent::Refused };
-    to.send(what).map_or(Sent::DeadLettered, |()| sent)
+fn tell<T>(to: oneshot::Sender<Result<T, AskError>>, outcome: Result<T, AskError>) -> Sent {
+    let sent = if outcome.is_ok() { Sent::Replied } else { Sent::Rejected };
+    to.send(outcome).map_or(Sent::DeadLettered, |()| sent)
 }
 
-struct Look<F, T> {
+struct InspectState<F, T> {
     read: Option<F>,
     seen: Option<Result<T, AskError>>,
     options: Options,
     tell: oneshot::Sender<Result<T, AskError>>,
 }
 
-impl<F, T> Envelope for Look<F, T>
+impl<F, T> Envelope for InspectState<F, T>
 where
     F: FnOnce(&dyn DynState, Seq) -> T + Send,
     T: Send,
@@ -92,9 +93,14 @@ where
         false
     }
 
-    fn handle(&mut self, _: &dyn DynEntity, state: &dyn DynState, context: &Context) -> Intent {
+    fn handle(
+        &mut self,
+        _: &dyn DynEntity,
+        state: &dyn DynState,
+        context: &Context,
+    ) -> ErasedEffect {
         self.seen = self.read.take().map(|read| Ok(read(state, context.revision())));
-        Intent::default()
+        ErasedEffect::default()
     }
 
     fn settle(&mut self, _: &dyn DynState) {}
@@ -116,16 +122,16 @@ where
     }
 }
 
-struct AtMeta<F, T> {
+struct InspectSystemState<F, T> {
     read: Option<F>,
     seen: Option<Result<T, AskError>>,
     options: Options,
     tell: oneshot::Sender<Result<T, AskError>>,
 }
 
-impl<F, T> Envelope for AtMeta<F, T>
+impl<F, T> Envelope for InspectSystemState<F, T>
 where
-    F: FnOnce(&Meta) -> T + Send,
+    F: FnOnce(&SystemState) -> T + Send,
     T: Send,
 {
     fn name(&self) -> &'static str {
@@ -140,12 +146,12 @@ where
         false
     }
 
-    fn look(&mut self, meta: &Meta) {
+    fn look(&mut self, meta: &SystemState) {
         self.seen = self.read.take().map(|read| Ok(read(meta)));
     }
 
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
-        Intent::default()
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        ErasedEffect::default()
     }
 
     fn settle(&mut self, _: &dyn DynState) {}
@@ -167,14 +173,14 @@ where
     }
 }
 
-struct Quiet {
+struct NoOpCommand {
     wake: bool,
     options: Options,
-    refused: Option<AskError>,
-    tell: Tell,
+    error: Option<AskError>,
+    tell: Completion,
 }
 
-impl Envelope for Quiet {
+impl Envelope for NoOpCommand {
     fn name(&self) -> &'static str {
         if self.wake { "(wake)" } else { "(note)" }
     }
@@ -191,8 +197,8 @@ impl Envelope for Quiet {
         self.wake
     }
 
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> Intent {
-        Intent::default()
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        ErasedEffect::default()
     }
 
     fn settle(&mut self, _: &dyn DynState) {}
@@ -206,11 +212,11 @@ impl Envelope for Quiet {
     fn repeat(&mut self, _: Option<Bytes>) {}
 
     fn refuse(&mut self, error: AskError) {
-        self.refused = Some(error);
+        self.error = Some(error);
     }
 
     fn send(self: Box<Self>) -> Option<Sent> {
-        let result = self.refused.map_or(Ok(()), Err);
+        let result = self.error.map_or(Ok(()), Err);
         Some(tell(self.tell, result))
     }
 }

@@ -26,18 +26,18 @@ use tokio::time::{Instant, sleep};
 use crate::{
     entity::{
         context::Kinds,
-        erased_effect::{SideError, panic_text},
+        erased_effect::{BoxError, panic_text},
         error::AskError,
         event_sourced::EventSourced,
     },
     runtime::{
         entity_ref::EntityRef,
         error::NodeError,
-        node_context::{Guest, Shard, Shared},
+        node_context::{NodeContext, OwnershipGuard, Shard},
     },
     sharding::{
-        ownership::Hold,
-        singleton_tracker::{Running, Runs},
+        ownership::ShardOwnership,
+        singleton_tracker::{Running, SingletonTracker},
     },
     support::task::AbortOnDrop,
 };
@@ -55,11 +55,11 @@ const KIND: &str = "singleton";
 /// Never stored.
 const WORKER: &str = "worker";
 
-type Run = dyn Fn(Singleton) -> BoxFuture<'static, Result<(), SideError>> + Send + Sync;
+type Run = dyn Fn(Singleton) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
 
 /// A registered singleton. See [`NodeBuilder::singleton`](crate::NodeBuilder::singleton).
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct SingletonSpec {
     id: EntityId,
     place: Place,
     run: Arc<Run>,
@@ -76,13 +76,13 @@ enum Place {
     Each,
 }
 
-impl Plan {
+impl SingletonSpec {
     pub(crate) fn new<F>(
         name: &str,
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Result<Self, NodeError>
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Named, run: erased(run) })
     }
@@ -94,7 +94,7 @@ impl Plan {
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Vec<Result<Self, NodeError>>
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         let run = erased(run);
         let worker = |index| {
@@ -111,7 +111,7 @@ impl Plan {
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Result<Self, NodeError>
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Each, run: erased(run) })
     }
@@ -119,7 +119,7 @@ impl Plan {
     /// Creates a singleton in an entity's shard, named after the entity's key.
     pub(crate) fn at<F>(id: EntityId, run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         Self { id, place: Place::Named, run: erased(run) }
     }
@@ -148,7 +148,7 @@ impl Plan {
 
 fn erased<F>(run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Arc<Run>
 where
-    F: Future<Output = Result<(), SideError>> + Send + 'static,
+    F: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
     Arc::new(move |singleton| run(singleton).boxed())
 }
@@ -174,7 +174,7 @@ pub struct Singleton {
     /// The number of this run among those that this process has started.
     run: u64,
     begun: Arc<AtomicU64>,
-    shared: Weak<Shared>,
+    shared: Weak<NodeContext>,
     kinds: Weak<Kinds>,
 }
 
@@ -223,7 +223,7 @@ impl Singleton {
     }
 
     /// Returns the context for another run, with a new token.
-    pub(crate) fn again(&self) -> Self {
+    pub(crate) fn next_run(&self) -> Self {
         let run = self.begun.fetch_add(1, Relaxed) + 1;
         Self { run, ..self.clone() }
     }
@@ -232,7 +232,7 @@ impl Singleton {
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.shared.upgrade().is_some_and(|shared| {
-            let is_held = |hold: &Hold| hold.is_held(self.epoch);
+            let is_held = |hold: &ShardOwnership| hold.is_held(self.epoch);
             !shared.has_failed() && hold(&shared, self.shard).is_some_and(is_held)
         })
     }
@@ -256,8 +256,8 @@ impl Singleton {
     /// Returns whether the singleton should finish.
     pub(crate) fn is_ending(&self) -> bool {
         let Some(shared) = self.shared.upgrade() else { return true };
-        let is_told = |shard: &Shard| shard.runs.is_ending();
-        shared.refusal().is_some() || shared.shard(self.shard).is_some_and(is_told)
+        let is_asked_to_end = |shard: &Shard| shard.runs.is_ending();
+        shared.closed_error().is_some() || shared.shard(self.shard).is_some_and(is_asked_to_end)
     }
 
     /// Returns the node's wall-clock time.
@@ -292,25 +292,28 @@ impl Singleton {
 }
 
 /// Returns this node's ownership state for a shard, or `None` before the node has started.
-fn hold(shared: &Shared, shard: ShardId) -> Option<&Hold> {
+fn hold(shared: &NodeContext, shard: ShardId) -> Option<&ShardOwnership> {
     shared.shard(shard).map(|shard| &shard.hold)
 }
 
 /// Spawns tasks that run a singleton's instances whenever this node owns their shards, until the
 /// node shuts down. Dropping the returned handles aborts the tasks.
-pub(crate) fn keep_all(shared: &Arc<Shared>, plan: &Plan) -> Result<Vec<AbortOnDrop>, NodeError> {
+pub(crate) fn supervise_all(
+    shared: &Arc<NodeContext>,
+    plan: &SingletonSpec,
+) -> Result<Vec<AbortOnDrop>, NodeError> {
     let runs = plan.runs(shared.journal.shards())?.into_iter();
     let keep = |(name, index, shard)| {
         let kinds = shared.kinds.get().cloned().unwrap_or_default();
         let weak = Arc::downgrade(shared);
         let (epoch, run, begun) = (Term(0), 0, Arc::default());
         let singleton = Singleton { name, index, shard, epoch, run, begun, shared: weak, kinds };
-        AbortOnDrop::new(&tokio::spawn(keep(shared.clone(), singleton, plan.run.clone())))
+        AbortOnDrop::new(&tokio::spawn(supervise(shared.clone(), singleton, plan.run.clone())))
     };
     Ok(runs.map(keep).collect())
 }
 
-async fn keep(shared: Arc<Shared>, template: Singleton, run: Arc<Run>) {
+async fn supervise(shared: Arc<NodeContext>, template: Singleton, run: Arc<Run>) {
     let mut wait = RESTART_MIN;
     let Some(Shard { hold, runs, .. }) = shared.shard(template.shard) else { return };
     loop {
@@ -320,9 +323,9 @@ async fn keep(shared: Arc<Shared>, template: Singleton, run: Arc<Run>) {
             begun = begin(hold, runs) => begun,
         };
         let began = Instant::now();
-        let singleton = Singleton { epoch, ..template.clone() }.again();
+        let singleton = Singleton { epoch, ..template.clone() }.next_run();
         let token = singleton.token();
-        let ended = once(&shared, hold, singleton, &run, running).await;
+        let ended = run_once(&shared, hold, singleton, &run, running).await;
         let name = template.name();
         match ended {
             Ended::Closing => return,
@@ -354,7 +357,7 @@ async fn keep(shared: Arc<Shared>, template: Singleton, run: Arc<Run>) {
 }
 
 /// Waits until this node owns the shard and its singletons are not being asked to finish.
-async fn begin(hold: &Hold, runs: &Arc<Runs>) -> (Term, Running) {
+async fn begin(hold: &ShardOwnership, runs: &Arc<SingletonTracker>) -> (Term, Running) {
     loop {
         let epoch = hold.held().await;
         let running = runs.begin().await;
@@ -373,23 +376,23 @@ enum Ended {
 }
 
 /// Runs the singleton once.
-async fn once(
-    shared: &Arc<Shared>,
-    hold: &Hold,
+async fn run_once(
+    shared: &Arc<NodeContext>,
+    hold: &ShardOwnership,
     singleton: Singleton,
     run: &Arc<Run>,
     running: Running,
 ) -> Ended {
     let epoch = singleton.epoch;
     tracing::info!(name = singleton.name(), token = singleton.token(), "singleton starting");
-    let (run, counted) = (run.clone(), Counted::begin(shared));
-    let goes_on = singleton.index > 0 && planted!(WorkerGoesOn);
-    let guest = Guest::enter(shared, hold.shard());
+    let (run, counted) = (run.clone(), BusyGuard::begin(shared));
+    let ignores_loss = singleton.index > 0 && planted!(WorkerGoesOn);
+    let guard = OwnershipGuard::enter(shared, hold.shard());
     if !hold.is_held(epoch) {
         return Ended::Lost;
     }
     let mut task = tokio::spawn(async move {
-        let _until_the_end = (counted, guest, running);
+        let _guards = (counted, guard, running);
         let ran = AssertUnwindSafe(async move { run(singleton).await }).catch_unwind().await;
         match ran {
             Ok(Ok(())) => Ended::Done,
@@ -397,10 +400,10 @@ async fn once(
             Err(panic) => Ended::Failed(panic_text(panic.as_ref())),
         }
     });
-    let _ends_with_this = AbortOnDrop::new(&task);
+    let _abort_on_drop = AbortOnDrop::new(&task);
     tokio::select! {
         biased;
-        () = shared.lost(hold, epoch), if !goes_on => {
+        () = shared.lost(hold, epoch), if !ignores_loss => {
             task.abort();
             // The task ends at its next `await`. The shard's next owner starts it again afterwards.
             let _ = task.await;
@@ -412,7 +415,7 @@ async fn once(
         () = shared.closing() => {
             tokio::select! {
                 biased;
-                () = shared.lost(hold, epoch), if !goes_on => {
+                () = shared.lost(hold, epoch), if !ignores_loss => {
                     task.abort();
                     let _ = task.await;
                 }
@@ -424,16 +427,16 @@ async fn once(
 }
 
 /// A guard that counts as node activity, so that shutdown waits for it.
-struct Counted(Arc<Shared>);
+struct BusyGuard(Arc<NodeContext>);
 
-impl Counted {
-    fn begin(shared: &Arc<Shared>) -> Self {
+impl BusyGuard {
+    fn begin(shared: &Arc<NodeContext>) -> Self {
         shared.enter();
         Self(shared.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.leave();
     }

@@ -12,7 +12,7 @@
 //!                           └──────────────── mine ─────────────────────────┘
 //! ```
 //!
-//! The node's [`Follower`](crate::runtime::ownership_watcher) drives these transitions; commands and entities only
+//! The node's [`OwnershipWatcher`](crate::runtime::ownership_watcher) drives these transitions; commands and entities only
 //! observe them. Commands are accepted in every state except `Other`, but are handled only in
 //! `Held` and otherwise wait. Commands that wait in `Leaving` are redirected to the next owner.
 //!
@@ -40,9 +40,9 @@ use tokio::{sync::Notify, time::Instant};
 use crate::{entity::error::AskError, support::task::until};
 
 /// This node's ownership state for one shard.
-pub(crate) struct Hold {
+pub(crate) struct ShardOwnership {
     shard: ShardId,
-    /// The epoch in [`Who::Held`], and 0 in all other states. Atomic, so that commands need no
+    /// The epoch in [`OwnershipState::Held`], and 0 in all other states. Atomic, so that commands need no
     /// lock.
     epoch: AtomicU64,
     /// Incarnations up to this epoch no longer wait for the outcome of their writes.
@@ -50,7 +50,7 @@ pub(crate) struct Hold {
     inner: Mutex<Inner>,
     /// The number of running activities that started while this node owned the shard or was about
     /// to.
-    guests: AtomicUsize,
+    activities: AtomicUsize,
     /// Notified on every state change.
     changed: Notify,
     /// Notified when the last activity ends.
@@ -58,15 +58,15 @@ pub(crate) struct Hold {
 }
 
 struct Inner {
-    who: Who,
+    state: OwnershipState,
     /// When this node last became the owner.
     since: Option<Instant>,
-    reads: Reads,
+    reads: ConfirmationRounds,
 }
 
 /// The ownership state of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum OwnershipState {
     Other {
         leader: Option<Member>,
     },
@@ -84,10 +84,10 @@ enum Who {
 
 /// The ownership epoch under which an incarnation runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tenure {
+pub(crate) struct OwnershipEpoch {
     pub(crate) epoch: Term,
     /// Whether the owner never changes, so that reads need no confirmation.
-    pub(crate) for_ever: bool,
+    pub(crate) permanent: bool,
 }
 
 /// An incarnation that waits for a confirmation.
@@ -100,7 +100,7 @@ type Waiter = (Arc<dyn Reader>, u32);
 
 /// Confirmation rounds. One runs at a time, and readers that arrive meanwhile wait for the next.
 #[derive(Default)]
-struct Reads {
+struct ConfirmationRounds {
     round: u64,
     running: bool,
     /// The readers waiting for the running round.
@@ -110,23 +110,23 @@ struct Reads {
 
 /// The round that a reader joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct JoinedRound {
     pub(crate) round: u64,
     /// Whether the caller must run the round.
     pub(crate) begin: bool,
 }
 
-impl Hold {
+impl ShardOwnership {
     /// Creates the state for a shard whose owner is not yet known.
     pub(crate) fn new(shard: ShardId) -> Self {
-        let who = Who::Other { leader: None };
-        let inner = Inner { who, since: None, reads: Reads::default() };
+        let state = OwnershipState::Other { leader: None };
+        let inner = Inner { state, since: None, reads: ConfirmationRounds::default() };
         Self {
             shard,
             epoch: AtomicU64::new(0),
             overdue: AtomicU64::new(0),
             inner: Mutex::new(inner),
-            guests: AtomicUsize::new(0),
+            activities: AtomicUsize::new(0),
             changed: Notify::new(),
             empty: Notify::new(),
         }
@@ -161,52 +161,60 @@ impl Hold {
         if self.epoch().is_some() {
             return Ok(());
         }
-        let who = self.lock().who;
-        match who {
-            Who::Other { leader } => Err(AskError::NotOwner { shard: self.shard, leader }),
-            Who::Claiming { .. } | Who::Held { .. } | Who::Leaving { .. } => Ok(()),
+        let state = self.lock().state;
+        match state {
+            OwnershipState::Other { leader } => {
+                Err(AskError::NotOwner { shard: self.shard, leader })
+            }
+            OwnershipState::Claiming { .. }
+            | OwnershipState::Held { .. }
+            | OwnershipState::Leaving { .. } => Ok(()),
         }
     }
 
     /// Returns the shard's leader according to the local replica, if it is another node.
-    pub(crate) fn believed(&self) -> Option<Member> {
-        match self.lock().who {
-            Who::Other { leader } => leader,
-            Who::Claiming { .. } | Who::Held { .. } | Who::Leaving { .. } => None,
+    pub(crate) fn known_leader(&self) -> Option<Member> {
+        match self.lock().state {
+            OwnershipState::Other { leader } => leader,
+            OwnershipState::Claiming { .. }
+            | OwnershipState::Held { .. }
+            | OwnershipState::Leaving { .. } => None,
         }
     }
 
     /// Returns the error for a request that fails because this node is not the owner, or is the
     /// owner under a different epoch.
     pub(crate) fn not_owner(&self) -> JournalError {
-        let who = self.lock().who;
-        self.refusal(who)
+        let state = self.lock().state;
+        self.not_leader_error(state)
     }
 
-    fn refusal(&self, who: Who) -> JournalError {
-        let leader = match who {
-            Who::Other { leader } => leader,
-            Who::Leaving { to } => Some(to),
-            Who::Claiming { .. } | Who::Held { .. } => None,
+    fn not_leader_error(&self, state: OwnershipState) -> JournalError {
+        let leader = match state {
+            OwnershipState::Other { leader } => leader,
+            OwnershipState::Leaving { to } => Some(to),
+            OwnershipState::Claiming { .. } | OwnershipState::Held { .. } => None,
         };
         JournalError::NotLeader { shard: self.shard, leader }
     }
 
     /// Waits until it is settled whether this node owns the shard.
-    pub(crate) async fn tenure(&self) -> Result<Tenure, AskError> {
+    pub(crate) async fn settled_epoch(&self) -> Result<OwnershipEpoch, AskError> {
         until(&self.changed, || self.now()).await
     }
 
     /// Returns the current ownership, or `None` while the shard is being claimed or handed off.
-    fn now(&self) -> Option<Result<Tenure, AskError>> {
+    fn now(&self) -> Option<Result<OwnershipEpoch, AskError>> {
         let inner = self.lock();
-        match inner.who {
-            Who::Held { term } => {
+        match inner.state {
+            OwnershipState::Held { term } => {
                 let epoch = Term(self.epoch.load(Acquire));
-                Some(Ok(Tenure { epoch, for_ever: term == Term(0) }))
+                Some(Ok(OwnershipEpoch { epoch, permanent: term == Term(0) }))
             }
-            Who::Other { leader } => Some(Err(AskError::NotOwner { shard: self.shard, leader })),
-            Who::Claiming { .. } | Who::Leaving { .. } => None,
+            OwnershipState::Other { leader } => {
+                Some(Err(AskError::NotOwner { shard: self.shard, leader }))
+            }
+            OwnershipState::Claiming { .. } | OwnershipState::Leaving { .. } => None,
         }
     }
 
@@ -216,9 +224,11 @@ impl Hold {
     }
 
     /// Waits until the shard is being handed off, and returns an error that names the next owner.
-    pub(crate) async fn handed_over(&self) -> AskError {
-        let leaving = || match self.lock().who {
-            Who::Leaving { to } => Some(AskError::NotOwner { shard: self.shard, leader: Some(to) }),
+    pub(crate) async fn handoff_started(&self) -> AskError {
+        let leaving = || match self.lock().state {
+            OwnershipState::Leaving { to } => {
+                Some(AskError::NotOwner { shard: self.shard, leader: Some(to) })
+            }
             _ => None,
         };
         until(&self.changed, leaving).await
@@ -239,19 +249,19 @@ impl Hold {
     pub(crate) fn enter(&self) {
         // Totally ordered with the end of an epoch: either the caller sees that end, or `empty`
         // sees this increment.
-        self.guests.fetch_add(1, SeqCst);
+        self.activities.fetch_add(1, SeqCst);
     }
 
     /// Unregisters an activity.
     pub(crate) fn leave(&self) {
-        if self.guests.fetch_sub(1, SeqCst) == 1 {
+        if self.activities.fetch_sub(1, SeqCst) == 1 {
             self.empty.notify_waiters();
         }
     }
 
     /// Waits until no activity is running.
     pub(crate) async fn empty(&self) {
-        until(&self.empty, || (self.guests.load(SeqCst) == 0).then_some(())).await;
+        until(&self.empty, || (self.activities.load(SeqCst) == 0).then_some(())).await;
     }
 
     /// Returns whether incarnations of this epoch should stop waiting for the outcome of their
@@ -262,43 +272,47 @@ impl Hold {
 }
 
 /// State transitions. A transition that ends an epoch returns it.
-impl Hold {
+impl ShardOwnership {
     /// Records that this node leads under `term` and must claim the shard. Returns `Err` if that is
     /// already known.
     pub(crate) fn mine(&self, term: Term) -> Result<Option<Term>, ()> {
         let inner = self.lock();
-        match inner.who {
-            Who::Claiming { term: known } | Who::Held { term: known } if known == term => Err(()),
-            _ => Ok(self.change(inner, Who::Claiming { term }, 0)),
+        match inner.state {
+            OwnershipState::Claiming { term: known } | OwnershipState::Held { term: known }
+                if known == term =>
+            {
+                Err(())
+            }
+            _ => Ok(self.change(inner, OwnershipState::Claiming { term }, 0)),
         }
     }
 
     /// Returns whether the shard is being claimed under this term.
     pub(crate) fn is_claiming(&self, term: Term) -> bool {
-        self.lock().who == Who::Claiming { term }
+        self.lock().state == OwnershipState::Claiming { term }
     }
 
     /// Records a successful claim. Returns `false` if the shard is no longer being claimed under
     /// `term`.
     pub(crate) fn claimed(&self, term: Term, epoch: Term) -> bool {
         let mut inner = self.lock();
-        if inner.who != (Who::Claiming { term }) {
+        if inner.state != (OwnershipState::Claiming { term }) {
             return false;
         }
         inner.since = Some(Instant::now());
-        self.change(inner, Who::Held { term }, epoch.0);
+        self.change(inner, OwnershipState::Held { term }, epoch.0);
         true
     }
 
     /// Records that another node leads, or that none does.
     pub(crate) fn other(&self, leader: Option<Member>) -> Option<Term> {
-        self.change(self.lock(), Who::Other { leader }, 0)
+        self.change(self.lock(), OwnershipState::Other { leader }, 0)
     }
 
     /// Records that this node is handing the shard off. Queued commands are kept for the next
     /// owner.
     pub(crate) fn leaving(&self, to: Member) -> Option<Term> {
-        self.change(self.lock(), Who::Leaving { to }, 0)
+        self.change(self.lock(), OwnershipState::Leaving { to }, 0)
     }
 
     /// Records that the journal has a newer epoch.
@@ -308,10 +322,10 @@ impl Hold {
     /// journal itself.
     pub(crate) fn fenced(&self, epoch: Term) -> Result<Option<Term>, ()> {
         let inner = self.lock();
-        match inner.who {
-            Who::Held { term: Term(0) } if self.is_held(epoch) => Err(()),
-            Who::Held { term } if self.is_held(epoch) => {
-                self.change(inner, Who::Claiming { term }, 0);
+        match inner.state {
+            OwnershipState::Held { term: Term(0) } if self.is_held(epoch) => Err(()),
+            OwnershipState::Held { term } if self.is_held(epoch) => {
+                self.change(inner, OwnershipState::Claiming { term }, 0);
                 Ok(Some(term))
             }
             _ => Ok(None),
@@ -323,28 +337,33 @@ impl Hold {
         self.overdue.fetch_max(epoch.0, AcqRel);
     }
 
-    fn change(&self, mut inner: MutexGuard<'_, Inner>, who: Who, epoch: u64) -> Option<Term> {
-        inner.who = who;
+    fn change(
+        &self,
+        mut inner: MutexGuard<'_, Inner>,
+        state: OwnershipState,
+        epoch: u64,
+    ) -> Option<Term> {
+        inner.state = state;
         let ended = self.epoch.swap(epoch, SeqCst);
         let waiters = inner.reads.abandon();
         drop(inner);
         self.changed.notify_waiters();
         for ((reader, generation), round) in waiters {
-            reader.confirmed(generation, round, Err(self.refusal(who)));
+            reader.confirmed(generation, round, Err(self.not_leader_error(state)));
         }
         Some(Term(ended)).filter(|epoch| epoch.0 > 0)
     }
 }
 
 /// Read confirmations.
-impl Hold {
+impl ShardOwnership {
     /// Adds a reader to the next confirmation round for this epoch.
     pub(crate) fn join(
         &self,
         epoch: Term,
         reader: Arc<dyn Reader>,
         generation: u32,
-    ) -> Result<Joined, JournalError> {
+    ) -> Result<JoinedRound, JournalError> {
         let mut inner = self.lock();
         if !self.is_held(epoch) {
             drop(inner);
@@ -353,12 +372,12 @@ impl Hold {
         let reads = &mut inner.reads;
         if reads.running {
             reads.next.push((reader, generation));
-            return Ok(Joined { round: reads.round + 1, begin: false });
+            return Ok(JoinedRound { round: reads.round + 1, begin: false });
         }
         reads.running = true;
         reads.round += 1;
         reads.now.push((reader, generation));
-        Ok(Joined { round: reads.round, begin: true })
+        Ok(JoinedRound { round: reads.round, begin: true })
     }
 
     /// Completes a round. If more readers are waiting, returns the next round, which the caller
@@ -384,7 +403,7 @@ impl Hold {
     }
 }
 
-impl Reads {
+impl ConfirmationRounds {
     /// Abandons all rounds because the epoch has ended. Returns each waiting reader with its round.
     fn abandon(&mut self) -> Vec<(Waiter, u64)> {
         let (round, next) = (self.round, self.round + 1);
@@ -410,27 +429,30 @@ mod tests {
     /// commands stay queued until the next owner is known, and are then redirected to it.
     #[test]
     fn commands_wait_during_handoff() {
-        let hold = Hold::new(ShardId(3));
+        let hold = ShardOwnership::new(ShardId(3));
         hold.mine(Term(5)).expect("new");
         assert!(hold.claimed(Term(5), Term(7)));
         assert_eq!(hold.leaving(TO), Some(Term(7)), "the epoch ends");
         assert!(hold.check().is_ok(), "commands are accepted");
-        assert!(!hold.is_held(Term(7)) && hold.tenure().now_or_never().is_none(), "commands wait");
-        assert_eq!(hold.believed(), None);
+        assert!(
+            !hold.is_held(Term(7)) && hold.settled_epoch().now_or_never().is_none(),
+            "commands wait"
+        );
+        assert_eq!(hold.known_leader(), None);
         assert_eq!(hold.other(Some(TO)), None);
-        let gone = hold.tenure().now_or_never().expect("the handoff has ended");
-        assert!(matches!(gone, Err(AskError::NotOwner { leader: Some(TO), .. })), "{gone:?}");
+        let result = hold.settled_epoch().now_or_never().expect("the handoff has ended");
+        assert!(matches!(result, Err(AskError::NotOwner { leader: Some(TO), .. })), "{result:?}");
     }
 
     #[test]
     fn failed_handoff_leads_to_new_claim() {
-        let hold = Hold::new(ShardId(3));
+        let hold = ShardOwnership::new(ShardId(3));
         hold.mine(Term(5)).expect("new");
         assert!(hold.claimed(Term(5), Term(7)));
         hold.leaving(TO);
         assert_eq!(hold.mine(Term(5)), Ok(None), "the same term is claimed again");
         assert!(hold.claimed(Term(5), Term(8)));
-        let tenure = hold.tenure().now_or_never().expect("held").expect("held");
-        assert_eq!(tenure.epoch, Term(8));
+        let settled_epoch = hold.settled_epoch().now_or_never().expect("held").expect("held");
+        assert_eq!(settled_epoch.epoch, Term(8));
     }
 }

@@ -18,7 +18,7 @@ use crate::support::task::{deadline, until};
 
 /// The number of running singletons of a shard, and whether they were asked to finish.
 #[derive(Default)]
-pub(crate) struct Runs {
+pub(crate) struct SingletonTracker {
     inner: Mutex<Inner>,
     /// Notified on every change.
     changed: Notify,
@@ -34,7 +34,7 @@ struct Inner {
     by: Option<Instant>,
 }
 
-impl Runs {
+impl SingletonTracker {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,7 +85,7 @@ impl Runs {
 }
 
 /// A guard for one running singleton.
-pub(crate) struct Running(Arc<Runs>);
+pub(crate) struct Running(Arc<SingletonTracker>);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -95,7 +95,7 @@ impl Drop for Running {
 
 /// A guard that asks a shard's singletons to finish for as long as it exists.
 pub(crate) struct Ending {
-    runs: Arc<Runs>,
+    runs: Arc<SingletonTracker>,
     by: Instant,
 }
 
@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_singleton_starts_while_finishing() {
-        let runs = Arc::new(Runs::default());
+        let runs = Arc::new(SingletonTracker::default());
         let running = runs.begin().await;
         assert!(runs.ending().now_or_never().is_none());
         let ending = runs.end(Duration::from_secs(5));
@@ -141,7 +141,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn overlapping_stops_share_one_deadline() {
-        let (runs, began) = (Arc::new(Runs::default()), Instant::now());
+        let (runs, began) = (Arc::new(SingletonTracker::default()), Instant::now());
         let _running = runs.begin().await;
         let node = runs.end(Duration::from_secs(5));
         assert!(!node.finished().await);

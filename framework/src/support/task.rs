@@ -12,18 +12,18 @@ use tokio::{
 
 /// The cap on timeouts, treated as infinite. An `Instant` cannot represent [`Duration::MAX`] from
 /// now.
-const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// How long background work runs before it pauses. About the duration of a commit.
-const STRETCH: Duration = Duration::from_micros(500);
+const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The length of a pause, which is the resolution of the runtime's timers.
-const REST: Duration = Duration::from_millis(1);
+const PAUSE: Duration = Duration::from_millis(1);
 /// The maximum number of steps of gradual work, so that any amount completes in a second or two.
 const STEPS: usize = 1000;
 
 /// Returns the deadline for a user-supplied timeout.
 pub(crate) fn deadline(limit: Duration) -> Instant {
-    Instant::now() + limit.min(FOR_EVER)
+    Instant::now() + limit.min(MAX_TIMEOUT)
 }
 
 /// Spawns a boxed future. Code that is generic over the entity kind uses this, because the
@@ -45,8 +45,8 @@ pub(crate) fn begin(mut work: BoxFuture<'static, ()>) {
 pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output = ()>>) {
     let mut began = Instant::now();
     for job in jobs {
-        if began.elapsed() >= STRETCH {
-            sleep(REST).await;
+        if began.elapsed() >= TIME_SLICE {
+            sleep(PAUSE).await;
             began = Instant::now();
         }
         job.await;
@@ -56,10 +56,10 @@ pub(crate) async fn in_background(jobs: impl Iterator<Item = impl Future<Output 
 /// Calls `each` for every item, with pauses. For work that other tasks perform, whose duration
 /// cannot be measured here.
 pub(crate) async fn gradually<T>(all: Vec<T>, each: impl Fn(T)) {
-    let at_once = all.len().div_ceil(STEPS);
+    let per_step = all.len().div_ceil(STEPS);
     for (done, one) in all.into_iter().enumerate() {
-        if done > 0 && done.is_multiple_of(at_once) {
-            sleep(REST).await;
+        if done > 0 && done.is_multiple_of(per_step) {
+            sleep(PAUSE).await;
         }
         each(one);
     }
@@ -107,15 +107,15 @@ mod tests {
     async fn only_long_background_work_pauses() {
         assert_eq!(four_of(Duration::ZERO).await, Duration::ZERO);
         let long = Duration::from_millis(2);
-        assert_eq!(four_of(long).await, 4 * long + 3 * REST);
+        assert_eq!(four_of(long).await, 4 * long + 3 * PAUSE);
     }
 
     #[tokio::test(start_paused = true)]
     async fn gradual_work_finishes_in_bounded_time() {
-        for (count, rests) in [(0, 0), (1, 0), (80, 79), (100 * STEPS, STEPS - 1)] {
+        for (count, pauses) in [(0, 0), (1, 0), (80, 79), (100 * STEPS, STEPS - 1)] {
             let (began, done) = (Instant::now(), Cell::new(0));
             gradually(vec![1; count], |one| done.set(done.get() + one)).await;
-            assert_eq!((done.get(), began.elapsed()), (count, REST * rests as u32));
+            assert_eq!((done.get(), began.elapsed()), (count, PAUSE * pauses as u32));
         }
     }
 }

@@ -13,15 +13,15 @@ use std::{
 };
 
 use duractor::{
-    AskError, Client, Command, Context, Effect, Env, Event, EventSourced, Handle, Node, Persist,
-    RequestId, TookEffect,
+    AskError, Client, Command, CommitStatus, Context, Effect, Env, Event, EventSourced, Handle,
+    Node, Persist, RequestId,
     cluster::{Cluster, ClusterError, ClusterStatus},
     config::{Config, Loader},
     link::{TlsFiles, dev::DevCa},
 };
 use duractor_journal::{Role, ShardId};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SHARDS: u16 = 3;
 
 #[derive(Event)]
@@ -133,7 +133,7 @@ impl Site {
             false => Cluster::start(config, env).await.unwrap(),
         };
         let node = Node::builder(dir).cluster(&cluster).register(Counter).start().await.unwrap();
-        cluster.wait_ready(SOON).await.unwrap();
+        cluster.wait_ready(TIMEOUT).await.unwrap();
         Member { cluster, node }
     }
 
@@ -184,42 +184,46 @@ async fn stop(members: Vec<Member>) {
 
 /// Client load on one entity. Each addition must take effect exactly once, despite failures.
 struct Load {
-    going: Arc<AtomicBool>,
+    running: Arc<AtomicBool>,
     added: Arc<AtomicI64>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Load {
     fn start(client: &Client, key: &str) -> Self {
-        let (going, added) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicI64::new(0)));
+        let (running, added) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicI64::new(0)));
         let task = |task: usize| {
             let entity = client.entity::<Counter>(key).unwrap();
-            let (going, added) = (going.clone(), added.clone());
+            let (running, added) = (running.clone(), added.clone());
             tokio::spawn(async move {
                 let mut number = 0;
-                while going.load(SeqCst) {
+                while running.load(SeqCst) {
                     number += 1;
                     let id = RequestId::new(&format!("{task}-{number}")).unwrap();
                     let ask = entity.ask(Add { by: 1 });
-                    let ask = if task.is_multiple_of(2) { ask.once() } else { ask.request_id(id) };
+                    let ask = if task.is_multiple_of(2) {
+                        ask.with_generated_request_id()
+                    } else {
+                        ask.request_id(id)
+                    };
                     ask.timeout(Duration::from_secs(20)).await.unwrap();
                     added.fetch_add(1, SeqCst);
                 }
             })
         };
         let tasks = (0..4).map(task).collect();
-        Self { going, added, tasks }
+        Self { running, added, tasks }
     }
 
     /// Waits for 50 more additions.
-    async fn goes_on(&self, what: &str) {
+    async fn wait_for_progress(&self, what: &str) {
         let goal = self.added.load(SeqCst) + 50;
         until(what, || self.added.load(SeqCst) >= goal).await;
     }
 
     /// Stops the load and returns the number of acknowledged additions.
     async fn end(self) -> i64 {
-        self.going.store(false, SeqCst);
+        self.running.store(false, SeqCst);
         for task in self.tasks {
             task.await.unwrap();
         }
@@ -247,21 +251,21 @@ async fn client_survives_handoff_and_leader_failure() {
     let entity = client.entity::<Counter>("a").unwrap();
     let shard = entity.id().shard(SHARDS).0;
     let load = Load::start(&client, "a");
-    load.goes_on("additions").await;
+    load.wait_for_progress("additions").await;
     // Graceful handoff. The shard may move back on its own, and the request is rejected if it is
     // already moving.
     let from = members.iter().position(|member| leads(member, shard)).unwrap();
     let to = members[(from + 1) % 3].cluster.me().node;
     let moved = members[from].cluster.hand_over(ShardId(shard), to).await;
     println!("handoff result: {moved:?}");
-    load.goes_on("additions after a handoff").await;
+    load.wait_for_progress("additions after a handoff").await;
     // Kill the leader with commands in flight. The client may not know that this node leads.
     until("a leader", || members.iter().any(|member| leads(member, shard))).await;
     let leader = members.iter().position(|member| leads(member, shard)).unwrap();
     let killed = members.remove(leader);
     killed.node.kill().await;
     killed.cluster.shutdown().await;
-    load.goes_on("additions after the loss of the leader").await;
+    load.wait_for_progress("additions after the loss of the leader").await;
     until("the link to be lost", || client.linked().len() == 2).await;
     let added = load.end().await;
     assert_eq!(entity.ask(Get).await.unwrap(), added, "each addition counts once");
@@ -286,7 +290,7 @@ async fn client_survives_handoff_and_leader_failure() {
     client.shutdown().await;
     let error = entity.ask(Get).await.unwrap_err();
     assert!(matches!(error, AskError::ShuttingDown), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     for member in &members {
         until("the client to disconnect", || member.cluster.status().clients == 0).await;
     }

@@ -101,11 +101,11 @@ impl Model {
     }
 
     fn highest(&self, loads: &[u64]) -> u64 {
-        let mut asked: BTreeMap<Member, u64> = BTreeMap::new();
+        let mut node_loads: BTreeMap<Member, u64> = BTreeMap::new();
         for (n, per_s) in loads.iter().enumerate() {
-            *asked.entry(self.view.groups[&ShardId(n as u16)].leader).or_default() += per_s;
+            *node_loads.entry(self.view.groups[&ShardId(n as u16)].leader).or_default() += per_s;
         }
-        asked.into_values().max().unwrap_or(0)
+        node_loads.into_values().max().unwrap_or(0)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use duractor::config::{Config, Loader};
 
-fn refused(loader: Loader) -> String {
+fn load_error(loader: Loader) -> String {
     loader.load().expect_err("the configuration should be rejected").to_string()
 }
 
@@ -42,7 +42,7 @@ fn flags_override_variables_which_override_file() {
 fn all_errors_are_reported_together() {
     let file =
         "[cluster]\nshards = 0\nnmae = \"x\"\n[node]\nnumber = \"3\"\n[log]\nqueue_bytes = 1.5";
-    let why = refused(
+    let message = load_error(
         Loader::new()
             .text("a.toml", file)
             .variables([("DURACTOR_TIMING_HEARTBEAT_MS", "soon"), ("DURACTOR_NODE_NUMBR", "1")])
@@ -59,27 +59,30 @@ fn all_errors_are_reported_together() {
         "net.listen = nowhere (the flag --net-listen): allowed are HOST:PORT",
         "/does/not/exist.toml",
     ] {
-        assert!(why.contains(line), "{line:?} is not in\n{why}");
+        assert!(message.contains(line), "{line:?} is not in\n{message}");
     }
 }
 
 /// A node must not look for a cluster while ignoring seeds that are set in a legacy way.
 #[test]
 fn legacy_seed_settings_are_rejected() {
-    let why = refused(
+    let message = load_error(
         Loader::new()
             .text("a.toml", "discovery.env = \"SEEDS\"")
             .variables([("DURACTOR_SEEDS", "n1:7400")]),
     );
-    assert!(why.contains("DURACTOR_SEEDS (the environment): there is no key"), "{why}");
-    assert!(why.contains("set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"), "{why}");
+    assert!(message.contains("DURACTOR_SEEDS (the environment): there is no key"), "{message}");
+    assert!(
+        message.contains("set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"),
+        "{message}"
+    );
 }
 
 #[test]
 fn inconsistent_values_are_rejected() {
     let file = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 200\nelection_max_ms = 200\n\
                 [tls]\nca = \"ca.pem\"\n[net]\ninsecure = true\nlisten = \"0.0.0.0:1\"\n";
-    let why = refused(Loader::new().text("a.toml", file));
+    let message = load_error(Loader::new().text("a.toml", file));
     for line in [
         "timing.election_min_ms = 200 (a.toml): must be at least three heartbeats, 300 or more",
         "timing.election_max_ms = 200 (a.toml): must be more than timing.election_min_ms",
@@ -87,7 +90,7 @@ fn inconsistent_values_are_rejected() {
         "net.insecure = true",
         "net.advertise = 0.0.0.0:1",
     ] {
-        assert!(why.contains(line), "{line:?} is not in\n{why}");
+        assert!(message.contains(line), "{line:?} is not in\n{message}");
     }
 }
 
@@ -97,8 +100,8 @@ fn inconsistent_values_are_rejected() {
 #[test]
 fn each_list_element_is_validated() {
     let two = "[discovery]\nseeds = [\"n1:7400,n2:7400\"]\n[node]\nroles = [\"web,db\"]\n";
-    let why = refused(Loader::new().text("a.toml", two));
-    assert!(why.contains("discovery.seeds") && why.contains("node.roles"), "{why}");
+    let message = load_error(Loader::new().text("a.toml", two));
+    assert!(message.contains("discovery.seeds") && message.contains("node.roles"), "{message}");
     let config = Loader::new().text("a.toml", "discovery.seeds = [\"n1:1\", \"n2:1\"]").load();
     assert_eq!(config.unwrap().discovery.seeds, ["n1:1", "n2:1"]);
     let config = Loader::new().variables([("DURACTOR_DISCOVERY_SEEDS", "n1:1, n2:1")]).load();
@@ -107,20 +110,20 @@ fn each_list_element_is_validated() {
 
 #[test]
 fn invalid_toml_error_names_the_file() {
-    let why = refused(Loader::new().text("a.toml", "[node\nnumber = 1"));
-    assert!(why.contains("a.toml") && why.contains("line 1"), "{why}");
-    let why = refused(Loader::new().text("a.toml", "node = 3"));
-    assert!(why.contains("node (a.toml): this is a section"), "{why}");
+    let message = load_error(Loader::new().text("a.toml", "[node\nnumber = 1"));
+    assert!(message.contains("a.toml") && message.contains("line 1"), "{message}");
+    let message = load_error(Loader::new().text("a.toml", "node = 3"));
+    assert!(message.contains("node (a.toml): this is a section"), "{message}");
 }
 
 #[test]
 fn container_platform_variables_are_ignored() {
-    let of_a_service = [
+    let service_variables = [
         ("DURACTOR_NODE_SERVICE_HOST", "10.0.0.1"),
         ("DURACTOR_NODE_PORT_7400_TCP", "tcp://10.0.0.1:7400"),
         ("DURACTOR_OWN", "1"),
     ];
-    assert!(Loader::new().variables(of_a_service).load().is_ok());
+    assert!(Loader::new().variables(service_variables).load().is_ok());
 }
 
 #[test]
@@ -136,10 +139,10 @@ const PEM: &str = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY--
 #[test]
 fn private_key_contents_are_never_shown() {
     let texts = [
-        refused(Loader::new().set("tls.key", PEM)),
-        refused(Loader::new().text("a.toml", format!("[tls]\nkey = '''{PEM}'''"))),
-        refused(Loader::new().text("a.toml", format!("[tls]\nkey = {PEM}"))),
-        refused(Loader::new().variables([("DURACTOR_TLS_KEY", PEM)])),
+        load_error(Loader::new().set("tls.key", PEM)),
+        load_error(Loader::new().text("a.toml", format!("[tls]\nkey = '''{PEM}'''"))),
+        load_error(Loader::new().text("a.toml", format!("[tls]\nkey = {PEM}"))),
+        load_error(Loader::new().variables([("DURACTOR_TLS_KEY", PEM)])),
     ];
     let mut config = Config::default();
     config.tls.key = PEM.into();

@@ -11,7 +11,7 @@ use std::{
 
 use duractor::{
     Context, Effect, EventSourced, Handle, Node, Singleton,
-    cluster::{Affinity, Cluster, ClusterError, DrainMode, Refusal, WhatIf},
+    cluster::{Affinity, Cluster, ClusterError, DrainMode, RejectReason, WhatIf},
 };
 use duractor_journal::{Member, NodeId, ShardId};
 use futures_util::FutureExt;
@@ -96,9 +96,9 @@ async fn drain_that_would_break_quorum_is_rejected() {
     // quorum.
     let error = clusters[0].drain(NodeId(2), DrainMode::Leaderships, "second").await;
     match &error {
-        Err(ClusterError::Refused(why @ Refusal::WouldBreakQuorum { node, shards })) => {
+        Err(ClusterError::Refused(refusal @ RejectReason::WouldBreakQuorum { node, shards })) => {
             assert_eq!((*node, shards.len()), (NodeId(2), 6));
-            assert!(why.to_string().contains("or resume drained nodes"), "{why}");
+            assert!(refusal.to_string().contains("or resume drained nodes"), "{refusal}");
         }
         other => panic!("{other:?}"),
     }
@@ -108,7 +108,10 @@ async fn drain_that_would_break_quorum_is_rejected() {
     );
     clusters[0].resume(NodeId(3), "done").await.unwrap();
     let error = clusters[0].drain(NodeId(9), DrainMode::Leaderships, "who").await;
-    assert!(matches!(error, Err(ClusterError::Refused(Refusal::UnknownNode { .. }))), "{error:?}");
+    assert!(
+        matches!(error, Err(ClusterError::Refused(RejectReason::UnknownNode { .. }))),
+        "{error:?}"
+    );
     stop_all(clusters).await;
 
     let alone = Place::new(2);
@@ -116,7 +119,7 @@ async fn drain_that_would_break_quorum_is_rejected() {
     for mode in [DrainMode::Leaderships, DrainMode::Decommission] {
         let error = cluster.drain(NodeId(1), mode, "why").await;
         match error {
-            Err(ClusterError::Refused(Refusal::NobodyTakesOver { node, shards })) => {
+            Err(ClusterError::Refused(RejectReason::NobodyTakesOver { node, shards })) => {
                 assert_eq!((node, shards.len()), (NodeId(1), 2));
             }
             other => panic!("{other:?}"),
@@ -136,9 +139,9 @@ async fn departure_cannot_rely_on_node_in_maintenance() {
     balanced(&clusters[0]).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     let sold = clusters[0].drain(NodeId(2), DrainMode::Decommission, "sold").await.map(drop);
-    for refused in [sold, clusters[1].leave().await] {
-        match refused {
-            Err(ClusterError::Refused(Refusal::WouldBreakQuorum { node, shards })) => {
+    for rejected in [sold, clusters[1].leave().await] {
+        match rejected {
+            Err(ClusterError::Refused(RejectReason::WouldBreakQuorum { node, shards })) => {
                 assert_eq!((node, shards.len()), (NodeId(2), 6));
             }
             other => panic!("{other:?}"),
@@ -210,7 +213,7 @@ async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
     balanced(&clusters[0]).await;
     let (node, member) = (NodeId(2), clusters[1].me());
     let before = place.world.groups();
-    let dry = clusters[0].plan_if(WhatIf::Drain { node, mode: DrainMode::Decommission }).await;
+    let dry = clusters[0].dry_run(WhatIf::Drain { node, mode: DrainMode::Decommission }).await;
     let dry = dry.unwrap();
     let text = dry.to_string();
     assert!(text.contains("-2.1") && text.contains("2.1 is decommissioned"), "{text}");
@@ -260,7 +263,7 @@ async fn new_node_gets_no_replicas_while_rebalancing_is_paused() {
     stop_all(clusters).await;
 }
 
-fn impatient(place: &Place, node: u32) -> duractor::cluster::Parts {
+fn with_fast_replacement(place: &Place, node: u32) -> duractor::cluster::ClusterComponents {
     let mut config = place.config(node);
     config.cluster.replace_after_ms = 5_000;
     place.parts_of(config)
@@ -269,9 +272,10 @@ fn impatient(place: &Place, node: u32) -> duractor::cluster::Parts {
 #[tokio::test(start_paused = true)]
 async fn long_absent_node_loses_replicas_until_it_returns() {
     let place = Place::new(8);
-    let mut clusters = vec![Cluster::bootstrap_with(impatient(&place, 1)).await.unwrap()];
+    let mut clusters =
+        vec![Cluster::bootstrap_with(with_fast_replacement(&place, 1)).await.unwrap()];
     for node in 2..=4 {
-        let cluster = Cluster::start_with(impatient(&place, node)).await.unwrap();
+        let cluster = Cluster::start_with(with_fast_replacement(&place, node)).await.unwrap();
         cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
         clusters.push(cluster);
     }
@@ -296,8 +300,8 @@ async fn long_absent_node_loses_replicas_until_it_returns() {
     third.shutdown().await;
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(kept(&place, Member::new(3, 1)) > 0);
-    clusters.push(Cluster::start_with(impatient(&place, 3)).await.unwrap());
-    clusters.push(Cluster::start_with(impatient(&place, 4)).await.unwrap());
+    clusters.push(Cluster::start_with(with_fast_replacement(&place, 3)).await.unwrap());
+    clusters.push(Cluster::start_with(with_fast_replacement(&place, 4)).await.unwrap());
     place.until("its replicas to be back", || kept(&place, member) == 6).await;
     balanced(&clusters[0]).await;
     let after: Vec<_> = place.world.groups().iter().map(|group| group.voters.clone()).collect();
@@ -308,9 +312,10 @@ async fn long_absent_node_loses_replicas_until_it_returns() {
 #[tokio::test(start_paused = true)]
 async fn node_in_maintenance_is_not_replaced() {
     let place = Place::new(4);
-    let mut clusters = vec![Cluster::bootstrap_with(impatient(&place, 1)).await.unwrap()];
+    let mut clusters =
+        vec![Cluster::bootstrap_with(with_fast_replacement(&place, 1)).await.unwrap()];
     for node in 2..=4 {
-        clusters.push(Cluster::start_with(impatient(&place, node)).await.unwrap());
+        clusters.push(Cluster::start_with(with_fast_replacement(&place, node)).await.unwrap());
     }
     place.settled(3).await;
     balanced(&clusters[0]).await;
@@ -333,12 +338,15 @@ async fn leadership_moves_only_to_eligible_nodes() {
     let leader = groups[1].leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
     let outside = clusters.iter().map(Cluster::me).find(|m| !groups[1].voters.contains(m)).unwrap();
-    let refused = clusters[at].hand_over(ShardId(1), outside.node).await;
-    assert!(matches!(refused, Err(ClusterError::Refused(Refusal::NoVote { .. }))), "{refused:?}");
-    let refused = clusters[at].hand_over(ShardId(99), outside.node).await;
+    let rejected = clusters[at].hand_over(ShardId(1), outside.node).await;
     assert!(
-        matches!(refused, Err(ClusterError::Refused(Refusal::UnknownShard { .. }))),
-        "{refused:?}"
+        matches!(rejected, Err(ClusterError::Refused(RejectReason::NoVote { .. }))),
+        "{rejected:?}"
+    );
+    let rejected = clusters[at].hand_over(ShardId(99), outside.node).await;
+    assert!(
+        matches!(rejected, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))),
+        "{rejected:?}"
     );
     let other = groups[1].voters.iter().copied().find(|voter| *voter != leader).unwrap();
     // The request can go to any node: a follower of the shard, or a node without a replica of it.
@@ -346,10 +354,10 @@ async fn leadership_moves_only_to_eligible_nodes() {
         let asked = clusters.iter().find(|cluster| cluster.me() == asked).unwrap();
         asked.hand_over(ShardId(1), to.node).await.unwrap();
         assert_eq!(place.world.group_of(1).leader, Some(to));
-        let refused = asked.hand_over(ShardId(1), outside.node).await;
+        let rejected = asked.hand_over(ShardId(1), outside.node).await;
         assert!(
-            matches!(refused, Err(ClusterError::Refused(Refusal::NoVote { .. }))),
-            "{refused:?}"
+            matches!(rejected, Err(ClusterError::Refused(RejectReason::NoVote { .. }))),
+            "{rejected:?}"
         );
     }
     // Leadership moves to the preferred node and stays there.
@@ -415,7 +423,7 @@ async fn starting_node_hands_off_shards_it_was_elected_to_lead() {
     let mut clusters = place.cluster(3).await;
     clusters.pop().unwrap().shutdown().await;
     // The node is configured to run entities, but they have not started yet.
-    let parts = duractor::cluster::Parts { entities: true, ..place.parts(3) };
+    let parts = duractor::cluster::ClusterComponents { entities: true, ..place.parts(3) };
     clusters.push(Cluster::start_with(parts).await.unwrap());
     tokio::time::sleep(Duration::from_secs(5)).await;
     balanced(&clusters[0]).await;
@@ -484,10 +492,14 @@ async fn shutdown_transfers_leaderships_first() {
 }
 
 /// A worker's start or end: shard, node, fencing token, and whether it is the end.
-type Worked = (u16, u32, u64, bool);
+type WorkerEvent = (u16, u32, u64, bool);
 
 /// Starts a node with one worker per shard. Each worker takes 2 s to finish.
-async fn with_workers(place: &Place, cluster: &Cluster, work: &Arc<Mutex<Vec<Worked>>>) -> Node {
+async fn with_workers(
+    place: &Place,
+    cluster: &Cluster,
+    work: &Arc<Mutex<Vec<WorkerEvent>>>,
+) -> Node {
     let (node, work) = (cluster.me().node.0, work.clone());
     let run = move |worker: Singleton| {
         let work = work.clone();
@@ -547,8 +559,8 @@ async fn singletons_finish_before_shard_handoff() {
     stop_all(clusters).await;
     let work = work.lock().unwrap().clone();
     for shard in 0..SHARDS {
-        let of: Vec<Worked> = work.iter().filter(|(at, ..)| *at == shard).copied().collect();
-        let whole = |run: &[Worked]| matches!(run, [(.., a, false), (.., b, true)] if a == b);
+        let of: Vec<WorkerEvent> = work.iter().filter(|(at, ..)| *at == shard).copied().collect();
+        let whole = |run: &[WorkerEvent]| matches!(run, [(.., a, false), (.., b, true)] if a == b);
         assert!(
             of.chunks(2).all(whole),
             "every run should finish, and none should overlap: {of:?}"
@@ -622,7 +634,7 @@ async fn entities_are_evicted_gradually_after_handoff() {
     clusters[from].hand_over(ShardId(1), clusters[(from + 1) % 3].me().node).await.unwrap();
     let mut active = Vec::new();
     for _ in 0..2000 {
-        active.push(nodes[from].active::<Counter>().unwrap());
+        active.push(nodes[from].active_entity_count::<Counter>().unwrap());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     active.dedup();
@@ -698,7 +710,7 @@ async fn node_properties_and_their_changes_are_recorded() {
     let keeps = |group: &cluster_world::Group| group.voters.contains(&Member::new(3, 1));
     let groups = place.world.groups();
     assert!(groups.iter().filter(|g| keeps(g)).all(|g| g.leader == Some(Member::new(3, 1))));
-    clusters[0].place_in_turn(true, "a test").await.unwrap();
+    clusters[0].round_robin_placement(true, "a test").await.unwrap();
     balanced(&clusters[0]).await;
     let voters: Vec<u32> = place.world.group_of(2).voters.iter().map(|m| m.node.0).collect();
     assert_eq!(voters, [1, 3, 4]);

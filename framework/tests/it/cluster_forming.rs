@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duractor::cluster::{
-    Cluster, ClusterError, Parts, Phase, Refusal,
+    Cluster, ClusterComponents, ClusterError, Phase, RejectReason,
     connect::Connect,
     discovery::{Discovery, DiscoveryError, Fixed},
 };
@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 
 use crate::cluster_world::{self, Place, Wire, address, balanced, wipe};
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn stop_all(clusters: Vec<Cluster>) {
     for cluster in clusters {
@@ -84,7 +84,7 @@ impl Discovery for Slow {
 async fn slow_discovery_does_not_hide_existing_cluster() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
-    let parts = Parts { discovery: vec![Arc::new(Slow)], ..place.parts(2) };
+    let parts = ClusterComponents { discovery: vec![Arc::new(Slow)], ..place.parts(2) };
     let Err(error) = Cluster::bootstrap_with(parts).await else { panic!("formed") };
     assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
     cluster.shutdown().await;
@@ -102,10 +102,11 @@ async fn unresponsive_node_does_not_hide_existing_cluster() {
     silent.connect(Member::new(1, 1)).await.unwrap();
     place.network.cut(cluster.me(), Member::new(3, u32::MAX));
     let both = Arc::new(Fixed(vec![address(1), address(2)]));
-    let forming = Cluster::bootstrap_with(Parts { discovery: vec![both], ..place.parts(3) });
+    let forming =
+        Cluster::bootstrap_with(ClusterComponents { discovery: vec![both], ..place.parts(3) });
     let later = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        place.network.mend();
+        place.network.restore_links();
     };
     let (formed, ()) = tokio::join!(forming, later);
     let Err(error) = formed else { panic!("formed") };
@@ -119,7 +120,7 @@ async fn unresponsive_node_does_not_hide_existing_cluster() {
 async fn concurrently_joining_nodes_do_not_query_each_other() {
     let place = Place::new(1);
     let all = Arc::new(Fixed((1..=3).map(address).collect()));
-    let parts = |node| Parts { discovery: vec![all.clone()], ..place.parts(node) };
+    let parts = |node| ClusterComponents { discovery: vec![all.clone()], ..place.parts(node) };
     let joining = [2, 3].map(|node| tokio::spawn(Cluster::start_with(parts(node))));
     // They connect and try to join before there is a member that could admit them.
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -189,8 +190,8 @@ async fn nodes_restart_in_any_order() {
     // The seed starts last, and the others find each other without it.
     let third = Cluster::start_with(place.parts(3)).await.unwrap();
     let second = Cluster::start_with(place.parts(2)).await.unwrap();
-    second.wait_ready(SOON).await.unwrap();
-    third.wait_ready(SOON).await.unwrap();
+    second.wait_ready(TIMEOUT).await.unwrap();
+    third.wait_ready(TIMEOUT).await.unwrap();
     let first = place.start(1).await.unwrap();
     assert_eq!(first.status().cluster_id, before);
     assert_eq!(first.me(), Member::new(1, 1));
@@ -242,9 +243,9 @@ async fn leaving_node_gives_up_all_replicas() {
     }
     // With its old disk, the node is rejected and reports why.
     let back = Cluster::start_with(place.parts(leader.node.0)).await.unwrap();
-    let refused =
-        back.wait_ready(SOON).await.expect_err("a removed node should be rejected").to_string();
-    assert!(refused.contains("was removed from the cluster"), "{refused}");
+    let rejected =
+        back.wait_ready(TIMEOUT).await.expect_err("a removed node should be rejected").to_string();
+    assert!(rejected.contains("was removed from the cluster"), "{rejected}");
     assert!(back.transport().peers().is_empty(), "a removed node has no peers");
     back.shutdown().await;
     // With an empty disk, it joins as a new member.
@@ -254,7 +255,7 @@ async fn leaving_node_gives_up_all_replicas() {
     parts.discovery =
         vec![std::sync::Arc::new(duractor::cluster::discovery::Fixed(others.collect()))];
     let back = Cluster::start_with(parts).await.unwrap();
-    back.wait_ready(SOON).await.unwrap();
+    back.wait_ready(TIMEOUT).await.unwrap();
     assert_eq!(back.me(), Member { node: leader.node, incarnation: 2 });
     clusters.push(back);
     stop_all(clusters).await;
@@ -265,7 +266,7 @@ async fn last_node_cannot_leave() {
     let place = Place::new(2);
     let cluster = place.bootstrap().await;
     let error = cluster.leave().await.expect_err("the last node should be unable to leave");
-    assert!(matches!(error, ClusterError::Refused(Refusal::LastNode { .. })), "{error}");
+    assert!(matches!(error, ClusterError::Refused(RejectReason::LastNode { .. })), "{error}");
     cluster.shutdown().await;
 }
 
@@ -280,7 +281,7 @@ async fn node_cannot_leave_before_another_has_joined() {
     // leader.
     config.timing.operation_timeout_ms = 1_100;
     let first = Cluster::bootstrap_with(place.parts_of(config)).await.unwrap();
-    first.wait_ready(SOON).await.unwrap();
+    first.wait_ready(TIMEOUT).await.unwrap();
     // Adding replicas fails, so the second node never finishes joining.
     *place.world.failing.lock().unwrap() = u32::MAX;
     let second = Cluster::start_with(place.parts(2)).await.unwrap();
@@ -297,9 +298,9 @@ async fn dead_node_can_be_removed_but_live_node_cannot() {
     let fourth = clusters.pop().unwrap();
     let first = clusters[0].clone();
     let error = first.remove(NodeId(4), false, "test").await.expect_err("the node is still up");
-    assert!(matches!(error, ClusterError::Refused(Refusal::StillUp { .. })), "{error}");
+    assert!(matches!(error, ClusterError::Refused(RejectReason::StillUp { .. })), "{error}");
     let error = first.remove(NodeId(9), false, "test").await.expect_err("the node does not exist");
-    assert!(matches!(error, ClusterError::Refused(Refusal::UnknownNode { .. })), "{error}");
+    assert!(matches!(error, ClusterError::Refused(RejectReason::UnknownNode { .. })), "{error}");
     let member = fourth.me();
     fourth.shutdown().await;
     first.remove(NodeId(4), false, "its machine burnt").await.unwrap();
@@ -312,9 +313,9 @@ async fn dead_node_can_be_removed_but_live_node_cannot() {
     let second = clusters.pop().unwrap();
     second.shutdown().await;
     third.shutdown().await;
-    let gone =
-        tokio::time::timeout(SOON * 3, first.remove(NodeId(3), false, "test")).await.unwrap();
-    assert!(matches!(gone, Err(ClusterError::TimedOut { .. })), "{gone:?}");
+    let removal =
+        tokio::time::timeout(TIMEOUT * 3, first.remove(NodeId(3), false, "test")).await.unwrap();
+    assert!(matches!(removal, Err(ClusterError::TimedOut { .. })), "{removal:?}");
     first.shutdown().await;
 }
 
@@ -336,7 +337,7 @@ async fn removal_that_would_break_quorum_is_rejected() {
         .collect();
     assert!(!broken.is_empty(), "the placement should include a shard on both nodes");
     match result {
-        Err(ClusterError::Refused(Refusal::WouldBreakQuorum { shards, .. })) => {
+        Err(ClusterError::Refused(RejectReason::WouldBreakQuorum { shards, .. })) => {
             assert!(broken.iter().all(|shard| shards.contains(shard)), "{broken:?} {shards:?}");
         }
         // If shard 0 is among them, there is no leader to handle the request.
@@ -364,7 +365,7 @@ async fn empty_disk_replaces_old_incarnation() {
     config.net.listen = address(22);
     config.timing.join_timeout_ms = 5_000;
     let twin = Cluster::start_with(place.parts_of(config)).await;
-    assert!(matches!(twin, Err(ClusterError::Refused(Refusal::StillUp { .. }))));
+    assert!(matches!(twin, Err(ClusterError::Refused(RejectReason::StillUp { .. }))));
     assert!(!place.data(22).exists());
 
     let old = place.data(2).with_extension("old");
@@ -385,12 +386,12 @@ async fn empty_disk_replaces_old_incarnation() {
     wipe(&place.data(2));
     std::fs::rename(&old, place.data(2)).unwrap();
     let back = Cluster::start_with(place.parts(2)).await.unwrap();
-    let refused = back
-        .wait_ready(SOON)
+    let rejected = back
+        .wait_ready(TIMEOUT)
         .await
         .expect_err("a replaced incarnation should be rejected")
         .to_string();
-    assert!(refused.contains("2.1 was replaced by 2.2"), "{refused}");
+    assert!(rejected.contains("2.1 was replaced by 2.2"), "{rejected}");
     back.shutdown().await;
     stop_all(clusters).await;
 }
@@ -437,12 +438,12 @@ async fn disk_of_another_cluster_is_rejected() {
     let mut config = place.config(3);
     config.node.data_dir = other.data(3);
     let stranger = Cluster::start_with(place.parts_of(config)).await.unwrap();
-    let refused = stranger
-        .wait_ready(SOON)
+    let rejected = stranger
+        .wait_ready(TIMEOUT)
         .await
         .expect_err("a node of another cluster should be rejected")
         .to_string();
-    assert!(refused.contains("is of cluster \"test\" with id"), "{refused}");
+    assert!(rejected.contains("is of cluster \"test\" with id"), "{rejected}");
     assert!(stranger.transport().peers().is_empty());
     assert!(clusters.iter().all(|cluster| cluster.transport().peers().len() == 1));
     // The foreign node rejects the members too, which must not keep them from working.
@@ -552,7 +553,7 @@ async fn new_cluster_can_be_forced_from_last_node() {
     let clusters = place.cluster(3).await;
     let before = clusters[0].status().cluster_id;
     stop_all(clusters).await;
-    let parts = |node| -> Parts { place.parts(node) };
+    let parts = |node| -> ClusterComponents { place.parts(node) };
     let wrong = Cluster::force_new_cluster_with(parts(2), "yes").await;
     let Err(ClusterError::NotConfirmed { expected }) = wrong else { panic!("{wrong:?}") };
     assert_eq!(expected, "test/2");
@@ -577,12 +578,12 @@ async fn new_cluster_can_be_forced_from_last_node() {
     third.discovery =
         vec![std::sync::Arc::new(duractor::cluster::discovery::Fixed(vec![address(2)]))];
     let third = Cluster::start_with(third).await.unwrap();
-    let refused = third
-        .wait_ready(SOON)
+    let rejected = third
+        .wait_ready(TIMEOUT)
         .await
         .expect_err("a node of the old cluster should be rejected")
         .to_string();
-    assert!(refused.contains("two clusters have this name"), "{refused}");
+    assert!(rejected.contains("two clusters have this name"), "{rejected}");
     assert!(second.transport().peers().is_empty());
     third.shutdown().await;
     second.shutdown().await;
@@ -632,14 +633,14 @@ async fn former_cluster_leader_clears_leaderless_shard_problem() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = place.world.group_of(0).leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
-    let says =
+    let has_problem =
         || clusters[at].status().problems.iter().any(|what| what.contains("no node reports"));
     let all: Vec<_> = clusters.iter().map(|cluster| (cluster.me(), ShardId(1))).collect();
     place.world.broken.lock().unwrap().extend(all);
-    place.until("the problem to be reported", says).await;
+    place.until("the problem to be reported", has_problem).await;
     let next = clusters[(at + 1) % 3].me().node;
     clusters[at].hand_over(ShardId(0), next).await.unwrap();
-    place.until("the problem to clear", || !says()).await;
+    place.until("the problem to clear", || !has_problem()).await;
     stop_all(clusters).await;
 }
 
@@ -654,17 +655,20 @@ async fn shorter_election_timeout_of_peer_is_detected() {
     let mut config = place.config(2);
     config.timing.election_max_ms = 200;
     let second = Cluster::start_with(place.parts_of(config)).await.unwrap();
-    second.wait_ready(SOON).await.unwrap();
-    let says = |cluster: &Cluster, what: &str| cluster.status().problems.iter().any(|p| p == what);
+    second.wait_ready(TIMEOUT).await.unwrap();
+    let has_problem =
+        |cluster: &Cluster, what: &str| cluster.status().problems.iter().any(|p| p == what);
     let here = "the settings of 2.1: timing.election_max_ms is 200, not 300 as on 1.1";
     let there = "the settings of 1.1: timing.election_max_ms is 300, not 200 as on 2.1";
     place
-        .until("both nodes to report the mismatch", || says(&first, here) && says(&second, there))
+        .until("both nodes to report the mismatch", || {
+            has_problem(&first, here) && has_problem(&second, there)
+        })
         .await;
     assert_eq!(place.world.leases.lock().unwrap()[&first.me()], 200);
     second.shutdown().await;
     let second = place.start(2).await.unwrap();
     let lease = || place.world.leases.lock().unwrap()[&first.me()];
-    place.until("the mismatch to clear", || lease() == 300 && !says(&first, here)).await;
+    place.until("the mismatch to clear", || lease() == 300 && !has_problem(&first, here)).await;
     stop_all(vec![first, second]).await;
 }

@@ -20,7 +20,7 @@ use duractor_snapshot::{
 };
 use futures_util::StreamExt;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SHARDS: u16 = 3;
 
 fn config(dir: &Path, ca: &DevCa, node: u32, seeds: &[String]) -> Config {
@@ -118,16 +118,16 @@ async fn cluster_lifecycle() {
         }
         let cluster = Cluster::start(config, Env::production()).await.unwrap();
         cluster.without_entities();
-        cluster.wait_ready(SOON).await.unwrap();
+        cluster.wait_ready(TIMEOUT).await.unwrap();
         cluster
     };
     let first =
         Cluster::bootstrap(config(home.path(), &ca, 1, &[]), Env::production()).await.unwrap();
     first.without_entities();
-    first.wait_ready(SOON).await.unwrap();
+    first.wait_ready(TIMEOUT).await.unwrap();
     let seed = [first.address().to_owned()];
-    let refused = Cluster::bootstrap(config(home.path(), &ca, 2, &seed), Env::production()).await;
-    assert!(matches!(refused, Err(ClusterError::ClusterExists { .. })));
+    let rejected = Cluster::bootstrap(config(home.path(), &ca, 2, &seed), Env::production()).await;
+    assert!(matches!(rejected, Err(ClusterError::ClusterExists { .. })));
     let second = start(2, &seed).await;
     let third = start(3, &seed).await;
     let m = Member::new;
@@ -175,7 +175,7 @@ async fn cluster_lifecycle() {
         append(&[&second, &third], entity, 7).await;
     }
     // A quorum is two of three. The last node gets every leadership but cannot serve anything.
-    second.step_down(SOON).await;
+    second.step_down(TIMEOUT).await;
     second.shutdown().await;
     until("the node to report that it is not ready", &[&third], || !third.status().ready).await;
     assert!(third.wait_ready(Duration::from_millis(100)).await.is_err());
@@ -198,7 +198,7 @@ async fn snapshots_of_lost_events_are_deleted() {
     let config = config(home.path(), &ca, 1, &[]);
     let cluster = Cluster::bootstrap(config.clone(), Env::production()).await.unwrap();
     cluster.without_entities();
-    cluster.wait_ready(SOON).await.unwrap();
+    cluster.wait_ready(TIMEOUT).await.unwrap();
     let [kept, gone] = ["kept", "gone"].map(|key| EntityId::new("order", key).unwrap());
     for seq in 1..=3 {
         append(&[&cluster], &kept, seq).await;
@@ -227,7 +227,7 @@ async fn snapshots_of_lost_events_are_deleted() {
     assert!(audit.contains("snapshots of 2 entities dropped"), "{audit}");
     let cluster = Cluster::start(config, Env::production()).await.unwrap();
     cluster.without_entities();
-    cluster.wait_ready(SOON).await.unwrap();
+    cluster.wait_ready(TIMEOUT).await.unwrap();
     append(&[&cluster], &kept, 4).await;
     cluster.shutdown().await;
 }
@@ -242,19 +242,19 @@ async fn new_cluster_cannot_be_forced_on_running_node() {
     let config = config(home.path(), &ca, 1, &[]);
     let cluster = Cluster::bootstrap(config.clone(), Env::production()).await.unwrap();
     cluster.without_entities();
-    cluster.wait_ready(SOON).await.unwrap();
-    let refused = Cluster::force_new_cluster(config.clone(), Env::production(), "test/1").await;
-    let is_locked = matches!(&refused, Err(ClusterError::Journal(JournalError::Locked { .. })));
-    assert!(is_locked, "{refused:?}");
+    cluster.wait_ready(TIMEOUT).await.unwrap();
+    let rejected = Cluster::force_new_cluster(config.clone(), Env::production(), "test/1").await;
+    let is_locked = matches!(&rejected, Err(ClusterError::Journal(JournalError::Locked { .. })));
+    assert!(is_locked, "{rejected:?}");
     cluster.shutdown().await;
     let cluster = Cluster::start(config, Env::production()).await.unwrap();
     cluster.shutdown().await;
 }
 
 /// A clock that always returns the same time.
-struct Standing(Timestamp);
+struct FixedClock(Timestamp);
 
-impl Clock for Standing {
+impl Clock for FixedClock {
     fn now(&self) -> Timestamp {
         self.0
     }
@@ -270,7 +270,7 @@ async fn expiring_certificate_is_reported_as_problem() {
     // Development certificates expire at the end of the year 4095. This is ten days and one hour
     // earlier.
     let now = Timestamp((67_090_118_400 - 10 * 86_400 - 3_600) * 1_000);
-    let env = Env { clock: Arc::new(Standing(now)), ..Env::production() };
+    let env = Env { clock: Arc::new(FixedClock(now)), ..Env::production() };
     let cluster = Cluster::bootstrap(config(home.path(), &ca, 1, &[]), env).await.unwrap();
     let what = "the certificate: it expires in 10 days".to_owned();
     until("the problem to be reported", &[&cluster], || cluster.status().problems.contains(&what))

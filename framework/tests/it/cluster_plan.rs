@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duractor::cluster::{
-    ClusterState, DrainMode, Phase, Refusal, WhatIf,
+    ClusterState, DrainMode, Phase, RejectReason, WhatIf,
     checks::{check_drain, drain_status},
     event::{ClusterEvent, LEVEL},
     forecast::forecast,
     placement::place,
     plan::{GroupReport, Step, View, check_removal, plan},
-    properties::{About, Properties},
+    properties::{MemberReport, Properties},
 };
 use duractor_journal::{Member, NodeId, Seq, ShardId, Term, Timestamp};
 use proptest::prelude::*;
@@ -89,7 +89,7 @@ impl Model {
             self.view.down.remove(&member);
             let (properties, level, stopping) = (Properties::default(), LEVEL, false);
             let (reaches, revision) = (Vec::new(), u64::MAX);
-            let about = About {
+            let about = MemberReport {
                 properties,
                 level,
                 stopping,
@@ -108,7 +108,7 @@ impl Model {
     }
 
     /// Records an operator's drain request, unless it is rejected.
-    fn drain(&mut self, member: Member, mode: DrainMode) -> Result<(), Refusal> {
+    fn drain(&mut self, member: Member, mode: DrainMode) -> Result<(), RejectReason> {
         check_drain(&self.state, &self.view, member, mode)?;
         let decommission = mode == DrainMode::Decommission;
         self.record(&ClusterEvent::Draining { member, decommission, reason: String::new() });
@@ -135,7 +135,7 @@ impl Model {
     /// Executes and checks one round of planned steps. Returns `false` if there was nothing to do.
     fn step(&mut self) -> bool {
         let steps = plan(&self.state, &self.view);
-        let mut handing = BTreeSet::new();
+        let mut transferring = BTreeSet::new();
         for step in &steps {
             match step.clone() {
                 Step::Record(event) => self.record(&event),
@@ -161,7 +161,7 @@ impl Model {
                     assert_eq!(leader, group.leader);
                     assert!(group.voters.contains(&to) && self.view.up.contains_key(&to));
                     assert!(
-                        handing.insert(leader) && handing.insert(to),
+                        transferring.insert(leader) && transferring.insert(to),
                         "a node takes part in at most one transfer at a time"
                     );
                     group.leader = to;
@@ -199,7 +199,7 @@ impl Model {
 }
 
 #[derive(Debug, Clone)]
-enum Happening {
+enum Action {
     Join(u32),
     Replace(u32),
     Leave(u32),
@@ -213,36 +213,36 @@ enum Happening {
     Steps(u8),
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn action() -> impl Strategy<Value = Action> {
     let node = 1..8_u32;
     prop_oneof![
-        3 => node.clone().prop_map(Happening::Join),
-        1 => node.clone().prop_map(Happening::Replace),
-        1 => node.clone().prop_map(Happening::Leave),
-        1 => node.clone().prop_map(Happening::Remove),
-        2 => node.clone().prop_map(Happening::Down),
-        2 => node.clone().prop_map(Happening::Up),
-        1 => node.clone().prop_map(Happening::Gone),
-        2 => (node.clone(), any::<bool>()).prop_map(|(node, all)| Happening::Drain(node, all)),
-        2 => node.prop_map(Happening::Resume),
-        1 => any::<bool>().prop_map(Happening::Pause),
-        4 => (1..6_u8).prop_map(Happening::Steps),
+        3 => node.clone().prop_map(Action::Join),
+        1 => node.clone().prop_map(Action::Replace),
+        1 => node.clone().prop_map(Action::Leave),
+        1 => node.clone().prop_map(Action::Remove),
+        2 => node.clone().prop_map(Action::Down),
+        2 => node.clone().prop_map(Action::Up),
+        1 => node.clone().prop_map(Action::Gone),
+        2 => (node.clone(), any::<bool>()).prop_map(|(node, all)| Action::Drain(node, all)),
+        2 => node.prop_map(Action::Resume),
+        1 => any::<bool>().prop_map(Action::Pause),
+        4 => (1..6_u8).prop_map(Action::Steps),
     ]
 }
 
-fn happen(model: &mut Model, what: &Happening) {
+fn perform(model: &mut Model, what: &Action) {
     let reason = String::new;
     let newest = |model: &Model, node: u32| model.state.newest(NodeId(node));
     let joined = |model: &Model, node: u32| {
         newest(model, node).filter(|m| model.state.phase_of(*m) == Some(Phase::Joined))
     };
     match *what {
-        Happening::Join(node) => {
+        Action::Join(node) => {
             if newest(model, node).is_none() {
                 model.join(member(node));
             }
         }
-        Happening::Replace(node) => {
+        Action::Replace(node) => {
             let Some(old) = joined(model, node) else { return };
             // A disk that a quorum depends on, such as that of one of two voters, cannot be
             // replaced: its data is lost, and the only remedy is to form a new cluster.
@@ -252,19 +252,19 @@ fn happen(model: &mut Model, what: &Happening) {
             model.record(&ClusterEvent::Removing { member: old, reason: reason() });
             model.join(Member { incarnation: old.incarnation + 1, ..old });
         }
-        Happening::Leave(node) => {
+        Action::Leave(node) => {
             let Some(member) = joined(model, node) else { return };
             if model.state.sharing().len() > 1 && model.view.up.contains_key(&member) {
                 model.record(&ClusterEvent::Leaving { member, reason: reason() });
             }
         }
-        Happening::Remove(node) => {
+        Action::Remove(node) => {
             let Some(member) = joined(model, node) else { return };
             if check_removal(&model.state, &model.view, member, false).is_ok() {
                 model.record(&ClusterEvent::Removing { member, reason: reason() });
             }
         }
-        Happening::Down(node) => {
+        Action::Down(node) => {
             // Only one node is down at a time: with two of three down, nothing could be decided.
             if model.state.present().keys().all(|member| model.view.up.contains_key(member))
                 && let Some(member) = joined(model, node)
@@ -272,31 +272,31 @@ fn happen(model: &mut Model, what: &Happening) {
                 model.set_up(member, false);
             }
         }
-        Happening::Up(node) => {
+        Action::Up(node) => {
             if let Some(member) = newest(model, node) {
                 model.set_up(member, true);
             }
         }
-        Happening::Gone(node) => {
+        Action::Gone(node) => {
             let Some(member) = newest(model, node) else { return };
             if !model.view.up.contains_key(&member) {
                 model.view.down.insert(member, 1_000);
             }
         }
-        Happening::Drain(node, all) => {
+        Action::Drain(node, all) => {
             let Some(member) = joined(model, node) else { return };
             let mode = if all { DrainMode::Decommission } else { DrainMode::Leaderships };
             // Unsafe drains are rejected, which is fine here.
             let _ = model.drain(member, mode);
         }
-        Happening::Resume(node) => {
+        Action::Resume(node) => {
             if let Some(member) = joined(model, node) {
                 model.record(&ClusterEvent::Resumed { member, reason: reason() });
             }
         }
-        Happening::Pause(true) => model.record(&ClusterEvent::Paused { reason: reason() }),
-        Happening::Pause(false) => model.record(&ClusterEvent::Unpaused { reason: reason() }),
-        Happening::Steps(count) => {
+        Action::Pause(true) => model.record(&ClusterEvent::Paused { reason: reason() }),
+        Action::Pause(false) => model.record(&ClusterEvent::Unpaused { reason: reason() }),
+        Action::Steps(count) => {
             for _ in 0..count {
                 model.step();
             }
@@ -309,11 +309,11 @@ proptest! {
 
     #[test]
     fn groups_converge_to_placement_after_any_history(
-        history in prop::collection::vec(happening(), 1..40),
+        history in prop::collection::vec(action(), 1..40),
     ) {
         let mut model = Model::new();
         for what in &history {
-            happen(&mut model, what);
+            perform(&mut model, what);
         }
         let present: Vec<_> = model.state.in_phase(&[Phase::Joined, Phase::Joining, Phase::Leaving]).collect();
         for member in present {
@@ -336,11 +336,11 @@ proptest! {
     /// quorum without them.
     #[test]
     fn drained_nodes_eventually_become_safe_to_stop(
-        history in prop::collection::vec(happening(), 1..40),
+        history in prop::collection::vec(action(), 1..40),
     ) {
         let mut model = Model::new();
         for what in &history {
-            happen(&mut model, what);
+            perform(&mut model, what);
         }
         let present: Vec<_> =
             model.state.in_phase(&[Phase::Joined, Phase::Joining, Phase::Leaving]).collect();
@@ -354,7 +354,7 @@ proptest! {
             let members = state.in_phase(&[Phase::Joined]);
             members.filter(move |m| state.drained(*m) == Some(mode)).collect::<Vec<_>>()
         };
-        let rested = drained(DrainMode::Leaderships);
+        let in_maintenance = drained(DrainMode::Leaderships);
         let statuses = |members: &[Member]| -> Vec<_> {
             members.iter().filter_map(|m| drain_status(&model.state, &model.view, *m)).collect()
         };
@@ -362,12 +362,12 @@ proptest! {
         for status in statuses(&drained(DrainMode::Decommission)) {
             prop_assert!(!able || status.done && status.safe_to_stop, "{status:?}");
         }
-        let all = statuses(&rested);
+        let all = statuses(&in_maintenance);
         for status in &all {
             prop_assert!(!status.safe_to_stop || status.leads.is_empty());
         }
         if all.iter().all(|status| status.safe_to_stop) {
-            for member in rested {
+            for member in in_maintenance {
                 model.view.up.remove(&member);
             }
             for group in model.view.groups.values() {
@@ -442,7 +442,7 @@ fn with_a_new_node() -> Model {
 }
 
 /// Returns the shards in which the current plan makes node 4 a voter.
-fn given_to_the_fourth(model: &Model) -> BTreeSet<ShardId> {
+fn shards_for_node_4(model: &Model) -> BTreeSet<ShardId> {
     let steps = plan(&model.state, &model.view).into_iter();
     let given = steps.filter_map(|step| match step {
         Step::Members { shard, voters, .. } => voters.contains(&member(4)).then_some(shard),
@@ -457,22 +457,22 @@ fn given_to_the_fourth(model: &Model) -> BTreeSet<ShardId> {
 #[test]
 fn rejected_copies_do_not_block_other_moves() {
     let mut model = with_a_new_node();
-    let first = given_to_the_fourth(&model);
+    let first = shards_for_node_4(&model);
     for shard in &first {
         let group = model.view.groups.get_mut(shard).unwrap();
         (group.learners, group.copied) = (members(&[4]), vec![(member(4), 0)]);
         model.view.failed.insert(*shard, 1);
     }
-    let next = given_to_the_fourth(&model);
+    let next = shards_for_node_4(&model);
     assert!(next.len() == 2 && next.is_disjoint(&first), "{next:?}");
 }
 
 #[test]
 fn concurrent_moves_are_limited() {
     let mut model = with_a_new_node();
-    assert!((1..=2).contains(&given_to_the_fourth(&model).len()));
+    assert!((1..=2).contains(&shards_for_node_4(&model).len()));
     model.view.busy = [ShardId(0), ShardId(1)].into();
-    assert!(given_to_the_fourth(&model).is_empty(), "two moves are already in progress");
+    assert!(shards_for_node_4(&model).is_empty(), "two moves are already in progress");
 }
 
 /// Cause: shards were considered in numerical order, and only a few move at once. Consequence: two
@@ -481,14 +481,14 @@ fn concurrent_moves_are_limited() {
 #[test]
 fn unmovable_shards_do_not_block_other_moves() {
     let mut model = with_a_new_node();
-    let first = given_to_the_fourth(&model);
+    let first = shards_for_node_4(&model);
     model.view.failed = first.iter().map(|shard| (*shard, 1)).collect();
-    let next = given_to_the_fourth(&model);
+    let next = shards_for_node_4(&model);
     assert!(first.len() == 2 && next.len() == 2 && first.is_disjoint(&next), "{first:?} {next:?}");
     // Once all have failed, those with the oldest failure go first.
     model.view.failed = (0..SHARDS).map(|shard| (ShardId(shard), 2)).collect();
     model.view.failed.extend(next.iter().map(|shard| (*shard, 1)));
-    assert_eq!(given_to_the_fourth(&model), next);
+    assert_eq!(shards_for_node_4(&model), next);
 }
 
 /// A step that waits for a copy times out while the copy continues. No further copy may start then.
@@ -496,14 +496,14 @@ fn unmovable_shards_do_not_block_other_moves() {
 fn concurrent_copies_are_limited() {
     let mut model = with_a_new_node();
     model.view.moves = usize::from(SHARDS);
-    let copied: BTreeSet<ShardId> = given_to_the_fourth(&model).into_iter().rev().take(2).collect();
+    let copied: BTreeSet<ShardId> = shards_for_node_4(&model).into_iter().rev().take(2).collect();
     model.view.moves = 2;
     for shard in &copied {
         let group = model.view.groups.get_mut(shard).unwrap();
         (group.learners, group.copied) = (members(&[4]), vec![(member(4), 1)]);
         model.view.failed.insert(*shard, 1);
     }
-    assert_eq!(given_to_the_fourth(&model), copied);
+    assert_eq!(shards_for_node_4(&model), copied);
 }
 
 /// Cause: incomplete replicas were dropped while rebalancing was paused or a node was in
@@ -530,26 +530,31 @@ fn pause_keeps_partial_copies() {
 #[test]
 fn removal_that_would_break_quorum_is_rejected() {
     let mut model = settled(3);
-    let refused = |model: &Model, node: u32, force: bool| {
+    let try_remove = |model: &Model, node: u32, force: bool| {
         check_removal(&model.state, &model.view, member(node), force)
     };
-    assert_eq!(refused(&model, 3, false), Err(Refusal::StillUp { node: NodeId(3) }));
-    assert_eq!(refused(&model, 3, true), Ok(()));
+    assert_eq!(try_remove(&model, 3, false), Err(RejectReason::StillUp { node: NodeId(3) }));
+    assert_eq!(try_remove(&model, 3, true), Ok(()));
     model.set_up(member(3), false);
-    assert_eq!(refused(&model, 3, false), Ok(()));
+    assert_eq!(try_remove(&model, 3, false), Ok(()));
     model.set_up(member(2), false);
     for force in [false, true] {
-        let why = refused(&model, 3, force).expect_err("only one of three nodes is up");
-        assert!(matches!(&why, Refusal::WouldBreakQuorum { shards, .. } if shards.len() == 8));
+        let refusal = try_remove(&model, 3, force).expect_err("only one of three nodes is up");
+        assert!(
+            matches!(&refusal, RejectReason::WouldBreakQuorum { shards, .. } if shards.len() == 8)
+        );
     }
     // A shard that no node reports leading.
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.groups.remove(&ShardId(5));
-    let why = refused(&model, 4, false).expect_err("shard 5 has no leader");
-    assert_eq!(why, Refusal::WouldBreakQuorum { node: NodeId(4), shards: vec![ShardId(5)] });
+    let refusal = try_remove(&model, 4, false).expect_err("shard 5 has no leader");
+    assert_eq!(
+        refusal,
+        RejectReason::WouldBreakQuorum { node: NodeId(4), shards: vec![ShardId(5)] }
+    );
     let model = settled(1);
-    assert_eq!(refused(&model, 1, true), Err(Refusal::LastNode { node: NodeId(1) }));
+    assert_eq!(try_remove(&model, 1, true), Err(RejectReason::LastNode { node: NodeId(1) }));
 }
 
 /// Cause: a leader deposed during a membership change leaves its group in the joint configuration,
@@ -622,11 +627,11 @@ fn dry_run_matches_actual_moves() {
     let moved =
         |shard: &ShardId, group: &GroupReport| model.view.groups[shard].voters != group.voters;
     let moved: Vec<u16> = before.iter().filter(|(s, g)| moved(s, g)).map(|(s, _)| s.0).collect();
-    let said: BTreeSet<u16> = dry.moves.iter().map(|one| one.shard).collect();
-    assert!(moved.iter().all(|shard| said.contains(shard)), "{moved:?} {dry}");
+    let planned: BTreeSet<u16> = dry.moves.iter().map(|one| one.shard).collect();
+    assert!(moved.iter().all(|shard| planned.contains(shard)), "{moved:?} {dry}");
     assert!(!moved.is_empty());
     let unknown = forecast(&model.state, &model.view, WhatIf::Remove { node: NodeId(99) });
-    assert_eq!(unknown, Err(Refusal::UnknownNode { node: NodeId(99) }));
+    assert_eq!(unknown, Err(RejectReason::UnknownNode { node: NodeId(99) }));
 }
 
 /// Cause: only fully joined members were checked for absence. Consequence: a node whose disk was
@@ -636,7 +641,7 @@ fn dry_run_matches_actual_moves() {
 fn replacement_that_never_starts_loses_its_share() {
     let mut model = settled(4);
     model.set_up(member(4), false);
-    happen(&mut model, &Happening::Replace(4));
+    perform(&mut model, &Action::Replace(4));
     let new = Member::new(4, 2);
     assert_eq!(model.state.phase_of(new), Some(Phase::Joining));
     model.set_up(new, false);
@@ -648,7 +653,7 @@ fn replacement_that_never_starts_loses_its_share() {
 }
 
 /// Returns whether the next plan marks a member as absent.
-fn is_given_up(model: &Model) -> bool {
+fn marks_absent(model: &Model) -> bool {
     let steps = plan(&model.state, &model.view);
     steps.iter().any(|step| matches!(step, Step::Record(ClusterEvent::Absent { .. })))
 }
@@ -662,9 +667,9 @@ fn node_is_not_marked_absent_before_all_have_reported() {
     model.set_up(member(4), false);
     model.view.down.insert(member(4), 1_000);
     let about = model.view.about.remove(&member(3)).expect("node 3 is up");
-    assert!(!is_given_up(&model));
+    assert!(!marks_absent(&model));
     model.view.about.insert(member(3), about);
-    assert!(is_given_up(&model));
+    assert!(marks_absent(&model));
 }
 
 /// Cause: a leaving member was recorded as removed while an earlier step was still giving it a
@@ -692,10 +697,10 @@ fn events_unknown_to_a_member_are_not_recorded() {
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.down.insert(member(4), 1_000);
-    assert!(is_given_up(&model));
+    assert!(marks_absent(&model));
     // Node 3 was started with an older release.
     model.view.about.get_mut(&member(3)).expect("node 3 is up").level = 1;
-    assert!(!is_given_up(&model));
+    assert!(!marks_absent(&model));
     let steps = plan(&model.state, &model.view);
     assert!(steps.iter().all(|step| !matches!(step, Step::Record(_))), "{steps:?}");
 }
@@ -706,7 +711,7 @@ fn events_unknown_to_a_member_are_not_recorded() {
 /// nodes are drained.
 #[test]
 fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
-    use Happening::{Down, Drain, Join, Replace, Steps};
+    use Action::{Down, Drain, Join, Replace, Steps};
     let mut model = Model::new();
     for what in [
         Join(7),
@@ -722,7 +727,7 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
         Replace(6),
         Join(1),
     ] {
-        happen(&mut model, &what);
+        perform(&mut model, &what);
     }
     let all = [Phase::Joined, Phase::Joining, Phase::Leaving];
     let present: Vec<_> = model.state.in_phase(&all).collect();

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duractor::cluster::{Cluster, sight::Sight};
+use duractor::cluster::{Cluster, sight::MemberHealth};
 use duractor_journal::{Member, ShardId};
 
 use crate::cluster_world::Place;
@@ -37,7 +37,7 @@ async fn stop_all(clusters: Vec<Cluster>) {
     }
 }
 
-fn sight(cluster: &Cluster, member: Member) -> Option<Sight> {
+fn sight(cluster: &Cluster, member: Member) -> Option<MemberHealth> {
     let balance = cluster.status().balance?;
     balance.sights.into_iter().find(|sight| sight.member == member.to_string())
 }
@@ -81,7 +81,7 @@ async fn node_unreachable_only_from_leader_is_not_replaced() {
         place.network.cut(cluster.me(), cut_off);
     }
     place.until("the node to be marked absent", || is_absent(&clusters[at], cut_off)).await;
-    place.network.mend();
+    place.network.restore_links();
     place.until("the node to return", || !is_absent(&clusters[at], cut_off)).await;
     stop_all(clusters).await;
 }
@@ -102,13 +102,13 @@ async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     place.until("the unhealthy node to lead nothing", || led(&place, sick) == 0).await;
     assert_eq!(kept(&place, sick), voted, "it keeps its replicas and votes");
     // The new cluster leader reaches the same conclusion.
-    let says = || clusters.iter().filter_map(|cluster| sight(cluster, sick)?.sick).count();
-    place.until("all nodes to see it as unhealthy", || says() == clusters.len()).await;
+    let report_count = || clusters.iter().filter_map(|cluster| sight(cluster, sick)?.sick).count();
+    place.until("all nodes to see it as unhealthy", || report_count() == clusters.len()).await;
     let what = format!(
         "node {sick}: unhealthy and will not lead shards until it recovers: its log is slow"
     );
-    let told = |cluster: &Cluster| cluster.status().problems.contains(&what);
-    place.until("all nodes to report the problem", || clusters.iter().all(told)).await;
+    let has_problem = |cluster: &Cluster| cluster.status().problems.contains(&what);
+    place.until("all nodes to report the problem", || clusters.iter().all(has_problem)).await;
     let moved = transfers();
     tokio::time::sleep(Duration::from_secs(120)).await;
     let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == sick);
@@ -136,8 +136,9 @@ async fn node_with_full_disk_transfers_leaderships() {
     let problems = itself.status().problems;
     assert!(problems.contains(&"the disk is full: injected".to_owned()), "{problems:?}");
     place.until("the full node to lead nothing", || led(&place, full) == 0).await;
-    let why = |cluster: &Cluster| sight(cluster, full).and_then(|sight| sight.sick);
-    let known = || clusters.iter().all(|one| why(one).as_deref() == Some("its disk is full"));
+    let unhealthy_reason = |cluster: &Cluster| sight(cluster, full).and_then(|sight| sight.sick);
+    let known =
+        || clusters.iter().all(|one| unhealthy_reason(one).as_deref() == Some("its disk is full"));
     place.until("all nodes to see it as unhealthy", known).await;
     place.world.full.lock().unwrap().clear();
     place.until("the node to lead again", || led(&place, full) > 0).await;

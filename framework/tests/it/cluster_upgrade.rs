@@ -124,7 +124,7 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
     leads(2).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let letters = nodes[1].entity::<Letters>("box").unwrap().ask(Look).await.unwrap();
-    let dead = nodes[1].entity::<Sender>("a").unwrap().follow_ups().await.unwrap().dead;
+    let dead = nodes[1].entity::<Sender>("a").unwrap().pending_work().await.unwrap().dead;
     for (node, cluster) in nodes.into_iter().zip(clusters) {
         node.shutdown().await;
         cluster.shutdown().await;

@@ -379,8 +379,8 @@ fn excessive_nesting_is_rejected() {
     // Dropping the value would recurse just as deeply.
     let deep = ManuallyDrop::new(Deep { nest });
     let again = deep.encode().and_then(|bytes| Deep::decode(1, &bytes));
-    let Err(refused) = again else { panic!("the round trip should have failed") };
-    assert!(refused.to_string().contains("nested too deeply"), "{refused}");
+    let Err(rejected) = again else { panic!("the round trip should have failed") };
+    assert!(rejected.to_string().contains("nested too deeply"), "{rejected}");
 }
 
 #[derive(Event)]

@@ -4,7 +4,7 @@
 
 use std::future::IntoFuture;
 
-use duractor::{AskError, EntityId, EntitySettings, Journal, NodeError, TookEffect};
+use duractor::{AskError, CommitStatus, EntityId, EntitySettings, Journal, NodeError};
 use duractor_journal::{AppendBatch, NewEvent, Term, Timestamp};
 
 use crate::common::*;
@@ -36,15 +36,15 @@ async fn invalid_requests_fail_with_typed_errors() {
     let one = account(&node, "one");
     let error = one.ask(NotTaken).await.unwrap_err();
     assert!(matches!(&error, AskError::UnknownCommand { command, .. } if command == "NotTaken"));
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     assert!(matches!(node.entity::<Account>(""), Err(AskError::InvalidId(_))));
     let long = "x".repeat(256);
     assert!(matches!(node.entity::<Account>(&long), Err(AskError::InvalidId(_))));
     finish(node).await;
 
     let twice = World::new().builder().register(Account::default()).register(Account::default());
-    let refused = twice.start().await.err();
-    assert!(matches!(refused, Some(NodeError::DuplicateKind { kind: "account" })));
+    let rejected = twice.start().await.err();
+    assert!(matches!(rejected, Some(NodeError::DuplicateKind { kind: "account" })));
     let none = World::new().builder().start().await.unwrap();
     assert!(matches!(none.entity::<Account>("one"), Err(AskError::NotRegistered { .. })));
 }
@@ -120,12 +120,12 @@ async fn stashed_commands_wait_and_then_go_first() {
         (0..3).map(|_| tokio::spawn(one.ask(WhenPositive {}).into_future())).collect();
     one.ask(Get {}).await.unwrap();
     one.ask(Add { by: 7 }).await.unwrap();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for ask in asks {
-        answers.push(ask.await.unwrap());
+        replies.push(ask.await.unwrap());
     }
-    assert!(matches!(answers[..2], [Ok(7), Ok(7)]), "{answers:?}");
-    assert!(matches!(answers[2], Err(AskError::LimitReached { limit: 2, .. })), "{answers:?}");
+    assert!(matches!(replies[..2], [Ok(7), Ok(7)]), "{replies:?}");
+    assert!(matches!(replies[2], Err(AskError::LimitReached { limit: 2, .. })), "{replies:?}");
     finish(node).await;
 }
 
@@ -156,7 +156,7 @@ async fn side_effect_of_rejected_command_does_not_run() {
     let (one, two) = (account(&node, "one"), account(&node, "two"));
     world.journal.fail_appends(1, duractor_journal::JournalError::DiskFull { message: "x".into() });
     let error = one.ask(Forward { key: "two".into(), by: 5 }).await.unwrap_err();
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(two.ask(Get {}).await.unwrap(), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 0);
@@ -197,7 +197,7 @@ async fn oversized_batch_is_rejected_and_entity_continues() {
     let one = account(&node, "one");
     let error = one.ask(AddMany { each: vec![1; 4] }).await.unwrap_err();
     assert!(matches!(error, AskError::Journal(_)), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     assert_eq!(one.ask(AddMany { each: vec![1; 3] }).await.unwrap(), Ok(3));
     finish(node).await;
 }
@@ -241,16 +241,16 @@ async fn data_directory_survives_restarts() {
 #[tokio::test]
 async fn node_that_cannot_start_forms_no_cluster() {
     let data = tempfile::tempdir().unwrap();
-    let folder = data.path().join("node");
+    let node_dir = data.path().join("node");
     let config = duractor::config::Loader::new()
-        .set("node.data_dir", folder.display().to_string())
+        .set("node.data_dir", node_dir.display().to_string())
         .set("net.listen", "127.0.0.1:0")
         .set("net.insecure", "true");
     let twice = duractor::Node::clustered(config.load().unwrap())
         .bootstrap(true)
         .register(Account::default())
         .register(Account::default());
-    let refused = twice.start().await.err().unwrap();
-    assert!(matches!(refused, NodeError::DuplicateKind { kind: "account" }), "{refused}");
-    assert!(!folder.exists(), "nothing was written");
+    let rejected = twice.start().await.err().unwrap();
+    assert!(matches!(rejected, NodeError::DuplicateKind { kind: "account" }), "{rejected}");
+    assert!(!node_dir.exists(), "nothing was written");
 }

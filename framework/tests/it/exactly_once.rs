@@ -5,8 +5,8 @@
 use std::{future::IntoFuture, time::Duration};
 
 use duractor::{
-    AskError, Command, Context, Effect, EntitySettings, EventSourced, Handle, Payload, Persist,
-    TookEffect,
+    AskError, Command, CommitStatus, Context, Effect, EntitySettings, EventSourced, Handle,
+    Payload, Persist,
 };
 use duractor_journal::JournalError;
 
@@ -119,7 +119,7 @@ async fn retry_of_rejected_command_is_executed() {
     let one = account(&node, "one");
     world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
     let add = || one.ask(Add { by: 1 }).request_id(request("a"));
-    assert_eq!(add().await.unwrap_err().effect(), TookEffect::None);
+    assert_eq!(add().await.unwrap_err().commit_status(), CommitStatus::None);
     assert_eq!(add().await.unwrap(), 1);
     assert_eq!(add().await.unwrap(), 1);
     finish(node).await;
@@ -132,7 +132,7 @@ async fn request_id_cannot_be_reused_for_another_command() {
     one.ask(Add { by: 1 }).request_id(request("a")).await.unwrap();
     let error = one.ask(AddMany { each: vec![1] }).request_id(request("a")).await.unwrap_err();
     assert!(matches!(error, AskError::RequestIdReused(_)), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     assert_eq!(one.ask(Get {}).await.unwrap(), 1);
     finish(node).await;
 }

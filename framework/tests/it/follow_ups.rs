@@ -28,25 +28,25 @@ use crate::common::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// An adjustable wall clock that advances with Tokio's clock.
-struct Wall {
+struct WallClock {
     start: Instant,
     ahead_ms: AtomicI64,
 }
 
-impl Wall {
+impl WallClock {
     fn new() -> Arc<Self> {
         Arc::new(Self { start: Instant::now(), ahead_ms: AtomicI64::new(1_000_000_000_000) })
     }
 }
 
-impl Clock for Wall {
+impl Clock for WallClock {
     fn now(&self) -> Timestamp {
         let since = self.start.elapsed().as_millis() as i64;
         Timestamp((since + self.ahead_ms.load(SeqCst)) as u64)
     }
 }
 
-fn env(wall: &Arc<Wall>) -> Env {
+fn env(wall: &Arc<WallClock>) -> Env {
     Env { clock: wall.clone(), ..Env::production() }
 }
 
@@ -172,10 +172,15 @@ impl Handle<Forget> for Bell {
 }
 
 impl Handle<Ring> for Bell {
-    fn handle(&self, heard: &Heard, ring: Ring, cx: &Context) -> Effect<Self, ()> {
+    fn handle(&self, received: &Heard, ring: Ring, cx: &Context) -> Effect<Self, ()> {
         assert_ne!(ring.note, "panic", "injected panic");
         if ring.note == "many" {
-            return Handle::<Echo>::handle(self, heard, Echo { notes: vec!["x".into(); 60] }, cx);
+            return Handle::<Echo>::handle(
+                self,
+                received,
+                Echo { notes: vec!["x".into(); 60] },
+                cx,
+            );
         }
         let next = ring.note.strip_prefix("then ").map(str::to_owned);
         let effect = Self::persist(Rung::Heard { note: ring.note, at: cx.now().0 });
@@ -294,12 +299,12 @@ impl<E: EventSourced> Handle<Leave> for Older<E> {
     }
 }
 
-fn all_kinds(builder: NodeBuilder, wall: &Arc<Wall>, settings: EntitySettings) -> NodeBuilder {
+fn all_kinds(builder: NodeBuilder, wall: &Arc<WallClock>, settings: EntitySettings) -> NodeBuilder {
     let builder = builder.env(env(wall)).register(Order).register(Wallet).register(Depot);
     builder.register(Bell { settings })
 }
 
-async fn start(world: &World, wall: &Arc<Wall>, settings: EntitySettings) -> Node {
+async fn start(world: &World, wall: &Arc<WallClock>, settings: EntitySettings) -> Node {
     all_kinds(world.builder(), wall, settings).start().await.unwrap()
 }
 
@@ -307,8 +312,8 @@ fn bell(node: &Node, key: &str) -> EntityRef<Bell> {
     node.entity(key).unwrap()
 }
 
-fn notes(heard: &Heard) -> Vec<&str> {
-    heard.iter().map(|(note, _)| note.as_str()).collect()
+fn notes(received: &Heard) -> Vec<&str> {
+    received.iter().map(|(note, _)| note.as_str()).collect()
 }
 
 fn wait(name: &str, after_ms: u64) -> Wait {
@@ -330,7 +335,7 @@ async fn wallet(node: &Node) -> (i64, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn saga_completes_or_compensates() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 100 }).await.unwrap();
     place(&node, "one", 60).await;
@@ -356,7 +361,7 @@ async fn saga_completes_or_compensates() {
 /// followed. Fix: only returned events count.
 #[tokio::test(start_paused = true)]
 async fn history_continues_past_framework_events() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "one");
     one.ask(Ring { note: "a".into() }).await.unwrap();
@@ -384,7 +389,7 @@ async fn history_continues_past_framework_events() {
 /// attached to the last preceding user event.
 #[tokio::test(start_paused = true)]
 async fn history_has_request_id_of_command_that_sets_reminder() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "one");
     one.ask(wait("x", 60_000)).request_id(common::request("r")).await.unwrap();
@@ -403,7 +408,7 @@ async fn history_has_request_id_of_command_that_sets_reminder() {
 /// command's request ID. Fix: an event that has a request ID keeps it.
 #[tokio::test]
 async fn history_distinguishes_commands_written_together() {
-    let (dir, wall) = (tempfile::tempdir().unwrap(), Wall::new());
+    let (dir, wall) = (tempfile::tempdir().unwrap(), WallClock::new());
     let builder = all_kinds(Node::builder(dir.path()), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
     let one = bell(&node, "one");
@@ -422,7 +427,7 @@ async fn history_distinguishes_commands_written_together() {
 /// charged exactly once.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_crashes() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let mut node = start(&world, &wall, EntitySettings::default()).await;
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 1000 }).await.unwrap();
     for n in 0..40_u32 {
@@ -445,7 +450,7 @@ async fn deliveries_take_effect_once_through_crashes() {
 /// Like the previous test, but on three nodes whose leader changes while deliveries are in flight.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_moves() {
-    let (group, wires, wall) = (Group::new(), Wires::new(), Wall::new());
+    let (group, wires, wall) = (Group::new(), Wires::new(), WallClock::new());
     let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
     let mut nodes = Vec::new();
     for view in &views {
@@ -478,14 +483,18 @@ async fn deliveries_take_effect_once_through_moves() {
 
 /// Runs for `how_long` a release that charges the order's wallet but cannot report the outcome to
 /// the order.
-async fn charge_untold(world: &World, wall: &Arc<Wall>, how_long: Duration) {
+async fn charge_without_outcome(world: &World, wall: &Arc<WallClock>, how_long: Duration) {
     let node = world.builder().env(env(wall)).register(Order).start().await.unwrap();
     place(&node, "one", 0).await;
     node.kill().await;
     let builder = world.builder().env(env(wall)).register(Older::<Order>(PhantomData));
     let node = builder.register(Wallet).start().await.unwrap();
     sleep(how_long).await;
-    assert_eq!(node.active::<Older<Order>>().unwrap(), 0, "the order should not wait in memory");
+    assert_eq!(
+        node.active_entity_count::<Older<Order>>().unwrap(),
+        0,
+        "the order should not wait in memory"
+    );
     node.kill().await;
 }
 
@@ -494,8 +503,8 @@ async fn charge_untold(world: &World, wall: &Arc<Wall>, how_long: Duration) {
 /// the process stalled forever. Fix: it is kept for a release that knows the command.
 #[tokio::test(start_paused = true)]
 async fn outcome_waits_for_release_that_knows_it() {
-    let (world, wall) = (World::new(), Wall::new());
-    charge_untold(&world, &wall, 300 * SECOND).await;
+    let (world, wall) = (World::new(), WallClock::new());
+    charge_without_outcome(&world, &wall, 300 * SECOND).await;
     let node = start(&world, &wall, EntitySettings::default()).await;
     sleep(20 * SECOND).await;
     assert_eq!(stage(&node, "one").await, Stage::Done);
@@ -508,8 +517,8 @@ async fn outcome_waits_for_release_that_knows_it() {
 /// dead-lettered although it had been charged. Fix: the sender gets the original reply.
 #[tokio::test(start_paused = true)]
 async fn undecodable_delivery_is_still_deduplicated() {
-    let (world, wall) = (World::new(), Wall::new());
-    charge_untold(&world, &wall, 20 * SECOND).await;
+    let (world, wall) = (World::new(), WallClock::new());
+    charge_without_outcome(&world, &wall, 20 * SECOND).await;
     let builder = world.builder().env(env(&wall)).register(Order).register(Depot);
     let node = builder.register(Older::<Wallet>(PhantomData)).start().await.unwrap();
     sleep(600 * SECOND).await;
@@ -519,19 +528,19 @@ async fn undecodable_delivery_is_still_deduplicated() {
 
 #[tokio::test(start_paused = true)]
 async fn deliveries_to_one_receiver_keep_their_order() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let all: Vec<String> = (0..50).map(|n| n.to_string()).collect();
     bell(&node, "a").ask(Echo { notes: all.clone() }).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    let heard = bell(&node, "a").ask(All {}).await.unwrap();
-    assert_eq!(notes(&heard), all);
+    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    assert_eq!(notes(&received), all);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3).outbox(4);
     let node = start(&world, &wall, settings).await;
     let sender = bell(&node, "a");
@@ -541,12 +550,12 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
     sender.ask(Echo { notes: vec!["x".into()] }).await.unwrap();
     sleep(Duration::from_millis(60)).await;
     assert_eq!(
-        sender.follow_ups().await.unwrap().deliveries.len(),
+        sender.pending_work().await.unwrap().deliveries.len(),
         1,
         "the other delivery has completed"
     );
     sleep(Duration::from_secs(10)).await;
-    let left = sender.follow_ups().await.unwrap();
+    let left = sender.pending_work().await.unwrap();
     assert_eq!((left.deliveries.len(), left.dead), (0, 1));
     let (letter, reason) = &left.dead_letters[0];
     assert_eq!((letter.to.kind(), letter.command.as_str()), ("quiet", "Shout"));
@@ -559,7 +568,7 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
 /// originating command is rejected.
 #[tokio::test(start_paused = true)]
 async fn command_not_listed_by_receiver_is_rejected_immediately() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let sender = bell(&node, "a");
     for how in 0..3 {
@@ -574,7 +583,7 @@ async fn command_not_listed_by_receiver_is_rejected_immediately() {
 /// Consequence: 16 unreachable receivers blocked all others. Fix: only running attempts count.
 #[tokio::test(start_paused = true)]
 async fn many_undeliverable_commands_do_not_block_others() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let sender = bell(&node, "a");
     sender.ask(Misdeliver { times: 40 }).await.unwrap();
@@ -582,7 +591,7 @@ async fn many_undeliverable_commands_do_not_block_others() {
     sender.ask(wait("y", 100)).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     assert_eq!(notes(&sender.ask(All {}).await.unwrap()), ["x", "y"]);
-    assert_eq!(sender.follow_ups().await.unwrap().deliveries.len(), 40);
+    assert_eq!(sender.pending_work().await.unwrap().deliveries.len(), 40);
     finish(node).await;
 }
 
@@ -590,7 +599,7 @@ async fn many_undeliverable_commands_do_not_block_others() {
 /// Consequence: it was dead-lettered after a few minutes and lost. Fix: it waits for capacity.
 #[tokio::test(start_paused = true)]
 async fn deliveries_beyond_sender_limit_wait_for_capacity() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3).senders(2);
     let node = start(&world, &wall, settings.clone()).await;
     for key in ["a", "b", "c"] {
@@ -612,7 +621,7 @@ async fn deliveries_beyond_sender_limit_wait_for_capacity() {
 /// waits in the wakeup index.
 #[tokio::test(start_paused = true)]
 async fn sender_to_unavailable_receiver_is_passivated() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().senders(1).active_limit(5);
     let node = start(&world, &wall, settings.clone()).await;
     for key in (0..50).map(|n| n.to_string()) {
@@ -622,7 +631,7 @@ async fn sender_to_unavailable_receiver_is_passivated() {
     let mut least = usize::MAX;
     for _ in 0..40 {
         sleep(SECOND / 2).await;
-        least = least.min(node.active::<Bell>().unwrap());
+        least = least.min(node.active_entity_count::<Bell>().unwrap());
     }
     assert!(least < 20, "at least {least} entities stayed active");
     node.kill().await;
@@ -638,7 +647,7 @@ async fn sender_to_unavailable_receiver_is_passivated() {
 /// created after everything that was forgotten counts as new.
 #[tokio::test(start_paused = true)]
 async fn deliveries_that_waited_for_capacity_are_executed() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default().senders(2)).await;
     for key in ["a", "b", "c", "d"] {
         bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
@@ -647,15 +656,15 @@ async fn deliveries_that_waited_for_capacity_are_executed() {
     assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b"]);
     wall.ahead_ms.fetch_add(3 * 3_600_000, SeqCst);
     sleep(60 * SECOND).await;
-    let mut heard = bell(&node, "all").ask(All {}).await.unwrap();
-    heard.sort();
-    assert_eq!(notes(&heard), ["a", "b", "c", "d"]);
+    let mut received = bell(&node, "all").ask(All {}).await.unwrap();
+    received.sort();
+    assert_eq!(notes(&received), ["a", "b", "c", "d"]);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reminder_fires_once_when_due_across_restarts() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().idle_timeout(Duration::from_secs(2));
     let node = start(&world, &wall, settings.clone()).await;
     let set = wall.now().0;
@@ -664,22 +673,26 @@ async fn reminder_fires_once_when_due_across_restarts() {
     bell(&node, "a").ask(wait("never", 20_000)).await.unwrap();
     bell(&node, "a").ask(Forget { name: "never".into() }).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 0, "a reminder does not keep the entity in memory");
+    assert_eq!(
+        node.active_entity_count::<Bell>().unwrap(),
+        0,
+        "a reminder does not keep the entity in memory"
+    );
     sleep(Duration::from_secs(6)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 1, "the reminder woke the entity");
+    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 1, "the reminder woke the entity");
     node.kill().await;
     let node = start(&world, &wall, settings.clone()).await;
     sleep(Duration::from_secs(60)).await;
-    let heard = bell(&node, "a").ask(All {}).await.unwrap();
-    assert_eq!(notes(&heard), ["soon", "late"]);
-    let after: Vec<u64> = heard.iter().map(|(_, at)| at - set).collect();
+    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    assert_eq!(notes(&received), ["soon", "late"]);
+    let after: Vec<u64> = received.iter().map(|(_, at)| at - set).collect();
     assert!((10_000..10_100).contains(&after[0]), "{after:?}");
     assert!((60_000..60_100).contains(&after[1]), "{after:?}");
     node.kill().await;
     // No reminder is left to wake the entity.
     let node = start(&world, &wall, settings).await;
     sleep(Duration::from_secs(120)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 0);
     finish(node).await;
 }
 
@@ -689,7 +702,7 @@ async fn reminder_fires_once_when_due_across_restarts() {
 /// only committed reminders fire.
 #[tokio::test(start_paused = true)]
 async fn reminder_does_not_fire_before_it_is_committed() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     let one = bell(&node, "a");
     one.ask(wait("first", 1_000)).await.unwrap();
@@ -712,7 +725,7 @@ async fn reminder_does_not_fire_before_it_is_committed() {
 /// was not woken for half a minute. Fix: it restarts and checks its reminders.
 #[tokio::test(start_paused = true)]
 async fn reminder_is_retried_soon_after_rejected_write() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     bell(&node, "a").ask(wait("x", 1_000)).await.unwrap();
     world.journal.fail_appends(1, JournalError::Busy { queued_bytes: 1 });
@@ -725,7 +738,7 @@ async fn reminder_is_retried_soon_after_rejected_write() {
 /// reminder, exactly once.
 #[tokio::test(start_paused = true)]
 async fn reminders_follow_the_wall_clock() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     bell(&node, "a").ask(wait("x", 3_600_000)).await.unwrap();
     wall.ahead_ms.fetch_sub(1_800_000, SeqCst);
@@ -742,7 +755,7 @@ async fn reminders_follow_the_wall_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn periodic_reminder_skips_missed_occurrences() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     bell(&node, "a").ask(Wait { name: "x".into(), after_ms: 10_000, every: true }).await.unwrap();
     sleep(Duration::from_secs(35)).await;
@@ -763,14 +776,14 @@ async fn periodic_reminder_skips_missed_occurrences() {
 
 #[tokio::test(start_paused = true)]
 async fn reminder_with_failing_handler_is_abandoned() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3);
     let node = start(&world, &wall, settings).await;
     bell(&node, "a").ask(wait("panic", 1_000)).await.unwrap();
     bell(&node, "a").ask(wait("well", 2_000)).await.unwrap();
     sleep(Duration::from_secs(120)).await;
     assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["well"]);
-    assert!(bell(&node, "a").follow_ups().await.unwrap().reminders.is_empty());
+    assert!(bell(&node, "a").pending_work().await.unwrap().reminders.is_empty());
     finish(node).await;
 }
 
@@ -782,7 +795,7 @@ async fn reminder_with_failing_handler_is_abandoned() {
 async fn oversized_command_is_rejected_alone_and_abandoned() {
     let limits = Limits { max_batch_bytes: 4096, ..Limits::default() };
     let world = World { journal: MemoryJournal::new(4, limits), ..World::new() };
-    let wall = Wall::new();
+    let wall = WallClock::new();
     let node = start(&world, &wall, EntitySettings::default().delivery_attempts(3)).await;
     let large = tokio::spawn(bell(&node, "a").ask(Misdeliver { times: 500 }).into_future());
     let other = tokio::spawn(bell(&node, "a").ask(All {}).into_future());
@@ -792,7 +805,7 @@ async fn oversized_command_is_rejected_alone_and_abandoned() {
     // Sixty payloads fit in a batch, but not with the journal's per-event overhead.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
     sleep(60 * SECOND).await;
-    assert!(bell(&node, "a").follow_ups().await.unwrap().reminders.is_empty());
+    assert!(bell(&node, "a").pending_work().await.unwrap().reminders.is_empty());
     assert!(bell(&node, "a").ask(All {}).await.unwrap().is_empty());
     finish(node).await;
 }
@@ -802,8 +815,9 @@ async fn oversized_command_is_rejected_alone_and_abandoned() {
 /// accepted, and its entity restarted. Fix: framework entities are exempt from the limit.
 #[tokio::test(start_paused = true)]
 async fn command_accepted_by_full_node_can_set_reminder() {
-    let (world, wall) = (World::new(), Wall::new());
-    let builder = all_kinds(world.builder().max_open(1), &wall, EntitySettings::default());
+    let (world, wall) = (World::new(), WallClock::new());
+    let builder =
+        all_kinds(world.builder().max_pending_commands(1), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
     bell(&node, "a").ask(wait("x", 1_000)).await.unwrap();
     sleep(2 * SECOND).await;
@@ -814,12 +828,12 @@ async fn command_accepted_by_full_node_can_set_reminder() {
 /// The entity may have only one pending reminder, and each reminder sets the next.
 #[tokio::test(start_paused = true)]
 async fn reminder_can_set_next_reminder_at_the_limit() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default().reminders(1)).await;
     bell(&node, "a").ask(wait("then then x", 1_000)).await.unwrap();
     sleep(5 * SECOND).await;
-    let heard = bell(&node, "a").ask(All {}).await.unwrap();
-    assert_eq!(notes(&heard), ["then then x", "then x", "x"]);
+    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    assert_eq!(notes(&received), ["then then x", "then x", "x"]);
     finish(node).await;
 }
 
@@ -828,7 +842,7 @@ async fn reminder_can_set_next_reminder_at_the_limit() {
 /// entity may keep as many reminders as it has.
 #[tokio::test(start_paused = true)]
 async fn reminders_continue_after_limit_is_lowered() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let node = start(&world, &wall, EntitySettings::default()).await;
     for name in ["then a", "then b", "then c"] {
         bell(&node, "a").ask(wait(name, 1_000)).await.unwrap();
@@ -845,7 +859,7 @@ async fn reminders_continue_after_limit_is_lowered() {
 /// permanently. Fix: it waits for outbox capacity.
 #[tokio::test(start_paused = true)]
 async fn reminder_waits_for_outbox_capacity() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3).senders(1).outbox(60);
     let node = start(&world, &wall, settings.clone()).await;
     // The second delivery waits, because the receiver is at its sender limit.
@@ -866,7 +880,7 @@ async fn reminder_waits_for_outbox_capacity() {
 
 #[tokio::test(start_paused = true)]
 async fn remembered_entities_restart_until_explicitly_passivated() {
-    let (world, wall) = (World::new(), Wall::new());
+    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().remember(true).idle_timeout(Duration::from_secs(2));
     let node = start(&world, &wall, settings.clone()).await;
     for key in ["a", "b", "c"] {
@@ -874,7 +888,7 @@ async fn remembered_entities_restart_until_explicitly_passivated() {
     }
     sleep(Duration::from_secs(10)).await;
     assert_eq!(
-        node.active::<Bell>().unwrap(),
+        node.active_entity_count::<Bell>().unwrap(),
         3,
         "remembered entities are not passivated when idle"
     );
@@ -883,7 +897,7 @@ async fn remembered_entities_restart_until_explicitly_passivated() {
     node.kill().await;
     let node = start(&world, &wall, settings.clone()).await;
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(node.active::<Bell>().unwrap(), 2);
+    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 2);
     node.shutdown().await;
 }
 

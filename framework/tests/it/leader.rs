@@ -12,8 +12,8 @@ use std::{
 };
 
 use duractor::{
-    Command, Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership, Node, NodeError,
-    TookEffect,
+    Command, CommitStatus, Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership, Node,
+    NodeError,
 };
 use duractor_journal::{EntityId, Member, ShardId};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
@@ -33,9 +33,9 @@ struct Which {
 #[command(reply = ())]
 struct Hang {}
 
-const SOON: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Three {
+struct ThreeNodes {
     group: Arc<Group>,
     wires: Arc<Wires>,
     views: Vec<Arc<View>>,
@@ -51,7 +51,7 @@ impl Drop for Counted {
     }
 }
 
-impl Three {
+impl ThreeNodes {
     async fn start() -> Self {
         let (group, wires) = (Group::new(), Wires::new());
         let hanging: Arc<AtomicUsize> = Arc::default();
@@ -96,12 +96,12 @@ impl Three {
 
 #[tokio::test(start_paused = true)]
 async fn calls_from_any_node_run_on_the_leader() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let error = three.leader(0).call(Which { number: 1 }).await.unwrap_err();
     assert!(matches!(error, LeaderError::NotLeader { leader: None }), "{error}");
     let waiting = tokio::spawn({
         let leader = three.leader(2);
-        async move { leader.forward(Which { number: 1 }, SOON).await }
+        async move { leader.forward(Which { number: 1 }, TIMEOUT).await }
     });
     sleep(Duration::from_millis(200)).await;
     three.elect(1).await;
@@ -111,10 +111,11 @@ async fn calls_from_any_node_run_on_the_leader() {
     assert_eq!(three.leader(1).call(Which { number: 2 }).await.unwrap(), (2, 2, token));
     let error = three.leader(0).call(Which { number: 3 }).await.unwrap_err();
     let LeaderError::NotLeader { leader: Some(leader) } = &error else { panic!("{error}") };
-    assert_eq!((leader.member, error.effect()), (Member::new(2, 1), TookEffect::None));
+    assert_eq!((leader.member, error.commit_status()), (Member::new(2, 1), CommitStatus::None));
     three.elect(2).await;
     for node in 0..3 {
-        let (_, by, later) = three.leader(node).forward(Which { number: 4 }, SOON).await.unwrap();
+        let (_, by, later) =
+            three.leader(node).forward(Which { number: 4 }, TIMEOUT).await.unwrap();
         assert!(by == 3 && later > token, "node {by}, token {later}");
     }
     three.finish().await;
@@ -122,7 +123,7 @@ async fn calls_from_any_node_run_on_the_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn work_is_cancelled_when_leadership_ends() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.elect(0).await;
     let here = tokio::spawn({
         let leader = three.leader(0);
@@ -130,7 +131,7 @@ async fn work_is_cancelled_when_leadership_ends() {
     });
     let there = tokio::spawn({
         let leader = three.leader(1);
-        async move { leader.forward(Hang {}, SOON).await }
+        async move { leader.forward(Hang {}, TIMEOUT).await }
     });
     sleep(Duration::from_millis(100)).await;
     assert_eq!(three.hanging.load(SeqCst), 1);
@@ -141,22 +142,22 @@ async fn work_is_cancelled_when_leadership_ends() {
     assert!(matches!(here.await.unwrap().unwrap_err(), LeaderError::LeadershipLost));
     let error = there.await.unwrap().unwrap_err();
     assert!(matches!(error, LeaderError::LeadershipLost), "{error}");
-    assert_eq!(error.effect(), TookEffect::Unknown);
+    assert_eq!(error.commit_status(), CommitStatus::Unknown);
     // If the reply is lost, the error must not claim that nothing happened.
     let lost = tokio::spawn({
         let leader = three.leader(0);
-        async move { leader.forward(Hang {}, SOON).await }
+        async move { leader.forward(Hang {}, TIMEOUT).await }
     });
     sleep(Duration::from_millis(100)).await;
     three.wires.cut(three.views[0].me, three.views[1].me);
-    assert_eq!(lost.await.unwrap().unwrap_err().effect(), TookEffect::Unknown);
+    assert_eq!(lost.await.unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
     three.wires.heal();
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_changes_are_streamed() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let mut changes = three.leader(0).changes().boxed();
     let mut next = async || changes.next().await.unwrap().map(|leader| leader.member.node.0);
     assert_eq!(next().await, None);
@@ -180,7 +181,7 @@ async fn leader_changes_are_streamed() {
 /// replica of the shard relies on that replica.
 #[tokio::test(start_paused = true)]
 async fn no_leader_is_reported_while_there_is_none() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.elect(2).await;
     let lock = |n: u32| EntityId::new("duractor.lock", &n.to_string()).unwrap();
     let lock = (0..).map(lock).find(|lock| lock.shard(SHARDS) == ShardId(0)).unwrap();
@@ -195,9 +196,9 @@ async fn no_leader_is_reported_while_there_is_none() {
 }
 
 /// An application-defined forwarder that passes calls to another node in this process.
-struct Own(Leader);
+struct LocalForwarder(Leader);
 
-impl Forward for Own {
+impl Forward for LocalForwarder {
     fn forward(
         &self,
         to: LeaderInfo,
@@ -214,14 +215,15 @@ impl Forward for Own {
 
 #[tokio::test(start_paused = true)]
 async fn application_can_supply_its_own_forwarder() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.elect(0).await;
     let view = View::new(&three.group, 4);
     let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
     let builder = view.builder().replicas(three.wires.end(view.me), voters);
-    let node = builder.leader_forward(Arc::new(Own(three.leader(0)))).start().await.unwrap();
+    let node =
+        builder.leader_forward(Arc::new(LocalForwarder(three.leader(0)))).start().await.unwrap();
     three.group.elect(Some(&three.views[0]), &[&three.views[0], &view]);
-    let (_, by, _) = node.leader().forward(Which { number: 1 }, SOON).await.unwrap();
+    let (_, by, _) = node.leader().forward(Which { number: 1 }, TIMEOUT).await.unwrap();
     assert_eq!(by, 1);
     node.shutdown().await;
     three.finish().await;
@@ -241,12 +243,12 @@ async fn failures_have_typed_errors() {
     let twice = view.builder().leader_handler(handler).leader_handler(handler).start().await;
     assert!(matches!(twice.err().unwrap(), NodeError::DuplicateHandler { name: "Panics" }));
     let node = view.builder().leader_handler(handler).start().await.unwrap();
-    let error = node.leader().forward(Unknown {}, SOON).await.unwrap_err();
+    let error = node.leader().forward(Unknown {}, TIMEOUT).await.unwrap_err();
     assert!(matches!(error, LeaderError::UnknownHandler { .. }), "{error}");
     let error = node.leader().call(Panics {}).await.unwrap_err();
     assert!(error.to_string().contains("injected panic"), "{error}");
     node.shutdown().await;
-    let error = node.leader().forward(Panics {}, SOON).await.unwrap_err();
+    let error = node.leader().forward(Panics {}, TIMEOUT).await.unwrap_err();
     assert!(matches!(error, LeaderError::ShuttingDown), "{error}");
 }
 
@@ -256,21 +258,21 @@ async fn failures_have_typed_errors() {
 #[tokio::test(start_paused = true)]
 async fn unencodable_reply_has_unknown_effect() {
     #[derive(Debug, serde::Deserialize)]
-    struct Unspeakable;
-    impl serde::Serialize for Unspeakable {
+    struct Unencodable;
+    impl serde::Serialize for Unencodable {
         fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
             Err(serde::ser::Error::custom("injected encoding failure"))
         }
     }
     #[derive(Command)]
-    #[command(reply = Unspeakable)]
+    #[command(reply = Unencodable)]
     struct Ask {}
     let view = View::new(&Group::new(), 1);
     view.group.elect(Some(&view), &[&view]);
-    let builder = view.builder().leader_handler(async |_: Leadership, _: Ask| Unspeakable);
+    let builder = view.builder().leader_handler(async |_: Leadership, _: Ask| Unencodable);
     let node = builder.start().await.unwrap();
-    let error = node.leader().forward(Ask {}, SOON).await.unwrap_err();
+    let error = node.leader().forward(Ask {}, TIMEOUT).await.unwrap_err();
     assert!(matches!(error, LeaderError::Reply { .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::Unknown);
+    assert_eq!(error.commit_status(), CommitStatus::Unknown);
     node.shutdown().await;
 }

@@ -5,7 +5,7 @@
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
 use duractor::{
-    AskError, EntityId, EntitySettings, Eviction, Journal, Node, Seq, SnapshotStore, TookEffect,
+    AskError, CommitStatus, EntityId, EntitySettings, Eviction, Journal, Node, Seq, SnapshotStore,
 };
 use duractor_journal::{AppendBatch, JournalError, NewEvent, Timestamp};
 use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
@@ -31,13 +31,13 @@ async fn idle_entities_are_passivated_and_recover() {
     let (one, two) = (account(&node, "one"), account(&node, "two"));
     one.ask(Add { by: 1 }).await.unwrap();
     two.ask(Add { by: 2 }).await.unwrap();
-    assert_eq!(node.active::<Account>().unwrap(), 2);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2);
     wait(7_000).await;
     two.ask(Get {}).await.unwrap();
     wait(5_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 1, "entity two was used in between");
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 1, "entity two was used in between");
     wait(20_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 1);
     assert_eq!(two.ask(Add { by: 1 }).await.unwrap(), 3);
     finish(node).await;
@@ -54,11 +54,11 @@ async fn entities_with_timers_or_stashed_commands_are_not_idle() {
     one.ask(AddLater { name: "a".into(), after_ms: 60_000, by: 5 }).await.unwrap();
     let stashed = tokio::spawn(two.ask(WhenPositive {}).into_future());
     wait(50_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 2);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2);
     two.ask(Add { by: 1 }).await.unwrap();
     assert_eq!(stashed.await.unwrap().unwrap(), 1);
     wait(15_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer fired before passivation");
     finish(node).await;
 }
@@ -74,7 +74,7 @@ async fn entities_with_work_in_flight_are_not_idle() {
     world.journal.hold();
     let forward = tokio::spawn(one.ask(Forward { key: "two".into(), by: 5 }).into_future());
     wait(10_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 1, "its commit is in flight");
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 1, "its commit is in flight");
     assert!(!forward.is_finished());
     // Let the first commit through, but hold the one that its side effect causes.
     world.journal.release();
@@ -82,10 +82,10 @@ async fn entities_with_work_in_flight_are_not_idle() {
     forward.await.unwrap().unwrap();
     wait(10_000).await;
     assert_eq!(world.journal.held(), 1);
-    assert_eq!(node.active::<Account>().unwrap(), 2, "its side effect is in flight");
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2, "its side effect is in flight");
     world.journal.release();
     wait(10_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     assert_eq!((one.ask(Get {}).await.unwrap(), two.ask(Get {}).await.unwrap()), (-5, 5));
     finish(node).await;
 }
@@ -105,10 +105,10 @@ async fn active_limit_evicts_longest_idle_entity() {
         async move {
             // Check the active count: a stashed command would keep the entity in memory, and the
             // revision does not reveal an eviction.
-            let before = node.active::<Account>().unwrap();
+            let before = node.active_entity_count::<Account>().unwrap();
             account(&node, key).ask(Get {}).await.unwrap();
             settle().await;
-            (before, node.active::<Account>().unwrap())
+            (before, node.active_entity_count::<Account>().unwrap())
         }
     };
     assert_eq!(recovered("d").await, (3, 3), "one entity was activated and one evicted");
@@ -117,7 +117,7 @@ async fn active_limit_evicts_longest_idle_entity() {
         account(&node, &format!("k{n}")).ask(Add { by: 1 }).await.unwrap();
     }
     settle().await;
-    assert_eq!(node.active::<Account>().unwrap(), 3);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 3);
     finish(node).await;
 }
 
@@ -189,7 +189,7 @@ async fn explicit_passivation_loses_no_command() {
     assert_eq!(one.ask(Revision {}).await.unwrap(), 500);
     one.ask(Leave {}).await.unwrap();
     settle().await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     finish(node).await;
 }
 
@@ -240,7 +240,7 @@ async fn panic_fails_only_one_command() {
             assert!(
                 matches!(&error, AskError::Crashed { reason, .. } if reason == "injected panic")
             );
-            assert_eq!(error.effect(), TookEffect::None);
+            assert_eq!(error.commit_status(), CommitStatus::None);
         } else {
             asks.push(tokio::spawn(one.ask(Add { by: 1 }).into_future()));
         }
@@ -317,23 +317,23 @@ async fn commands_are_not_lost_in_crash_loop() {
             wait(1).await;
         }
     }
-    let (mut done, mut refused) = (0, 0);
+    let (mut done, mut rejected) = (0, 0);
     for ask in asks {
         match ask.await.unwrap() {
             Ok(_) => done += 1,
             Err(error) => {
-                assert_eq!(error.effect(), TookEffect::None, "{error}");
-                refused += 1;
+                assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+                rejected += 1;
             }
         }
     }
-    assert!(refused > 0, "some commands hit the injected faults");
+    assert!(rejected > 0, "some commands hit the injected faults");
     assert_eq!(
         one.ask(Get {}).await.unwrap(),
         done,
         "exactly the acknowledged commands were executed"
     );
-    assert_eq!(done + refused, 300);
+    assert_eq!(done + rejected, 300);
     finish(node).await;
 }
 
@@ -352,14 +352,14 @@ async fn full_mailbox_returns_busy_and_late_commands_expire() {
     settle().await;
     let busy = one.ask(Add { by: 1 }).await.unwrap_err();
     assert!(matches!(busy, AskError::Busy { waiting: 10, .. }), "{busy}");
-    assert_eq!(busy.effect(), TookEffect::None);
+    assert_eq!(busy.commit_status(), CommitStatus::None);
     wait(200).await;
     world.journal.release();
     settle().await;
     for ask in asks {
         let error = ask.await.unwrap().unwrap_err();
         assert!(matches!(error, AskError::Timeout { .. }), "{error}");
-        assert_eq!(error.effect(), TookEffect::Unknown);
+        assert_eq!(error.commit_status(), CommitStatus::Unknown);
     }
     assert_eq!(one.ask(Get {}).await.unwrap(), 1, "only the in-flight command was executed");
     finish(node).await;
@@ -395,14 +395,18 @@ async fn unknown_event_quarantines_only_its_entity() {
         let error = ask.await.unwrap().unwrap_err();
         let AskError::Quarantined { reason, .. } = &error else { panic!("{error}") };
         assert!(reason.contains("from-the-future"), "{reason}");
-        assert_eq!(error.effect(), TookEffect::None);
+        assert_eq!(error.commit_status(), CommitStatus::None);
     }
     assert!(
         matches!(bad.ask(Get {}).await, Err(AskError::Quarantined { .. })),
         "the entity stays quarantined"
     );
     assert_eq!(account(&node, "good").ask(Add { by: 1 }).await.unwrap(), 1);
-    assert_eq!(node.active::<Account>().unwrap(), 1, "a quarantined entity has no actor");
+    assert_eq!(
+        node.active_entity_count::<Account>().unwrap(),
+        1,
+        "a quarantined entity has no actor"
+    );
     finish(node).await;
 }
 
@@ -449,8 +453,8 @@ async fn quarantine_can_be_cleared() {
     world.journal.fail_reads(1, JournalError::Corrupt(corrupt));
     assert!(matches!(one.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     assert!(matches!(one.ask(Get {}).await, Err(AskError::Quarantined { .. })));
-    assert!(one.release().await.unwrap());
-    assert!(!one.release().await.unwrap());
+    assert!(one.clear_quarantine().await.unwrap());
+    assert!(!one.clear_quarantine().await.unwrap());
     assert_eq!(one.ask(Get {}).await.unwrap(), 0);
     finish(node).await;
 }
@@ -497,13 +501,13 @@ async fn shutdown_timeout_rejects_remaining_commands() {
     one.ask(Get {}).await.unwrap();
     world.journal.hold();
     let ask = || tokio::spawn(one.ask(Add { by: 1 }).into_future());
-    let (under_way, waiting) = (ask(), ask());
+    let (in_flight, waiting) = (ask(), ask());
     settle().await;
     node.shutdown().await;
-    let error = under_way.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    let error = in_flight.await.unwrap().unwrap_err();
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     let error = waiting.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::None, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
     finish(node).await;
     drop(one);
     wait(1000).await;
@@ -524,7 +528,13 @@ async fn shutdown_waits_for_side_effects() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_recoveries_are_limited() {
     let world = World::new();
-    let node = world.builder().register(Account::default()).recoveries(1).start().await.unwrap();
+    let node = world
+        .builder()
+        .register(Account::default())
+        .max_concurrent_recoveries(1)
+        .start()
+        .await
+        .unwrap();
     let asks: Vec<_> = (0..100)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Add { by: n }).into_future()))
         .collect();
@@ -576,7 +586,7 @@ impl SnapshotStore for Slow {
 /// Starts a node that recovers one account per second.
 async fn start_slow(world: &World, settings: EntitySettings) -> Node {
     let builder = world.builder().snapshots(Arc::new(Slow(world.snapshots.clone())));
-    builder.register(Account { settings }).recoveries(1).start().await.unwrap()
+    builder.register(Account { settings }).max_concurrent_recoveries(1).start().await.unwrap()
 }
 
 /// Cause: an entity waited indefinitely for a recovery permit, even after its callers had timed
@@ -586,14 +596,14 @@ async fn start_slow(world: &World, settings: EntitySettings) -> Node {
 #[tokio::test(start_paused = true)]
 async fn past_recovery_burst_does_not_delay_new_commands() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
-    let rush: Vec<_> = (0..100)
+    let burst: Vec<_> = (0..100)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
         .collect();
     wait(6_000).await;
     assert_eq!(account(&node, "late").ask(Get {}).await.unwrap(), 0);
-    for ask in rush {
-        let answer = ask.await.unwrap();
-        assert!(matches!(answer, Ok(0) | Err(AskError::Unavailable { .. })), "{answer:?}");
+    for ask in burst {
+        let result = ask.await.unwrap();
+        assert!(matches!(result, Ok(0) | Err(AskError::Unavailable { .. })), "{result:?}");
     }
     finish(node).await;
 }
@@ -604,11 +614,11 @@ async fn past_recovery_burst_does_not_delay_new_commands() {
 #[tokio::test(start_paused = true)]
 async fn caller_with_long_timeout_gets_reply_after_recovery_burst() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
-    let patient = |n: u32| {
+    let ask_with_long_timeout = |n: u32| {
         let ask = account(&node, &format!("k{n}")).ask(Get {});
         tokio::spawn(ask.timeout(Duration::from_secs(60)).into_future())
     };
-    for ask in (0..20).map(patient).collect::<Vec<_>>() {
+    for ask in (0..20).map(ask_with_long_timeout).collect::<Vec<_>>() {
         assert_eq!(ask.await.unwrap().unwrap(), 0);
     }
     finish(node).await;
@@ -627,7 +637,7 @@ async fn woken_entity_without_recovery_permit_is_woken_again() {
     node.kill().await;
     let node = start_slow(&world, settings).await;
     wait(25_000).await;
-    assert_eq!(node.active::<Account>().unwrap(), 20);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 20);
     node.shutdown().await;
 }
 
@@ -636,21 +646,22 @@ async fn woken_entity_without_recovery_permit_is_woken_again() {
 #[tokio::test(start_paused = true)]
 async fn lock_does_not_wait_for_user_entity_recoveries() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
-    let rush: Vec<_> = (0..20)
+    let burst: Vec<_> = (0..20)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
         .collect();
     settle().await;
     let less_than_one = Duration::from_millis(900);
     let guard = node.lock("x").unwrap().try_acquire(less_than_one).await.unwrap();
     guard.release().await.unwrap();
-    rush.iter().for_each(|ask| ask.abort());
+    burst.iter().for_each(|ask| ask.abort());
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn pending_commands_are_bounded_per_node() {
     let world = World::new();
-    let node = world.builder().register(Account::default()).max_open(3).start().await.unwrap();
+    let node =
+        world.builder().register(Account::default()).max_pending_commands(3).start().await.unwrap();
     world.journal.hold();
     let asks: Vec<_> = (0..3)
         .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Add { by: 1 }).into_future()))
@@ -672,9 +683,10 @@ async fn pending_commands_are_bounded_per_node() {
 #[tokio::test(start_paused = true)]
 async fn expired_commands_do_not_fill_the_node() {
     let world = World::new();
-    let node = world.builder().register(Account::default()).max_open(3).start().await.unwrap();
-    let well = account(&node, "well");
-    well.ask(Get {}).await.unwrap();
+    let node =
+        world.builder().register(Account::default()).max_pending_commands(3).start().await.unwrap();
+    let healthy = account(&node, "well");
+    healthy.ask(Get {}).await.unwrap();
     let failure = JournalError::Read { path: "x".into(), message: "planted".into() };
     world.journal.fail_reads(1000, failure);
     for n in 0..3 {
@@ -683,7 +695,7 @@ async fn expired_commands_do_not_fill_the_node() {
         assert!(matches!(ask.await, Err(AskError::Timeout { .. })));
     }
     wait(20_000).await;
-    assert_eq!(well.ask(Get {}).await.unwrap(), 0);
+    assert_eq!(healthy.ask(Get {}).await.unwrap(), 0);
     finish(node).await;
 }
 
@@ -717,11 +729,11 @@ async fn shutdown_releases_the_stores() {
 async fn command_and_entity_counts_are_exported_as_metrics() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
     let recorder = DebuggingRecorder::new();
-    let told = recorder.snapshotter();
+    let metric_source = recorder.snapshotter();
     let _installed = metrics::set_default_local_recorder(&recorder);
     // Returns the metric values recorded since the previous call.
-    let look = || {
-        let all = told.snapshot().into_vec().into_iter().map(|(key, _, _, value)| {
+    let read_metrics = || {
+        let all = metric_source.snapshot().into_vec().into_iter().map(|(key, _, _, value)| {
             let labels = key.key().labels().map(metrics::Label::value);
             let name = std::iter::once(key.key().name()).chain(labels).collect::<Vec<_>>();
             let number = match value {
@@ -738,13 +750,13 @@ async fn command_and_entity_counts_are_exported_as_metrics() {
     account(&node, "one").ask(Add { by: 1 }).await.unwrap();
     let waiting = tokio::spawn(account(&node, "two").ask(WhenPositive {}).into_future());
     wait(2_000).await;
-    let seen = look();
+    let seen = read_metrics();
     assert_eq!((seen["commands_accepted_total"], seen["commands_replied_total"]), (2, 1));
     assert_eq!((seen["commands_open"], seen["entities_active account"]), (1, 2));
     assert_eq!(seen["disk_full"], 0);
     world.journal.set_full(true);
     wait(2_000).await;
-    assert_eq!(look()["disk_full"], 1);
+    assert_eq!(read_metrics()["disk_full"], 1);
     world.journal.set_full(false);
     let one = account(&node, "one");
     for _ in 0..100 {
@@ -752,10 +764,10 @@ async fn command_and_entity_counts_are_exported_as_metrics() {
     }
     wait(2_000).await;
     let shard = format!("shard_commands_per_second {}", one.id().shard(4).0);
-    assert!(look()[shard.as_str()] > 0);
+    assert!(read_metrics()[shard.as_str()] > 0);
     waiting.abort();
     finish(node).await;
-    let seen = look();
+    let seen = read_metrics();
     let ended = ["replied", "rejected", "dead_lettered"].map(|end| format!("commands_{end}_total"));
     assert_eq!(ended.iter().map(|end| seen[end]).sum::<u64>(), seen["commands_accepted_total"]);
     assert_eq!((seen["commands_open"], seen["entities_active account"]), (0, 0));
@@ -775,7 +787,10 @@ async fn stashed_commands_are_dropped_after_caller_timeout() {
         assert!(matches!(asked, Err(AskError::Timeout { .. })), "{asked:?}");
     }
     wait(5_000).await;
-    assert_eq!((node.active::<Account>().unwrap(), node.ledger().open()), (0, 0));
+    assert_eq!(
+        (node.active_entity_count::<Account>().unwrap(), node.command_stats().open()),
+        (0, 0)
+    );
     finish(node).await;
 }
 
@@ -831,7 +846,7 @@ async fn stashed_delivery_keeps_its_position() {
     settle().await;
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2, "the receipt is persisted immediately");
     wait(11_000).await;
-    assert!(two.follow_ups().await.unwrap().deliveries.is_empty());
+    assert!(two.pending_work().await.unwrap().deliveries.is_empty());
     finish(node).await;
 }
 
@@ -859,8 +874,8 @@ async fn oversized_delivery_is_rejected() {
     let node = world.start().await;
     let one = account(&node, "one");
     one.ask(AddLater { name: "a".into(), after_ms: 100, by: 5 }).await.unwrap();
-    let refused = one.ask(DeliverLarge { bytes: 2 << 20 }).await.unwrap_err();
-    assert!(matches!(refused, AskError::Journal(JournalError::TooLarge { .. })), "{refused}");
+    let rejected = one.ask(DeliverLarge { bytes: 2 << 20 }).await.unwrap_err();
+    assert!(matches!(rejected, AskError::Journal(JournalError::TooLarge { .. })), "{rejected}");
     wait(200).await;
     assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer is still there");
     finish(node).await;

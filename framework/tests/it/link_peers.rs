@@ -8,18 +8,18 @@ use bytes::Bytes;
 use duractor::link::{LinkConfig, Links, Membership};
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Class, Event, Receiver},
+    transport::{Channel, Event, Priority, Receiver},
 };
 use futures_util::StreamExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::{sync::mpsc, time::Instant};
 
-use crate::link_kit::{Heard, Proxy, Site, wait_until};
+use crate::link_kit::{EventRecorder, Proxy, Site, wait_until};
 
-async fn hears(links: &Links) -> Arc<Heard> {
-    let heard = Arc::new(Heard::default());
-    links.listen(Channel::Cluster, heard.clone());
-    heard
+async fn record_events(links: &Links) -> Arc<EventRecorder> {
+    let recorder = Arc::new(EventRecorder::default());
+    links.listen(Channel::Cluster, recorder.clone());
+    recorder
 }
 
 /// An actor that forwards the terminations it is notified of.
@@ -59,16 +59,16 @@ async fn supervisor_is_notified_of_peer_loss() {
     let (sender, mut ends) = mpsc::unbounded_channel();
     let (supervisor, _) = Actor::spawn(None, Supervisor(sender), ()).await.unwrap();
     assert!(one.monitor(two.me(), &supervisor.get_cell()).is_none(), "there is no link yet");
-    let heard = hears(&one).await;
+    let recorder = record_events(&one).await;
     one.reach(&two.address().to_string());
-    let session = heard.up(two.me()).await;
+    let session = recorder.up(two.me()).await;
 
     let gateway = one.monitor(two.me(), &supervisor.get_cell()).unwrap();
     assert!(!gateway.get_id().is_local(), "the gateway belongs to the peer");
     two.shutdown().await;
     assert_eq!(ends.recv().await, Some(gateway.get_id()));
     let down = Event::Down { peer: two.me(), session };
-    heard.until(|events| events.contains(&down).then_some(())).await;
+    recorder.until(|events| events.contains(&down).then_some(())).await;
     supervisor.stop(None);
     one.shutdown().await;
 }
@@ -100,17 +100,17 @@ async fn subscribers_see_peer_up_unreachable_and_back() {
 async fn silent_peer_is_marked_down_within_timeout() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
-    let heard = hears(&two).await;
+    let recorder = record_events(&two).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
-    let session = heard.up(one.me()).await;
+    let session = recorder.up(one.me()).await;
     // Wait longer than the silence limit: a live link stays up.
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert_eq!(heard.events.lock().unwrap().len(), 1, "the link went down");
+    assert_eq!(recorder.events.lock().unwrap().len(), 1, "the link went down");
     proxy.hold(true);
     let begun = Instant::now();
     let down = Event::Down { peer: one.me(), session };
-    heard.until(|events| events.contains(&down).then_some(())).await;
+    recorder.until(|events| events.contains(&down).then_some(())).await;
     let took = begun.elapsed();
     println!("silence was detected after {took:?}");
     assert!(took >= Duration::from_millis(300), "{took:?}");
@@ -126,14 +126,14 @@ async fn silent_peer_is_marked_down_within_timeout() {
 async fn broken_link_reconnects() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
-    let heard = hears(&one).await;
+    let recorder = record_events(&one).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
-    let mut session = heard.up(two.me()).await;
+    let mut session = recorder.up(two.me()).await;
     for _ in 0..5 {
         proxy.cut();
         let before = session;
-        session = heard
+        session = recorder
             .until(|events| match events.last() {
                 Some(Event::Up { session, .. }) if *session != before => Some(*session),
                 _ => None,
@@ -152,17 +152,17 @@ async fn restarted_peer_replaces_its_stale_session() {
     let mut config = site.config(1);
     config.silence_ms = 600_000;
     let one = Links::start(config).await.unwrap();
-    let heard = hears(&one).await;
+    let recorder = record_events(&one).await;
     let two = site.start(2).await;
     let proxy = Proxy::start(one.address()).await;
     two.reach(&proxy.address.to_string());
-    let stale = heard.up(two.me()).await;
+    let stale = recorder.up(two.me()).await;
     // The old process is cut off silently and keeps running, so its connections never close.
     proxy.hold(true);
     let again = site.start(2).await;
     let begun = Instant::now();
     again.reach(&one.address().to_string());
-    let fresh = heard
+    let fresh = recorder
         .until(|events| match events {
             [.., Event::Down { session, .. }, Event::Up { session: fresh, .. }]
                 if *session == stale =>
@@ -188,20 +188,20 @@ async fn restarted_peer_replaces_its_stale_session() {
 async fn joining_process_does_not_take_over_member_link() {
     let site = Site::tls();
     // Use long timeouts, so that no node is marked down for being slow.
-    let patient =
+    let long_timeouts =
         |node| LinkConfig { heartbeat_ms: 20_000, silence_ms: 600_000, ..site.config(node) };
-    let one = Links::start(patient(1)).await.unwrap();
-    let heard = hears(&one).await;
-    let two = Links::start(patient(2)).await.unwrap();
+    let one = Links::start(long_timeouts(1)).await.unwrap();
+    let recorder = record_events(&one).await;
+    let two = Links::start(long_timeouts(2)).await.unwrap();
     two.reach(&one.address().to_string());
-    heard.up(two.me()).await;
-    let asking = LinkConfig { me: Member::new(2, u32::MAX), ..patient(2) };
-    let newcomer = Links::start(asking).await.unwrap();
+    recorder.up(two.me()).await;
+    let joining_config = LinkConfig { me: Member::new(2, u32::MAX), ..long_timeouts(2) };
+    let newcomer = Links::start(joining_config).await.unwrap();
     newcomer.reach(&one.address().to_string());
-    heard.up(newcomer.me()).await;
+    recorder.up(newcomer.me()).await;
     assert_eq!(one.peers(), [two.me(), newcomer.me()]);
     let down = |event: &Event| matches!(event, Event::Down { .. });
-    assert!(!heard.events.lock().unwrap().iter().any(down));
+    assert!(!recorder.events.lock().unwrap().iter().any(down));
     for links in [newcomer, two, one] {
         links.shutdown().await;
     }
@@ -213,23 +213,23 @@ async fn joining_process_does_not_take_over_member_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_incarnation_does_not_take_over_member_link() {
     let site = Site::tls();
-    let patient = |node, incarnation| LinkConfig {
+    let long_timeouts = |node, incarnation| LinkConfig {
         me: Member::new(node, incarnation),
         heartbeat_ms: 20_000,
         silence_ms: 600_000,
         ..site.config(node)
     };
-    let one = Links::start(patient(1, 1)).await.unwrap();
-    let heard = hears(&one).await;
-    let new = Links::start(patient(2, 2)).await.unwrap();
+    let one = Links::start(long_timeouts(1, 1)).await.unwrap();
+    let recorder = record_events(&one).await;
+    let new = Links::start(long_timeouts(2, 2)).await.unwrap();
     new.reach(&one.address().to_string());
-    heard.up(new.me()).await;
-    let old = Links::start(patient(2, 1)).await.unwrap();
+    recorder.up(new.me()).await;
+    let old = Links::start(long_timeouts(2, 1)).await.unwrap();
     old.reach(&one.address().to_string());
-    heard.up(old.me()).await;
+    recorder.up(old.me()).await;
     assert_eq!(one.peers(), [old.me(), new.me()]);
     let down = |event: &Event| matches!(event, Event::Down { .. });
-    assert!(!heard.events.lock().unwrap().iter().any(down));
+    assert!(!recorder.events.lock().unwrap().iter().any(down));
     for links in [old, new, one] {
         links.shutdown().await;
     }
@@ -240,7 +240,7 @@ async fn old_incarnation_does_not_take_over_member_link() {
 async fn node_does_not_link_to_itself() {
     let one = Site::tls().start(1).await;
     one.reach(&one.address().to_string());
-    wait_until("the connection was rejected", || !one.refusals().by_us.is_empty()).await;
+    wait_until("the connection was rejected", || !one.rejections().by_us.is_empty()).await;
     assert!(one.peers().is_empty());
     one.shutdown().await;
 }
@@ -252,10 +252,10 @@ async fn node_does_not_link_to_itself() {
 async fn address_that_resolved_to_self_is_redialed() {
     let site = Site::tls();
     let (one, two) = (site.start(1).await, site.start(2).await);
-    let heard = hears(&one).await;
-    let name = Proxy::turning(one.address(), two.address()).await;
+    let recorder = record_events(&one).await;
+    let name = Proxy::switching(one.address(), two.address()).await;
     one.reach(&name.address.to_string());
-    heard.up(two.me()).await;
+    recorder.up(two.me()).await;
     one.shutdown().await;
     two.shutdown().await;
 }
@@ -267,15 +267,16 @@ async fn address_that_resolved_to_self_is_redialed() {
 async fn reason_for_unreachable_peer_is_recorded() {
     let (one, stranger) = (Site::tls().start(1).await, Site::tls().start(2).await);
     let address = stranger.address().to_string();
-    let says = |what: &str| one.unreached(&address).is_some_and(|why| why.contains(what));
+    let reason_contains =
+        |what: &str| one.unreached(&address).is_some_and(|reason| reason.contains(what));
     assert_eq!(one.unreached(&address), None);
     one.reach(&address);
     wait_until("the foreign certificate is reported", || {
-        says("no certificate from the cluster's CA")
+        reason_contains("no certificate from the cluster's CA")
     })
     .await;
     stranger.shutdown().await;
-    wait_until("the closed port is reported", || says("Connection refused")).await;
+    wait_until("the closed port is reported", || reason_contains("Connection refused")).await;
     one.shutdown().await;
 }
 
@@ -299,15 +300,15 @@ impl Actor for Newcomer {
 async fn links_are_not_notified_of_every_actor() {
     let site = Site::insecure();
     let (one, two) = (site.start(1).await, site.start(2).await);
-    let (heard_by_one, heard) = (hears(&one).await, hears(&two).await);
+    let (recorder_of_one, recorder) = (record_events(&one).await, record_events(&two).await);
     one.reach(&two.address().to_string());
-    heard_by_one.up(two.me()).await;
-    heard.up(one.me()).await;
+    recorder_of_one.up(two.me()).await;
+    recorder.up(one.me()).await;
     let (newcomer, _) = Actor::spawn(None, Newcomer, ()).await.unwrap();
     // Any announcement of the new actor would arrive before this frame.
-    one.send(two.me(), Channel::Cluster, Class::Control, Bytes::new()).unwrap();
+    one.send(two.me(), Channel::Cluster, Priority::Control, Bytes::new()).unwrap();
     let is_frame = |event: &Event| matches!(event, Event::Frame { .. });
-    heard.until(|events| events.iter().any(is_frame).then_some(())).await;
+    recorder.until(|events| events.iter().any(is_frame).then_some(())).await;
     let gateway = two.monitor(one.me(), &newcomer.get_cell()).unwrap();
     let known = gateway.try_get_supervisor().unwrap().get_children();
     assert!(known.iter().all(|actor| actor.get_id().pid() != newcomer.get_id().pid()));
@@ -330,14 +331,14 @@ impl Receiver for Faulty {
 async fn node_with_failed_gateway_is_down() {
     let site = Site::insecure();
     let (one, two) = (site.start(1).await, site.start(2).await);
-    let heard = hears(&one).await;
+    let recorder = record_events(&one).await;
     two.listen(Channel::Leader, Arc::new(Faulty));
     one.reach(&two.address().to_string());
-    let session = heard.up(two.me()).await;
+    let session = recorder.up(two.me()).await;
     wait_until("the link is up on both sides", || two.peers() == [one.me()]).await;
-    one.send(two.me(), Channel::Leader, Class::Control, Bytes::new()).unwrap();
+    one.send(two.me(), Channel::Leader, Priority::Control, Bytes::new()).unwrap();
     let down = Event::Down { peer: two.me(), session };
-    heard.until(|events| events.contains(&down).then_some(())).await;
+    recorder.until(|events| events.contains(&down).then_some(())).await;
     one.shutdown().await;
     two.shutdown().await;
 }

@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor::{
-    CoordinationError, Env, Guard, Node, NodeError, Session, SessionOptions, TookEffect,
+    CommitStatus, CoordinationError, Env, Guard, Node, NodeError, Session, SessionOptions,
 };
 use duractor_journal::{Member, ShardId, Timestamp, env::Clock};
 use futures_util::FutureExt;
@@ -31,7 +31,7 @@ async fn take(session: &Session, wait: Duration) -> Result<Guard, CoordinationEr
     session.lock("a").unwrap().try_acquire(wait).await
 }
 
-async fn alone() -> Node {
+async fn single_node() -> Node {
     let group = Group::new();
     let view = View::new(&group, 1);
     group.elect(Some(&view), &[&view]);
@@ -40,7 +40,7 @@ async fn alone() -> Node {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_exclusive_and_tokens_increase() {
-    let node = alone().await;
+    let node = single_node().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let first = take(&one, secs(1)).await.unwrap();
     assert!(first.is_held());
@@ -61,7 +61,7 @@ async fn lock_is_exclusive_and_tokens_increase() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_acquire_in_order_and_cancelled_waiters_are_skipped() {
-    let node = alone().await;
+    let node = single_node().await;
     let sessions: Vec<_> = (0..4).map(|n| session(&node, &n.to_string())).collect();
     let held = take(&sessions[0], NOW).await.unwrap();
     let mut waiting = Vec::new();
@@ -92,7 +92,7 @@ async fn waiters_acquire_in_order_and_cancelled_waiters_are_skipped() {
 /// requests could be kept, and waiting failed. Fix: the check runs at least every few seconds.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_long_lease_does_not_fail() {
-    let node = alone().await;
+    let node = single_node().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let sessions: Vec<_> = (0..30).map(|_| node.open_session(options.clone())).collect();
     let held = take(&sessions[0], NOW).await.unwrap();
@@ -112,7 +112,7 @@ async fn waiting_for_a_long_lease_does_not_fail() {
 
 #[tokio::test(start_paused = true)]
 async fn ended_session_releases_its_locks() {
-    let node = alone().await;
+    let node = single_node().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let held = take(&one, NOW).await.unwrap();
     let waiting = tokio::spawn({
@@ -140,7 +140,7 @@ async fn ended_session_releases_its_locks() {
 fn guard_dropped_outside_runtime_is_released() {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let (node, held) = runtime.block_on(async {
-        let node = alone().await;
+        let node = single_node().await;
         let one = node.open_session(SessionOptions::default().ttl(secs(3_600)));
         let held = take(&one, NOW).await.unwrap();
         (node, held)
@@ -160,7 +160,7 @@ fn locks_work_after_caller_runtime_shuts_down() {
     let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let (own, other) = (runtime(), runtime());
     let (node, one) = own.block_on(async {
-        let node = alone().await;
+        let node = single_node().await;
         let one = session(&node, "one");
         (node, one)
     });
@@ -173,9 +173,9 @@ fn locks_work_after_caller_runtime_shuts_down() {
 }
 
 /// A wall clock that follows Tokio's paused clock.
-struct Paused(Instant);
+struct PausedClock(Instant);
 
-impl Clock for Paused {
+impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
         Timestamp(1_000 + self.0.elapsed().as_millis() as u64)
     }
@@ -196,7 +196,7 @@ impl Pair {
         let mut nodes = Vec::new();
         for view in &views {
             let voters = |_: ShardId| (1..=2).map(|n| Member::new(n, 1)).collect();
-            let clock = Arc::new(Paused(Instant::now()));
+            let clock = Arc::new(PausedClock(Instant::now()));
             let builder = view.builder().env(Env { clock, ..Env::production() });
             nodes.push(builder.replicas(wires.end(view.me), voters).start().await.unwrap());
         }
@@ -291,7 +291,7 @@ async fn waiter_leaves_queue_on_node_shutdown() {
 /// anything.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_acquired_during_node_shutdown() {
-    let node = alone().await;
+    let node = single_node().await;
     let held = take(&session(&node, "one"), NOW).await.unwrap();
     let late = async {
         held.lost().await;
@@ -406,7 +406,7 @@ async fn deposed_owner_acknowledges_no_renewal() {
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_granted_in_order_and_within_capacity() {
-    let node = alone().await;
+    let node = single_node().await;
     let sessions: Vec<_> = (0..4).map(|n| session(&node, &n.to_string())).collect();
     let semaphore = |n: usize| sessions[n].semaphore("s", 3).unwrap();
     let first = semaphore(0).try_acquire(2, NOW).await.unwrap();
@@ -486,23 +486,23 @@ async fn barrier_parties_wait_for_each_other_across_a_move() {
 async fn lost_message_does_not_block_barrier_for_long() {
     let pair = Pair::start().await;
     let (near, far) = (session(&pair.nodes[0], "near"), session(&pair.nodes[1], "far"));
-    let come = |session: &Session| {
+    let arrive = |session: &Session| {
         let barrier = session.barrier("b", 2).unwrap();
         tokio::spawn(async move { barrier.wait(secs(60)).await })
     };
     // This establishes the session's lease, so its next message is the arrival.
     far.barrier("b", 1).unwrap().wait(secs(1)).await.unwrap();
     pair.wires.lose();
-    let waiting = come(&far);
+    let waiting = arrive(&far);
     sleep(Duration::from_millis(10)).await;
     pair.wires.heal();
-    assert_eq!(timeout(secs(10), come(&near)).await.unwrap().unwrap().unwrap(), 1);
+    assert_eq!(timeout(secs(10), arrive(&near)).await.unwrap().unwrap().unwrap(), 1);
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
     // This time, the notification of the other party's arrival is lost.
-    let waiting = come(&far);
+    let waiting = arrive(&far);
     sleep(secs(1)).await;
     pair.wires.lose();
-    assert_eq!(come(&near).await.unwrap().unwrap(), 2);
+    assert_eq!(arrive(&near).await.unwrap().unwrap(), 2);
     pair.wires.heal();
     assert_eq!(timeout(secs(10), waiting).await.unwrap().unwrap().unwrap(), 2);
     pair.finish().await;
@@ -514,16 +514,16 @@ async fn lost_message_does_not_block_barrier_for_long() {
 #[tokio::test(start_paused = true)]
 async fn barrier_timeout_without_reply_has_unknown_outcome() {
     let pair = Pair::start().await;
-    let come = |n: usize, wait| {
+    let arrive = |n: usize, wait| {
         let barrier = session(&pair.nodes[n], "party").barrier("b", 2).unwrap();
         tokio::spawn(async move { barrier.wait(wait).await })
     };
-    let first = come(1, secs(60));
+    let first = arrive(1, secs(60));
     sleep(secs(1)).await;
     // The owner's writes commit, but it never gets the acknowledgements.
     pair.views[0].mute_writes();
-    let error = come(0, secs(2)).await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    let error = arrive(0, secs(2)).await.unwrap().unwrap_err();
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     pair.elect(1).await;
     assert_eq!(first.await.unwrap().unwrap(), 0);
     pair.finish().await;
@@ -531,7 +531,7 @@ async fn barrier_timeout_without_reply_has_unknown_outcome() {
 
 #[tokio::test(start_paused = true)]
 async fn late_cancelled_or_dead_party_breaks_the_barrier() {
-    let node = alone().await;
+    let node = single_node().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let wait = |session: &Session, wait| {
         let barrier = session.barrier("b", 3).unwrap();
@@ -569,7 +569,7 @@ async fn late_cancelled_or_dead_party_breaks_the_barrier() {
 /// and leaves.
 #[tokio::test(start_paused = true)]
 async fn ended_session_breaks_barrier_promptly_with_long_lease() {
-    let node = alone().await;
+    let node = single_node().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [(); 2].map(|()| node.open_session(options.clone()));
     let wait = |session: &Session| {
@@ -586,7 +586,7 @@ async fn ended_session_breaks_barrier_promptly_with_long_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn last_waiter_in_a_cycle_gets_deadlock_error() {
-    the_last_one_gives_up(TTL).await;
+    check_deadlock_detection(TTL).await;
 }
 
 /// Cause: deadlock detection restarted with each request to the lock, every five seconds, and it
@@ -594,10 +594,10 @@ async fn last_waiter_in_a_cycle_gets_deadlock_error() {
 /// more. Fix: one search runs for the whole wait.
 #[tokio::test(start_paused = true)]
 async fn deadlock_is_detected_with_long_leases() {
-    the_last_one_gives_up(secs(30)).await;
+    check_deadlock_detection(secs(30)).await;
 }
 
-async fn the_last_one_gives_up(ttl: Duration) {
+async fn check_deadlock_detection(ttl: Duration) {
     let pair = Pair::start().await;
     let names = ["a", "b", "c"];
     let options = SessionOptions::default().ttl(ttl);
@@ -629,7 +629,7 @@ async fn the_last_one_gives_up(ttl: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn self_deadlock_is_detected_except_in_shared_session() {
-    let node = alone().await;
+    let node = single_node().await;
     let one = session(&node, "one");
     let _held = take(&one, NOW).await.unwrap();
     let error = take(&one, secs(60)).await.unwrap_err();

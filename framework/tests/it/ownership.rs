@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{AskError, EntitySettings, Node, TookEffect};
+use duractor::{AskError, CommitStatus, EntitySettings, Node};
 use duractor_journal::{JournalError, ShardId};
 
 use crate::common::{
@@ -77,7 +77,7 @@ fn assert_not_owner(result: Result<i64, AskError>, of: Option<&View>) {
     let error = result.unwrap_err();
     let AskError::NotOwner { leader, .. } = &error else { panic!("{error}") };
     assert_eq!(*leader, of.map(|view| view.me));
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,8 +88,12 @@ async fn only_shard_leader_accepts_commands() {
     pair.elect(0).await;
     assert_eq!(add(one, "a", 5).await.unwrap().unwrap(), 5);
     assert_not_owner(add(two, "a", 1).await.unwrap(), Some(&pair.views[0]));
-    assert_eq!(two.active::<Account>().unwrap(), 0, "a rejected command activates no entity");
-    assert_eq!(two.ledger().accepted, 0);
+    assert_eq!(
+        two.active_entity_count::<Account>().unwrap(),
+        0,
+        "a rejected command activates no entity"
+    );
+    assert_eq!(two.command_stats().accepted, 0);
     pair.elect(1).await;
     assert_eq!(
         add(two, "a", 1).await.unwrap().unwrap(),
@@ -97,7 +101,11 @@ async fn only_shard_leader_accepts_commands() {
         "the new owner recovers from the same events"
     );
     assert_not_owner(add(one, "a", 1).await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(one.active::<Account>().unwrap(), 0, "the old owner's entities were evicted");
+    assert_eq!(
+        one.active_entity_count::<Account>().unwrap(),
+        0,
+        "the old owner's entities were evicted"
+    );
     pair.elect(0).await;
     assert_eq!(
         get(one, "a").await.unwrap().unwrap(),
@@ -138,7 +146,7 @@ async fn ownership_loss_rejects_queued_commands_and_completes_in_flight_ones() {
     pair.group.memory.release();
     assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (11, 31));
     settle().await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 31);
     finish(node).await;
     pair.finish().await;
@@ -158,7 +166,7 @@ async fn unknown_journal_outcome_is_reported_as_unknown() {
     pair.views[0].fail_writes(Some(lost(shard)));
     let error = add(node, "a", 1).await.unwrap().unwrap_err();
     assert!(matches!(error, AskError::OutcomeUnknown { .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::Unknown);
+    assert_eq!(error.commit_status(), CommitStatus::Unknown);
     // The node remains the owner, so the entity recovers and continues.
     pair.views[0].fail_writes(None);
     assert_eq!(add(node, "a", 1).await.unwrap().unwrap(), 2);
@@ -183,7 +191,7 @@ async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 2, "the write did take effect");
     settle().await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     pair.finish().await;
 }
 
@@ -200,7 +208,7 @@ async fn write_rejected_by_journal_names_new_leader() {
     assert_not_owner(second.await.unwrap(), Some(&pair.views[1]));
     pair.views[0].heal();
     settle().await;
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 1);
     pair.finish().await;
 }
@@ -228,14 +236,14 @@ async fn wait_for_claim_is_bounded() {
     let begun = tokio::time::Instant::now();
     let error = get(node, "a").await.unwrap().unwrap_err();
     assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     assert_eq!(begun.elapsed().as_secs(), 2);
     // Leadership is lost while a command is waiting.
     let waiting = get(node, "a");
     settle().await;
     pair.elect(1).await;
     assert_not_owner(waiting.await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(node.active::<Account>().unwrap(), 0);
+    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
     pair.finish().await;
 }
 
@@ -372,7 +380,7 @@ async fn read_skips_confirmation_if_journal_has_confirmed_ownership() {
 async fn reads_need_no_confirmation_if_owner_never_changes() {
     let group = Group::new();
     let view = View::new(&group, 1);
-    view.own_for_ever();
+    view.own_permanently();
     let node = start(&view).await;
     assert_eq!(add(&node, "a", 1).await.unwrap().unwrap(), 1);
     assert_eq!(get(&node, "a").await.unwrap().unwrap(), 1);
@@ -400,9 +408,9 @@ async fn in_memory_state_does_not_outlive_ownership_epoch() {
 }
 
 /// A deterministic pseudo-random number generator.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -429,32 +437,32 @@ async fn random_elections() {
 
 async fn elections(seed: u64) {
     let pair = Pair::led().await;
-    let dice = &mut Dice(seed);
+    let rng = &mut TestRng(seed);
     let mut known: Vec<Known> = (0..6).map(|_| Known::default()).collect();
     let mut reads = 0;
     for _ in 0..40 {
-        match dice.below(8) {
+        match rng.below(8) {
             0 | 1 => {
-                let leader = dice.below(2) as usize;
+                let leader = rng.below(2) as usize;
                 pair.group.elect(Some(&pair.views[leader]), &[&pair.views[0], &pair.views[1]]);
             }
-            2 => pair.views[dice.below(2) as usize].cut(),
+            2 => pair.views[rng.below(2) as usize].cut(),
             3 => pair.views.iter().for_each(|view| view.heal()),
             4 => pair.views.iter().for_each(|view| view.confirm_now()),
             5 => pair.group.memory.hold(),
             6 => pair.group.memory.release(),
-            _ => tokio::time::sleep(Duration::from_millis(dice.below(30))).await,
+            _ => tokio::time::sleep(Duration::from_millis(rng.below(30))).await,
         }
-        let asks: Vec<_> = (0..dice.below(12))
+        let asks: Vec<_> = (0..rng.below(12))
             .map(|_| {
-                let (account, node) = (dice.below(6) as usize, dice.below(2) as usize);
+                let (account, node) = (rng.below(6) as usize, rng.below(2) as usize);
                 let (key, floor) = (format!("k{account}"), known[account].acknowledged);
                 let node = &pair.nodes[node];
-                let read = dice.below(3) == 0;
+                let read = rng.below(3) == 0;
                 (account, read, floor, if read { get(node, &key) } else { add(node, &key, 1) })
             })
             .collect();
-        tokio::time::sleep(Duration::from_millis(dice.below(20))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
         pair.views.iter().for_each(|view| view.confirm_now());
         pair.group.memory.release();
         for (account, read, floor, ask) in asks {
@@ -465,7 +473,9 @@ async fn elections(seed: u64) {
                     assert!(total >= floor, "seed {seed}: read {total}, acknowledged {floor}");
                 }
                 Ok(_) => known.acknowledged += 1,
-                Err(error) if !read && error.effect() == TookEffect::Unknown => known.unknown += 1,
+                Err(error) if !read && error.commit_status() == CommitStatus::Unknown => {
+                    known.unknown += 1
+                }
                 Err(_) => {}
             }
         }

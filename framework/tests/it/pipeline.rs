@@ -5,7 +5,7 @@
 
 use std::{future::IntoFuture, time::Duration};
 
-use duractor::{AskError, EntitySettings, TookEffect};
+use duractor::{AskError, CommitStatus, EntitySettings};
 use duractor_journal::JournalError;
 use tokio::time::Instant;
 
@@ -104,7 +104,7 @@ async fn rejected_append_aborts_all_uncommitted_commands() {
     for aborted in [second, read, third] {
         let error = aborted.await.unwrap().unwrap_err();
         assert!(matches!(&error, AskError::Aborted { .. }), "{error}");
-        assert_eq!(error.effect(), TookEffect::None);
+        assert_eq!(error.commit_status(), CommitStatus::None);
     }
     assert_eq!(
         fourth.await.unwrap().unwrap(),
@@ -153,10 +153,10 @@ async fn log_failure_stops_the_node() {
     two.ask(Add { by: 1 }).await.unwrap();
     world.journal.lose_acks(1, JournalError::FailedUnderWay { cause: "planted".into() });
     let error = one.ask(Add { by: 1 }).await.unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     let error = two.ask(Get {}).await.unwrap_err();
     assert!(matches!(error, AskError::NodeFailed { .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     finish(node).await;
 
     // The write whose acknowledgement was lost is not still held by the journal.

@@ -10,8 +10,8 @@ use std::{
 };
 
 use duractor::{
-    Chunk, EntityId, EntitySettings, Journal, Node, NodeError, Position, Projection, Resume,
-    ShardId, SideError, Singleton,
+    BoxError, Chunk, EntityId, EntitySettings, Journal, Node, NodeError, Position, Projection,
+    Resume, ShardId, Singleton,
 };
 use duractor_journal::{AppendBatch, NewEvent, Timestamp};
 use tokio::time::sleep;
@@ -23,8 +23,8 @@ use crate::common::{
 
 /// Delays that are shorter and longer, respectively, than a worker waits before persisting its
 /// cursor.
-const SOON: Duration = Duration::from_millis(50);
-const LATER: Duration = Duration::from_secs(2);
+const SHORT_DELAY: Duration = Duration::from_millis(50);
+const LONG_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Model {
@@ -66,7 +66,7 @@ impl Projection for Added {
     const NAME: &'static str = "added";
     type Entity = Account;
 
-    async fn project(&self, chunk: Chunk<Moved>, worker: &Singleton) -> Result<(), SideError> {
+    async fn project(&self, chunk: Chunk<Moved>, worker: &Singleton) -> Result<(), BoxError> {
         let mut model = self.model();
         let mut seen = Vec::new();
         for one in chunk.events {
@@ -91,7 +91,7 @@ impl Projection for Added {
         Ok(())
     }
 
-    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
         Ok(self.model().positions.as_ref().map_or(Resume::Recorded, |positions| {
             Resume::After(positions.get(&worker.shard()).copied().unwrap_or_default())
         }))
@@ -100,7 +100,7 @@ impl Projection for Added {
 
 async fn add(node: &Node, key: &str, by: i64) {
     account(node, key).ask(Add { by }).await.unwrap();
-    sleep(SOON).await;
+    sleep(SHORT_DELAY).await;
 }
 
 /// Writes events while no node is running.
@@ -141,7 +141,7 @@ async fn only_events_after_persisted_cursor_are_redelivered_after_crash() {
         let world = World::new();
         let node = added.start(&world).await;
         add(&node, "a", 1).await;
-        sleep(LATER).await;
+        sleep(LONG_DELAY).await;
         add(&node, "a", 2).await;
         node.kill().await;
         let node = added.start(&world).await;
@@ -160,7 +160,7 @@ async fn failed_chunk_is_retried_without_earlier_events() {
         for by in [1, 2, 3] {
             add(&node, "a", by).await;
         }
-        sleep(LATER).await;
+        sleep(LONG_DELAY).await;
         assert_eq!((added.of("a"), added.model().fails_at), (vec![1, 2, 3], None));
         finish(node).await;
     }
@@ -171,10 +171,10 @@ async fn emptied_read_model_is_rebuilt() {
     let added = Added::with_positions();
     let node = added.start(&World::new()).await;
     add(&node, "a", 1).await;
-    sleep(30 * LATER).await;
+    sleep(30 * LONG_DELAY).await;
     assert_eq!(added.of("a"), [1]);
     *added.model() = Model { positions: Some(BTreeMap::new()), ..Model::default() };
-    sleep(6 * LATER).await;
+    sleep(6 * LONG_DELAY).await;
     assert_eq!(added.of("a"), [1]);
     finish(node).await;
 }
@@ -190,9 +190,9 @@ async fn projection_resumes_on_next_owner() {
     }
     for (leader, by) in [(0, 1), (1, 2), (0, 3)] {
         group.elect(Some(&views[leader]), &[&views[0], &views[1]]);
-        sleep(SOON).await;
+        sleep(SHORT_DELAY).await;
         add(&nodes[leader], "a", by).await;
-        sleep(LATER).await;
+        sleep(LONG_DELAY).await;
     }
     assert_eq!((added[0].of("a"), added[1].of("a")), (vec![1, 3], vec![2]));
     for node in nodes {
@@ -207,11 +207,11 @@ async fn projection_skips_other_kinds_and_becomes_idle() {
         write(&world, "other", "a", vec![NewEvent::new("unknown", 1, ""); 1000]).await;
     }
     let node = added.start(&world).await;
-    sleep(30 * LATER).await;
+    sleep(30 * LONG_DELAY).await;
     assert_eq!(added.model().chunks, 1, "the cursor's own events do not trigger another chunk");
     node.kill().await;
     let node = added.start(&world).await;
-    sleep(LATER).await;
+    sleep(LONG_DELAY).await;
     assert_eq!(added.model().chunks, 1, "skipped events are not read again");
     finish(node).await;
 }
@@ -222,7 +222,7 @@ async fn undecodable_event_is_never_skipped() {
     write(&world, "account", "a", vec![NewEvent::new("OfANewerRelease", 1, "")]).await;
     write(&world, "account", "a", vec![NewEvent::new("Added", 1, vec![2])]).await;
     let node = added.start(&world).await;
-    sleep(30 * LATER).await;
+    sleep(30 * LONG_DELAY).await;
     assert_eq!(added.model().chunks, 0);
     finish(node).await;
 }

@@ -15,14 +15,14 @@ use crate::common::{
 };
 
 /// Three nodes that share one journal. The first is the leader.
-struct Three {
+struct ThreeNodes {
     group: Arc<Group>,
     wires: Arc<Wires>,
     views: Vec<Arc<View>>,
     nodes: Vec<Node>,
 }
 
-impl Three {
+impl ThreeNodes {
     async fn start() -> Self {
         let (group, wires) = (Group::new(), Wires::new());
         let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
@@ -78,7 +78,7 @@ impl Three {
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_replicate_to_other_nodes() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.add(0, 12).await;
     for node in 0..3 {
         assert_eq!(three.newest(node).await, Some(10), "node {node}");
@@ -99,7 +99,7 @@ async fn snapshots_replicate_to_other_nodes() {
 /// first.
 #[tokio::test(start_paused = true)]
 async fn events_are_kept_until_quorum_has_snapshot() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, two);
     three.wires.cut(one, third);
@@ -119,7 +119,7 @@ async fn events_are_kept_until_quorum_has_snapshot() {
 /// fetched state is used directly.
 #[tokio::test(start_paused = true)]
 async fn owner_with_failed_store_recovers_from_peer_snapshot() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.views[2].snapshots.shutdown().await;
     three.add(0, 12).await;
     assert_eq!(three.deleted_to().await, 5);
@@ -132,7 +132,7 @@ async fn owner_with_failed_store_recovers_from_peer_snapshot() {
 /// Deletion depends on which snapshots the quorum holds, not on how many acknowledgements arrive.
 #[tokio::test(start_paused = true)]
 async fn events_needed_by_older_replica_snapshot_are_kept() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, third);
     three.add(0, 5).await;
@@ -156,7 +156,7 @@ async fn events_needed_by_older_replica_snapshot_are_kept() {
 /// owner fetches the snapshot from them.
 #[tokio::test(start_paused = true)]
 async fn owner_fetches_missing_snapshot_from_peer() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, third);
     three.add(0, 12).await;
@@ -176,7 +176,7 @@ async fn owner_fetches_missing_snapshot_from_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_without_snapshot_on_any_node_is_quarantined() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     three.add(0, 12).await;
     let id = account(&three.nodes[0], "a").id().clone();
     for view in &three.views {

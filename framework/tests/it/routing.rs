@@ -4,7 +4,7 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{AskError, EntitySettings, FollowUps, Node, Stale, TookEffect};
+use duractor::{AskError, CommitStatus, EntitySettings, Node, PendingWork, Stale};
 use duractor_journal::{Corruption, JournalError, Member, ShardId};
 
 use crate::common::{
@@ -13,14 +13,14 @@ use crate::common::{
 };
 
 /// Three connected nodes that share one journal, initially without a leader.
-struct Three {
+struct ThreeNodes {
     group: Arc<Group>,
     wires: Arc<Wires>,
     views: Vec<Arc<View>>,
     nodes: Vec<Node>,
 }
 
-impl Three {
+impl ThreeNodes {
     async fn start() -> Self {
         Self::start_with(EntitySettings::default()).await
     }
@@ -63,13 +63,13 @@ impl Three {
 
 #[tokio::test(start_paused = true)]
 async fn every_node_accepts_commands_for_every_entity() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     for (node, total) in [(0, 1), (1, 2), (2, 3)] {
         assert_eq!(three.add(node, 1).await.unwrap().unwrap(), total);
     }
     assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 3);
     assert_eq!(
-        three.nodes[1].active::<Account>().unwrap(),
+        three.nodes[1].active_entity_count::<Account>().unwrap(),
         0,
         "the entity runs on its shard's leader"
     );
@@ -81,27 +81,27 @@ async fn every_node_accepts_commands_for_every_entity() {
 
 #[tokio::test(start_paused = true)]
 async fn remote_errors_are_returned_unchanged() {
-    let three = Three::led().await;
-    let away = account(&three.nodes[1], "a");
-    let error = away.ask(Add { by: 1 }).expected_revision(seq(5)).await.unwrap_err();
+    let three = ThreeNodes::led().await;
+    let remote = account(&three.nodes[1], "a");
+    let error = remote.ask(Add { by: 1 }).expected_revision(seq(5)).await.unwrap_err();
     assert!(
         matches!(error, AskError::RevisionMismatch { expected, actual }
             if (expected, actual) == (seq(5), seq(0))),
         "{error}"
     );
-    away.ask(Add { by: 1 }).request_id(request("r")).await.unwrap();
-    let error = away.ask(AddMany { each: vec![1] }).request_id(request("r")).await.unwrap_err();
+    remote.ask(Add { by: 1 }).request_id(request("r")).await.unwrap();
+    let error = remote.ask(AddMany { each: vec![1] }).request_id(request("r")).await.unwrap_err();
     assert!(matches!(error, AskError::RequestIdReused(_)), "{error}");
-    let error = away.ask(Panic {}).await.unwrap_err();
+    let error = remote.ask(Panic {}).await.unwrap_err();
     assert!(matches!(error, AskError::Crashed { .. }), "{error}");
-    let error = away.ask(NotTaken).await.unwrap_err();
+    let error = remote.ask(NotTaken).await.unwrap_err();
     assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn commands_follow_the_shard_when_it_moves() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
     for (leader, total) in [(1, 2), (2, 3), (0, 4)] {
         three.elect(leader).await;
@@ -113,12 +113,12 @@ async fn commands_follow_the_shard_when_it_moves() {
 /// A node that was cut off from the journal still routes to the old leader, which redirects it.
 #[tokio::test(start_paused = true)]
 async fn node_with_stale_leader_is_redirected() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
     three.views[2].cut();
     three.elect(1).await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 2);
-    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 1);
+    assert_eq!(three.nodes[1].active_entity_count::<Account>().unwrap(), 1);
     three.views[2].heal();
     three.finish().await;
 }
@@ -128,7 +128,7 @@ async fn node_with_stale_leader_is_redirected() {
 /// the real owner was never tried. Fix: ownership is checked first.
 #[tokio::test(start_paused = true)]
 async fn older_node_redirects_unknown_command_to_owner() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     // This node does not know the account kind yet.
     let older = View::new(&three.group, 4);
     let builder = older.builder().replicas(three.wires.end(older.me), |_| [].into());
@@ -151,10 +151,10 @@ async fn older_node_redirects_unknown_command_to_owner() {
 /// leader was never tried. Fix: no node is tried twice before all have been tried once.
 #[tokio::test(start_paused = true)]
 async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
-    let three = Three::start().await;
-    let gone = View::new(&three.group, 9);
-    three.views.iter().for_each(|view| three.wires.cut(view.me, gone.me));
-    three.group.elect(Some(&gone), &three.views.iter().collect::<Vec<_>>());
+    let three = ThreeNodes::start().await;
+    let dead = View::new(&three.group, 9);
+    three.views.iter().for_each(|view| three.wires.cut(view.me, dead.me));
+    three.group.elect(Some(&dead), &three.views.iter().collect::<Vec<_>>());
     three.group.elect(Some(&three.views[2]), &[&three.views[2]]);
     tokio::time::sleep(Duration::from_millis(5)).await;
     for (node, total) in [(0, 1), (1, 2), (2, 3)] {
@@ -167,23 +167,27 @@ async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
 /// read-only.
 #[tokio::test(start_paused = true)]
 async fn replica_serves_stale_reads() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     assert_eq!(three.add(0, 2).await.unwrap().unwrap(), 2);
-    let away = account(&three.nodes[1], "a");
+    let remote = account(&three.nodes[1], "a");
     three.wires.cut(three.views[0].me, three.views[1].me);
     three.views[1].cut();
-    let Stale { reply, revision } = away.ask(Get {}).stale().await.unwrap();
+    let Stale { reply, revision } = remote.ask(Get {}).stale().await.unwrap();
     assert_eq!((reply, revision), (2, seq(1)));
-    let error = away.ask(Add { by: 1 }).stale().await.unwrap_err();
+    let error = remote.ask(Add { by: 1 }).stale().await.unwrap_err();
     assert!(matches!(error, AskError::NotARead { .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
-    let error = away.ask(Panic {}).stale().await.unwrap_err();
+    assert_eq!(error.commit_status(), CommitStatus::None);
+    let error = remote.ask(Panic {}).stale().await.unwrap_err();
     assert!(matches!(error, AskError::Crashed { .. }), "{error}");
     // The replica state follows the log, reading only new events.
     assert_eq!(three.add(0, 3).await.unwrap().unwrap(), 5);
-    let Stale { reply, revision } = away.ask(Get {}).stale().await.unwrap();
+    let Stale { reply, revision } = remote.ask(Get {}).stale().await.unwrap();
     assert_eq!((reply, revision), (5, seq(2)));
-    assert_eq!(three.nodes[1].active::<Account>().unwrap(), 0, "no entity is active on this node");
+    assert_eq!(
+        three.nodes[1].active_entity_count::<Account>().unwrap(),
+        0,
+        "no entity is active on this node"
+    );
     // If the shard moves here, the entity continues from that state.
     three.views[1].heal();
     three.wires.heal();
@@ -194,7 +198,7 @@ async fn replica_serves_stale_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_reads_need_no_confirmation() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     assert_eq!(three.add(0, 2).await.unwrap().unwrap(), 2);
     let confirms = || three.views[0].confirms.load(std::sync::atomic::Ordering::SeqCst);
     let before = confirms();
@@ -209,7 +213,7 @@ async fn lease_reads_need_no_confirmation() {
 
 #[tokio::test(start_paused = true)]
 async fn commands_wait_for_leader_until_their_deadline() {
-    let three = Three::start().await;
+    let three = ThreeNodes::start().await;
     let waiting = three.add(2, 1);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!waiting.is_finished());
@@ -222,7 +226,7 @@ async fn commands_wait_for_leader_until_their_deadline() {
     let error = ask.await.unwrap_err();
     assert!(begun.elapsed() <= Duration::from_secs(2));
     assert!(matches!(error, AskError::NotOwner { leader: None, .. }), "{error}");
-    assert_eq!(error.effect(), TookEffect::None);
+    assert_eq!(error.commit_status(), CommitStatus::None);
     three.elect(0).await;
     three.finish().await;
 }
@@ -232,8 +236,8 @@ async fn commands_wait_for_leader_until_their_deadline() {
 /// in three of them. Fix: a caller whose deadline has passed counts as no longer waiting.
 #[tokio::test(start_paused = true)]
 async fn late_replies_are_counted_for_local_and_remote_callers() {
-    let three = Three::led().await;
-    let dead_lettered = || three.nodes[0].ledger().dead_lettered;
+    let three = ThreeNodes::led().await;
+    let dead_lettered = || three.nodes[0].command_stats().dead_lettered;
     let before = dead_lettered();
     for node in 0..3 {
         three.add(node, 1).await.unwrap().unwrap();
@@ -255,37 +259,37 @@ async fn late_replies_are_counted_for_local_and_remote_callers() {
 /// clearing a quarantine reported that there was none. Fix: these queries are routed like commands.
 #[tokio::test(start_paused = true)]
 async fn operator_queries_work_from_any_node() {
-    let three = Three::led().await;
-    let (owner, away) = (account(&three.nodes[0], "a"), account(&three.nodes[2], "a"));
+    let three = ThreeNodes::led().await;
+    let (owner, remote) = (account(&three.nodes[0], "a"), account(&three.nodes[2], "a"));
     three.views[2].leave();
     // Enough events that the history is read in several pages.
     let many = AddMany { each: vec![1; 600] };
-    away.ask(many).request_id(request("r")).await.unwrap().unwrap();
-    assert_eq!(away.ask(Add { by: 1 }).await.unwrap(), 601);
+    remote.ask(many).request_id(request("r")).await.unwrap().unwrap();
+    assert_eq!(remote.ask(Add { by: 1 }).await.unwrap(), 601);
     for max in [1_000, 300] {
         let here = owner.history(seq(2), max).await.unwrap();
-        let there = away.history(seq(2), max).await.unwrap();
+        let there = remote.history(seq(2), max).await.unwrap();
         assert_eq!(there.len() as u64, max.min(600));
         for (here, there) in here.iter().zip(&there) {
             assert_eq!((here.seq, here.timestamp), (there.seq, there.timestamp));
             assert_eq!(here.request_id, there.request_id);
         }
     }
-    assert_eq!(away.follow_ups().await.unwrap(), FollowUps::default());
+    assert_eq!(remote.pending_work().await.unwrap(), PendingWork::default());
 
-    let away = account(&three.nodes[2], "b");
+    let remote = account(&three.nodes[2], "b");
     let corrupt = Corruption { file: "planted".into(), offset: 0, what: "planted".into() };
     three.group.memory.fail_reads(1, JournalError::Corrupt(corrupt));
-    assert!(matches!(away.ask(Get {}).await, Err(AskError::Quarantined { .. })));
-    assert!(away.release().await.unwrap());
-    assert!(!away.release().await.unwrap());
-    assert_eq!(away.ask(Get {}).await.unwrap(), 0);
+    assert!(matches!(remote.ask(Get {}).await, Err(AskError::Quarantined { .. })));
+    assert!(remote.clear_quarantine().await.unwrap());
+    assert!(!remote.clear_quarantine().await.unwrap());
+    assert_eq!(remote.ask(Get {}).await.unwrap(), 0);
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn any_node_lists_entities() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let keys = ["a", "b", "c"];
     for key in keys {
         account(&three.nodes[0], key).ask(Add { by: 1 }).await.unwrap();
@@ -305,7 +309,7 @@ async fn any_node_lists_entities() {
 /// A write whose reply was lost is not repeated, because the retry carries the request ID.
 #[tokio::test(start_paused = true)]
 async fn retry_with_request_id_takes_effect_once() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     three.views[0].mute_writes();
     let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
     let ask = tokio::spawn(ask.request_id(request("r")).into_future());
@@ -322,26 +326,26 @@ async fn retry_with_request_id_takes_effect_once() {
 /// is in memory.
 #[tokio::test(start_paused = true)]
 async fn retry_of_eventless_command_sets_timers_once() {
-    let three = Three::led().await;
-    let away = account(&three.nodes[2], "a");
+    let three = ThreeNodes::led().await;
+    let remote = account(&three.nodes[2], "a");
     for _ in 0..2 {
         let later = AddLater { name: "x".into(), after_ms: 10, by: 5 };
-        away.ask(later).request_id(request("r")).await.unwrap();
+        remote.ask(later).request_id(request("r")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(away.ask(Get {}).await.unwrap(), 5);
+    assert_eq!(remote.ask(Get {}).await.unwrap(), 5);
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_reply_without_request_id_has_unknown_outcome() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     three.views[0].mute_writes();
     let ask = three.add(2, 5);
     tokio::time::sleep(Duration::from_millis(50)).await;
     three.elect(1).await;
     let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     three.finish().await;
 }
 
@@ -350,7 +354,7 @@ async fn lost_reply_without_request_id_has_unknown_outcome() {
 /// command without an ID.
 #[tokio::test(start_paused = true)]
 async fn request_id_does_not_enable_retries_without_deduplication() {
-    let three = Three::start_with(EntitySettings::default().dedup_count(0)).await;
+    let three = ThreeNodes::start_with(EntitySettings::default().dedup_count(0)).await;
     three.elect(0).await;
     three.views[0].mute_writes();
     let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
@@ -358,7 +362,7 @@ async fn request_id_does_not_enable_retries_without_deduplication() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     three.elect(1).await;
     let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 5);
     three.finish().await;
 }
@@ -368,7 +372,7 @@ async fn request_id_does_not_enable_retries_without_deduplication() {
 /// write may have committed. Fix: the possible effect of earlier attempts is checked first.
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_hide_unknown_outcome() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     three.views[0].mute_writes();
     let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
     let ask = tokio::spawn(ask.request_id(request("r")).into_future());
@@ -377,7 +381,7 @@ async fn shutdown_does_not_hide_unknown_outcome() {
     let leaving = tokio::spawn(async move { leaving.shutdown().await });
     three.elect(1).await;
     let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     leaving.await.unwrap();
     three.finish().await;
 }
@@ -387,17 +391,17 @@ async fn shutdown_does_not_hide_unknown_outcome() {
 /// command for shards that the other led. Fix: a node that can reach both relays the commands.
 #[tokio::test(start_paused = true)]
 async fn third_node_relays_commands_around_broken_link() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     three.wires.cut(three.views[0].me, three.views[2].me);
-    let away = account(&three.nodes[2], "a");
+    let remote = account(&three.nodes[2], "a");
     for total in 1..=3 {
-        let add = away.ask(Add { by: 1 }).request_id(request(&total.to_string()));
+        let add = remote.ask(Add { by: 1 }).request_id(request(&total.to_string()));
         assert_eq!(add.await.unwrap(), total);
     }
-    let error = away.ask(Add { by: 1 }).expected_revision(seq(7)).await.unwrap_err();
+    let error = remote.ask(Add { by: 1 }).expected_revision(seq(7)).await.unwrap_err();
     assert!(matches!(error, AskError::RevisionMismatch { .. }), "{error}");
     assert_eq!(
-        three.nodes[1].active::<Account>().unwrap(),
+        three.nodes[1].active_entity_count::<Account>().unwrap(),
         0,
         "the entity runs on its shard's leader"
     );
@@ -408,7 +412,7 @@ async fn third_node_relays_commands_around_broken_link() {
 /// An unreachable leader is not a final error, because there may soon be a new one.
 #[tokio::test(start_paused = true)]
 async fn command_waits_while_leader_is_unreachable() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let [one, second, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
     three.wires.cut(one, second);
     three.wires.cut(one, third);
@@ -422,7 +426,7 @@ async fn command_waits_while_leader_is_unreachable() {
 
 #[tokio::test(start_paused = true)]
 async fn command_waits_for_successor_of_shut_down_leader() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
     three.nodes[0].shutdown().await;
     let waiting = three.add(2, 1);
@@ -437,7 +441,7 @@ async fn command_waits_for_successor_of_shut_down_leader() {
 /// are sent directly from `tell`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn fire_and_forget_commands_keep_their_order() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let one = account(&three.nodes[1], "a");
     let telling = async move { (1..=3).for_each(|by| one.tell(Add { by }).unwrap()) };
     tokio::spawn(telling).await.unwrap();
@@ -464,5 +468,5 @@ async fn node_listens_before_snapshot_store_is_open() {
     let builder = Node::builder(file.path()).journal(view.clone());
     let started = builder.replicas(wires.end(view.me), |_| [].into()).start().await;
     assert!(started.is_err(), "the snapshot store cannot be opened under a regular file");
-    assert!(wires.hears(view.me, duractor_journal::transport::Channel::Entities));
+    assert!(wires.is_listening(view.me, duractor_journal::transport::Channel::Entities));
 }

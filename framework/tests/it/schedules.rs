@@ -25,9 +25,9 @@ const FIRST: u64 = START + 20_000;
 const MINUTE: u64 = 60_000;
 
 /// A wall clock that follows Tokio's clock, plus an offset in milliseconds.
-struct Wall(Instant, AtomicU64);
+struct WallClock(Instant, AtomicU64);
 
-impl Clock for Wall {
+impl Clock for WallClock {
     fn now(&self) -> Timestamp {
         Timestamp(START + self.0.elapsed().as_millis() as u64 + self.1.load(SeqCst))
     }
@@ -82,12 +82,12 @@ impl Seen {
 
 struct Test {
     seen: Arc<Seen>,
-    clock: Arc<Wall>,
+    clock: Arc<WallClock>,
 }
 
 impl Test {
     fn new() -> Self {
-        Self { seen: Arc::default(), clock: Arc::new(Wall(Instant::now(), AtomicU64::new(0))) }
+        Self { seen: Arc::default(), clock: Arc::new(WallClock(Instant::now(), AtomicU64::new(0))) }
     }
 
     async fn start(&self, builder: NodeBuilder, node: u32, schedule: Schedule) -> Node {
@@ -298,13 +298,13 @@ async fn schedule_blocked_by_clock_jump_can_be_reset() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
-    assert!(!node.schedule_anew("each-minute").await.unwrap(), "no reset is needed yet");
+    assert!(!node.reset_schedule("each-minute").await.unwrap(), "no reset is needed yet");
     test.clock.1.store(60 * MINUTE, SeqCst);
     test.until(45).await;
     test.clock.1.store(0, SeqCst);
     test.until(135).await;
     assert_eq!(test.seen.done(), [0, 60], "the second and third occurrences are blocked");
-    assert!(node.schedule_anew("each-minute").await.unwrap());
+    assert!(node.reset_schedule("each-minute").await.unwrap());
     test.until(195).await;
     assert_eq!(test.seen.done(), [0, 60, 3]);
     finish(node).await;
@@ -324,7 +324,7 @@ async fn schedule_failing_during_clock_jump_can_be_reset() {
     test.clock.1.store(0, SeqCst);
     test.until(75).await;
     test.seen.fails.store(false, SeqCst);
-    assert!(node.schedule_anew("each-minute").await.unwrap());
+    assert!(node.reset_schedule("each-minute").await.unwrap());
     test.until(135).await;
     assert_eq!(test.seen.done(), [0, 2]);
     finish(node).await;

@@ -25,7 +25,7 @@ use crate::common::{
 struct Seen {
     running: AtomicUsize,
     /// The maximum number of concurrent runs.
-    most: AtomicUsize,
+    max_concurrent: AtomicUsize,
     /// Node and fencing token of each run.
     runs: Mutex<Vec<(u32, u64)>>,
 }
@@ -42,7 +42,7 @@ struct Running(Arc<Seen>);
 impl Running {
     fn begin(seen: &Arc<Seen>, node: u32, singleton: &Singleton) -> Self {
         let running = seen.running.fetch_add(1, SeqCst) + 1;
-        seen.most.fetch_max(running, SeqCst);
+        seen.max_concurrent.fetch_max(running, SeqCst);
         seen.runs.lock().unwrap().push((node, singleton.token()));
         Self(seen.clone())
     }
@@ -102,7 +102,7 @@ async fn singleton_runs_on_its_shard_owner() {
         assert_eq!(pair.seen.running.load(SeqCst), 1);
         assert_eq!(pair.seen.runs().last().unwrap().0, leader as u32 + 1);
     }
-    assert_eq!(pair.seen.most.load(SeqCst), 1, "runs must not overlap");
+    assert_eq!(pair.seen.max_concurrent.load(SeqCst), 1, "runs must not overlap");
     let tokens: Vec<u64> = pair.seen.runs().iter().map(|(_, token)| *token).collect();
     assert!(tokens.windows(2).all(|two| two[0] < two[1]), "tokens must increase: {tokens:?}");
     for node in pair.nodes {
@@ -120,7 +120,7 @@ async fn shutdown_waits_for_singleton_to_finish() {
     assert!(began.elapsed() >= Duration::from_secs(1));
     pair.elect(1).await;
     assert_eq!(pair.seen.runs().last().unwrap().0, 2);
-    assert_eq!(pair.seen.most.load(SeqCst), 1);
+    assert_eq!(pair.seen.max_concurrent.load(SeqCst), 1);
     finish(pair.nodes[1].clone()).await;
 }
 
@@ -132,7 +132,7 @@ async fn killed_node_drops_its_singleton() {
     sleep(Duration::from_millis(20)).await;
     assert_eq!(pair.seen.running.load(SeqCst), 0);
     pair.elect(1).await;
-    assert_eq!((pair.seen.running.load(SeqCst), pair.seen.most.load(SeqCst)), (1, 1));
+    assert_eq!((pair.seen.running.load(SeqCst), pair.seen.max_concurrent.load(SeqCst)), (1, 1));
     finish(pair.nodes[1].clone()).await;
 }
 

@@ -256,7 +256,7 @@ async fn entity_can_recover_while_its_snapshot_is_being_saved() {
     for (before, total) in (0..3).zip(1..) {
         assert_eq!(one.ask(AddAndLeave { by: 1 }).await.unwrap(), total);
         wait().await;
-        assert_eq!(node.active::<Account>().unwrap(), 0);
+        assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
         assert_eq!(deleted().await, before, "the snapshot is not saved yet");
         assert_eq!(one.ask(Get {}).await.unwrap(), total);
         assert_eq!(deleted().await, before + 1, "the snapshot was saved during recovery");
@@ -347,8 +347,8 @@ async fn lagging_replica_serves_reads_from_snapshot() {
     let node = lags.start_with(every_five()).await;
     let one = account(&node, "one");
     for _ in 0..2 {
-        let answer = one.ask(Get {}).stale().await.unwrap();
-        assert_eq!((answer.reply, answer.revision), (5, seq(5)));
+        let read_result = one.ask(Get {}).stale().await.unwrap();
+        assert_eq!((read_result.reply, read_result.revision), (5, seq(5)));
     }
     let error = one.ask(Get {}).expected_revision(seq(4)).stale().await.unwrap_err();
     assert!(matches!(error, AskError::RevisionMismatch { .. }), "{error}");

@@ -5,8 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor::{
-    AskError, Done, EntityRef, EntitySettings, Node, RequestId, TookEffect, Transaction,
-    TransactionError,
+    AskError, CommitStatus, EntityRef, EntitySettings, Node, RequestId, Transaction,
+    TransactionError, TransactionReplies,
 };
 use duractor_journal::{Journal, JournalError, Member, MemoryJournal, ShardId};
 use duractor_snapshot::MemorySnapshots;
@@ -74,10 +74,10 @@ fn transfer(
 }
 
 /// Starts a transaction whose writes wait until the journal is released.
-async fn held_up(
+async fn start_with_writes_held(
     world: &World,
     transaction: Transaction,
-) -> JoinHandle<Result<Done, TransactionError>> {
+) -> JoinHandle<Result<TransactionReplies, TransactionError>> {
     world.journal.hold();
     let running = tokio::spawn(transaction.run());
     for _ in 0..100 {
@@ -125,7 +125,7 @@ async fn single_shard_transaction_is_one_log_entry() {
     let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
     content(b).await;
-    let running = held_up(&world, transfer(&node, a, b, 4)).await;
+    let running = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
     assert_eq!(world.journal.held(), 1, "both entities share one write");
     world.journal.release();
     running.await.unwrap().unwrap();
@@ -141,7 +141,7 @@ async fn veto_aborts_all_and_reports_entity_and_reply() {
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
         b.ask(Move { by: 3 }).await.unwrap().unwrap();
         let error = transfer(&node, b, a, 5).run().await.unwrap_err();
-        assert_eq!(error.effect(), TookEffect::None);
+        assert_eq!(error.commit_status(), CommitStatus::None);
         let TransactionError::Vetoed(veto) = error else { panic!("{error}") };
         assert_eq!(veto.entity(), b.id());
         assert_eq!(veto.reply::<Move>(), Some(Err(3)));
@@ -163,7 +163,7 @@ async fn partial_transaction_is_never_visible() {
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
         a.ask(Move { by: 10 }).await.unwrap().unwrap();
         content(b).await;
-        let running = held_up(&world, transfer(&node, a, b, 4)).await;
+        let running = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
         let (look_a, look_b) = (a.clone(), b.clone());
         let look = tokio::spawn(async move { (content(&look_a).await, content(&look_b).await) });
         let (add_b, late) = (b.clone(), b.clone());
@@ -188,15 +188,15 @@ async fn conflicting_transactions_do_not_wait_for_each_other() {
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
         a.ask(Move { by: 10 }).await.unwrap().unwrap();
         content(b).await;
-        let first = held_up(&world, transfer(&node, a, b, 4)).await;
-        let second = transfer(&node, b, a, 1).once().timeout(SECOND).run();
+        let first = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
+        let second = transfer(&node, b, a, 1).with_generated_request_id().timeout(SECOND).run();
         let second = tokio::spawn(second);
         let third = tokio::spawn(transfer(&node, b, a, 1).run());
         tokio::time::sleep(SECOND / 10).await;
         world.journal.release();
         let error = second.await.unwrap().unwrap_err();
         assert!(matches!(error, TransactionError::Conflict { .. }), "{error}");
-        assert_eq!(error.effect(), TookEffect::None);
+        assert_eq!(error.commit_status(), CommitStatus::None);
         first.await.unwrap().unwrap();
         third.await.unwrap().unwrap();
         assert_eq!((content(a).await, content(b).await), (7, 3));
@@ -214,8 +214,8 @@ async fn unwritable_events_are_not_prepared() {
         let node = world.start().await;
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
         a.ask(Move { by: 1_000 }).await.unwrap().unwrap();
-        let error = transfer(&node, a, b, UNFIT).run().await.unwrap_err();
-        assert_eq!(error.effect(), TookEffect::None, "{error}");
+        let error = transfer(&node, a, b, UNWRITABLE_AMOUNT).run().await.unwrap_err();
+        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
         transfer(&node, a, b, 400).run().await.unwrap();
         assert_eq!((content(a).await, content(b).await), (600, 400));
         common::finish(node).await;
@@ -233,10 +233,11 @@ async fn retry_that_meets_first_attempt_has_unknown_outcome() {
         let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
         a.ask(Move { by: 10 }).await.unwrap().unwrap();
         content(b).await;
-        let first = held_up(&world, transfer(&node, a, b, 4).request_id(request("t"))).await;
-        let second = transfer(&node, a, b, 4).request_id(request("t")).once();
+        let first =
+            start_with_writes_held(&world, transfer(&node, a, b, 4).request_id(request("t"))).await;
+        let second = transfer(&node, a, b, 4).request_id(request("t")).with_generated_request_id();
         let error = second.timeout(SECOND / 20).run().await.unwrap_err();
-        assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+        assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
         world.journal.release();
         first.await.unwrap().unwrap();
         assert_eq!((content(a).await, content(b).await), (6, 4));
@@ -356,10 +357,10 @@ async fn request_id_can_be_reused_for_other_entities() {
 async fn coordinators_are_passivated_quickly() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
     let recorder = DebuggingRecorder::new();
-    let told = recorder.snapshotter();
+    let metric_source = recorder.snapshotter();
     let _installed = metrics::set_default_local_recorder(&recorder);
     let active = || {
-        told.snapshot().into_vec().into_iter().find_map(|(key, _, _, value)| {
+        metric_source.snapshot().into_vec().into_iter().find_map(|(key, _, _, value)| {
             let is_kind = |label: &metrics::Label| label.value() == "duractor.transaction";
             match value {
                 DebugValue::Gauge(n) if key.key().labels().any(is_kind) => Some(n.into_inner()),
@@ -504,9 +505,9 @@ async fn rejected_earlier_batch_aborts_the_attempt() {
             tokio::task::yield_now().await;
         }
         // The transfer is covered only with the extra ten, which are never committed.
-        let running = held_up(&world, transfer(&node, a, b, 5)).await;
+        let running = start_with_writes_held(&world, transfer(&node, a, b, 5)).await;
         world.journal.release();
-        assert_eq!(add.await.unwrap().unwrap_err().effect(), TookEffect::None);
+        assert_eq!(add.await.unwrap().unwrap_err().commit_status(), CommitStatus::None);
         let error = running.await.unwrap().unwrap_err();
         assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
         assert_eq!((content(a).await, content(b).await), (3, 0));
@@ -537,7 +538,7 @@ async fn state_waiting_for_wakeup_index_is_not_read() {
     let running = tokio::spawn(transaction.run());
     tokio::time::sleep(SECOND / 10).await;
     world.journal.release();
-    assert_eq!(add.await.unwrap().unwrap_err().effect(), TookEffect::None);
+    assert_eq!(add.await.unwrap().unwrap_err().commit_status(), CommitStatus::None);
     let error = running.await.unwrap().unwrap_err();
     assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
     assert_eq!((content(a).await, content(b).await), (3, 0));
@@ -609,14 +610,14 @@ async fn crash_at_any_step_is_atomic() {
 }
 
 /// Three nodes that share one journal. The test chooses the leader.
-struct Three {
+struct ThreeNodes {
     group: Arc<Group>,
     wires: Arc<Wires>,
     views: Vec<Arc<View>>,
     nodes: Vec<Node>,
 }
 
-impl Three {
+impl ThreeNodes {
     async fn led() -> Self {
         let (group, wires) = (Group::new(), Wires::new());
         let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
@@ -641,7 +642,7 @@ impl Three {
 #[tokio::test(start_paused = true)]
 async fn any_node_runs_a_transaction() {
     for together in [true, false] {
-        let three = Three::led().await;
+        let three = ThreeNodes::led().await;
         for (n, node) in three.nodes.iter().enumerate() {
             let [a, b] = &purses(node, together, 2)[..] else { panic!() };
             a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -662,7 +663,7 @@ async fn any_node_runs_a_transaction() {
 /// minute or forever. Fix: each attempt is limited to a few seconds.
 #[tokio::test(start_paused = true)]
 async fn long_timeout_does_not_keep_entities_locked_without_driver() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let driver = &three.nodes[2];
     let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -709,7 +710,7 @@ async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
 /// each of them once.
 #[tokio::test(start_paused = true)]
 async fn driver_shutdown_leaves_no_entity_locked() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let driver = &three.nodes[2];
     let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -734,20 +735,24 @@ async fn driver_shutdown_leaves_no_entity_locked() {
 /// executed although the money had moved. Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
 async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let node = &three.nodes[0];
     let [a, b] = &purses(node, false, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
     content(b).await;
     three.group.memory.hold();
-    let run = transfer(node, b, a, 1).request_id(request("t")).once().timeout(SECOND).run();
+    let run = transfer(node, b, a, 1)
+        .request_id(request("t"))
+        .with_generated_request_id()
+        .timeout(SECOND)
+        .run();
     let running = tokio::spawn(run);
     tokio::time::sleep(SECOND / 10).await;
     // One entity has vetoed. Let the other's write through, and block all reads.
     three.views[0].cut();
     three.group.memory.release();
     let error = running.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     three.views[0].heal();
     let again = transfer(node, b, a, 1).request_id(request("t")).run().await.unwrap_err();
     assert!(matches!(again, TransactionError::Vetoed(_)), "{again}");
@@ -763,7 +768,7 @@ async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
 async fn leadership_change_during_transaction() {
     for together in [true, false] {
         for moment in 0..20 {
-            let three = Three::led().await;
+            let three = ThreeNodes::led().await;
             let node = &three.nodes[2];
             let [a, b] = &purses(node, together, 2)[..] else { panic!() };
             a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -792,7 +797,7 @@ async fn leadership_change_during_transaction() {
 /// had taken effect.
 #[tokio::test(start_paused = true)]
 async fn unknown_outcome_of_earlier_attempt_is_reported() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let node = &three.nodes[2];
     let [a, b] = &purses(node, true, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -803,7 +808,7 @@ async fn unknown_outcome_of_earlier_attempt_is_reported() {
     tokio::time::sleep(SECOND / 10).await;
     three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
     let error = running.await.unwrap().unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     for node in three.nodes {
         common::finish(node).await;
     }
@@ -815,7 +820,7 @@ async fn unknown_outcome_of_earlier_attempt_is_reported() {
 /// Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
 async fn run_that_reaches_no_entity_has_unknown_outcome() {
-    let three = Three::led().await;
+    let three = ThreeNodes::led().await;
     let node = &three.nodes[2];
     let [a, b] = &purses(node, true, 2)[..] else { panic!() };
     a.ask(Move { by: 10 }).await.unwrap().unwrap();
@@ -823,7 +828,7 @@ async fn run_that_reaches_no_entity_has_unknown_outcome() {
     run().await.unwrap();
     three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
     let error = run().await.unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     three.elect(0).await;
     run().await.unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
@@ -853,7 +858,7 @@ async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
     let busy = tokio::spawn(async move { busy.ask(Move { by: 1 }).await });
     tokio::time::sleep(SECOND / 10).await;
     let error = run().await.unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     world.journal.release();
     assert_eq!(busy.await.unwrap().unwrap(), Ok(2));
     common::finish(node).await;
@@ -878,7 +883,7 @@ async fn transaction_is_not_retried_unless_all_entities_deduplicate() {
     transaction.ask(&purse, Move { by: 4 });
     transaction.ask(&beside, common::Get {});
     let error = transaction.run().await.unwrap_err();
-    assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
     assert_eq!(content(&purse).await, 4);
     common::finish(node).await;
 }
@@ -903,7 +908,7 @@ fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
         world.journal.hold();
         let moving = transfer(&node, &both[0], &both[1], 4).timeout(SECOND / 5);
         let error = callers.block_on(moving.run()).unwrap_err();
-        assert_eq!(error.effect(), TookEffect::Unknown, "{error}");
+        assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
         let _callers = (!ends).then_some(callers);
         own.block_on(async {
             let early = both[0].clone();

@@ -95,14 +95,14 @@ async fn undecodable_values_are_not_stored() {
     let world = World::new();
     let node = world.builder().register(Book).start().await.unwrap();
     let book = node.entity::<Book>("one").unwrap();
-    let refused = book.ask(Note { what: 1, typed: false }).await.unwrap_err();
-    assert!(matches!(refused, AskError::Codec(CodecError::Encode { .. })), "{refused}");
+    let rejected = book.ask(Note { what: 1, typed: false }).await.unwrap_err();
+    assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
     for what in 1..=3 {
         book.ask(Note { what, typed: true }).await.unwrap();
     }
     // A reminder or a delivery would wait forever for a release that can decode it.
-    let refused = book.ask(Plan {}).await.unwrap_err();
-    assert!(matches!(refused, AskError::Codec(CodecError::Encode { .. })), "{refused}");
+    let rejected = book.ask(Plan {}).await.unwrap_err();
+    assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
     node.kill().await;
 
     let node = world.builder().register(Book).start().await.unwrap();

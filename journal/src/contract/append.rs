@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, numbered_event, refused, sized_event},
+    kit::{Kit, assert_error, entity, expect_rejected, numbered_event, sized_event},
 };
 use crate::{
-    error::{Effect, JournalError},
+    error::{CommitStatus, JournalError},
     id::{Position, Seq, ShardId, Term},
     journal::{Head, ReplayRange},
     record::{AppendBatch, NewEvent},
@@ -42,8 +42,8 @@ pub async fn a_batch_is_written_whole_or_not_at_all<P: Provider>(provider: &P) {
     tail.take(2).await;
     let mut batch = kit.numbered(&id, 2, 3);
     batch.events.push(sized_event(kit.journal().limits().max_payload_bytes + 1));
-    let error = refused(kit.journal().append(batch).await);
-    assert_eq!(error.effect(), Effect::None, "{error}");
+    let error = expect_rejected(kit.journal().append(batch).await);
+    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
     kit.assert_numbered(&id, 1, 2).await;
     kit.assert_drained(&mut tail, kit.shard(&id), "refused").await;
     kit.append(&id, 2, 5).await;
@@ -76,8 +76,8 @@ pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
     let (id, unknown) = (entity("a"), entity("unknown"));
     kit.append(&id, 0, 3).await;
     for (id, wrong, right) in [(&id, 0, 3), (&id, 2, 3), (&id, 4, 3), (&unknown, 1, 0)] {
-        let error = refused(kit.journal().append(kit.numbered(id, wrong, 2)).await);
-        assert_eq!(error.effect(), Effect::None, "{error}");
+        let error = expect_rejected(kit.journal().append(kit.numbered(id, wrong, 2)).await);
+        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
         let JournalError::WrongExpectedSeq { entity, expected, actual } = error else {
             panic!("unexpected error: {error:?}");
         };
@@ -85,7 +85,7 @@ pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
         assert_eq!(kit.head(id).await.last_seq, Seq(right));
     }
     let beyond = AppendBatch { expected_seq: Seq::MAX, ..kit.numbered(&id, 3, 2) };
-    let error = refused(kit.journal().append(beyond).await);
+    let error = expect_rejected(kit.journal().append(beyond).await);
     assert!(matches!(error, JournalError::WrongExpectedSeq { .. }), "{error}");
     kit.assert_numbered(&id, 1, 3).await;
     assert_eq!(kit.head(&unknown).await, Head::default());
@@ -127,30 +127,30 @@ pub async fn an_append_is_taken_up_by_the_call<P: Provider>(provider: &P) {
 /// Each completion callback of a shard is called once, in position order, which is also call order.
 pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 5);
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let (all_heard, wait) = tokio::sync::oneshot::channel();
-    let mut all_heard = Some(all_heard);
+    let ids = kit.entities_in_shard(ShardId(0), 5);
+    let completed = Arc::new(Mutex::new(Vec::new()));
+    let (all_completed, wait) = tokio::sync::oneshot::channel();
+    let mut all_completed = Some(all_completed);
     for n in 0..100 {
         let id = &ids[n % ids.len()];
         let batch = kit.numbered(id, (n / ids.len()) as u64, 1);
-        let heard = heard.clone();
-        let finished = if n == 99 { all_heard.take() } else { None };
+        let completed = completed.clone();
+        let finished = if n == 99 { all_completed.take() } else { None };
         let done = move |result: Result<crate::Appended, JournalError>| {
             let position = result.map(|appended| appended.position);
-            heard.lock().expect("not poisoned").push((n, position));
+            completed.lock().expect("not poisoned").push((n, position));
             // Only the last completion has the sender.
             finished.map(|finished| finished.send(()));
         };
         kit.journal().submit(batch, Box::new(done));
     }
     wait.await.expect("the last completion is called");
-    let heard = std::mem::take(&mut *heard.lock().expect("not poisoned"));
+    let completed = std::mem::take(&mut *completed.lock().expect("not poisoned"));
     let mut before = Position::ZERO;
-    assert_eq!(heard.len(), 100, "each completion is called once");
-    for (place, (n, position)) in heard.into_iter().enumerate() {
+    assert_eq!(completed.len(), 100, "each completion is called once");
+    for (index, (n, position)) in completed.into_iter().enumerate() {
         let position = position.unwrap_or_else(|error| panic!("batch {n}: {error}"));
-        assert_eq!(place, n, "completions out of order");
+        assert_eq!(index, n, "completions out of order");
         assert!(position > before, "positions out of order");
         before = position;
     }
@@ -163,15 +163,15 @@ pub async fn a_refused_batch_takes_those_after_it_along<P: Provider>(provider: &
     let too_large = sized_event(kit.journal().limits().max_payload_bytes + 1);
     let append = |batch| kit.journal().append(batch);
     let before = append(kit.numbered(&id, 0, 2));
-    let refused_batch = append(kit.batch(&id, 2, vec![numbered_event(&id, 3), too_large]));
+    let rejected_batch = append(kit.batch(&id, 2, vec![numbered_event(&id, 3), too_large]));
     let after = append(kit.numbered(&id, 4, 1));
     let long_after = append(kit.numbered(&id, 5, 1));
     let unrelated = append(kit.numbered(&other, 0, 1));
     before.await.expect("the batch before");
-    assert_error!(refused(refused_batch.await), JournalError::TooLarge { .. });
+    assert_error!(expect_rejected(rejected_batch.await), JournalError::TooLarge { .. });
     for late in [after, long_after] {
         assert_error!(
-            refused(late.await),
+            expect_rejected(late.await),
             JournalError::WrongExpectedSeq { .. } | JournalError::TooLarge { .. }
         );
     }
@@ -188,11 +188,11 @@ pub async fn a_stale_epoch_cannot_append<P: Provider>(provider: &P) {
     let shard = kit.shard(&id);
     kit.append(&id, 0, 2).await;
     let stale_batch = kit.numbered(&id, 2, 1);
-    let stale_new = kit.numbered(&kit.neighbours(shard, 1)[0], 0, 1);
+    let stale_new = kit.numbered(&kit.entities_in_shard(shard, 1)[0], 0, 1);
     let (old, new) = (kit.term(&id), kit.claim(shard).await);
     for batch in [stale_batch, stale_new] {
-        let error = refused(kit.journal().append(batch).await);
-        assert_eq!(error.effect(), Effect::None, "{error}");
+        let error = expect_rejected(kit.journal().append(batch).await);
+        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
         let JournalError::StaleEpoch { shard: at, stale, current } = error else {
             panic!("unexpected error: {error:?}");
         };
@@ -228,7 +228,7 @@ pub async fn a_stale_epoch_cannot_delete<P: Provider>(provider: &P) {
     kit.append(&id, 0, 3).await;
     let old = kit.term(&id);
     kit.claim(kit.shard(&id)).await;
-    let error = refused(kit.journal().delete_to(&id, Seq(2), old).await);
+    let error = expect_rejected(kit.journal().delete_to(&id, Seq(2), old).await);
     assert_error!(error, JournalError::StaleEpoch { .. });
     kit.assert_numbered(&id, 1, 3).await;
     kit.delete(&id, Seq(1)).await;
@@ -239,7 +239,7 @@ pub async fn a_stale_epoch_cannot_delete<P: Provider>(provider: &P) {
 pub async fn claims_give_growing_terms<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let claim = || kit.journal().claim(ShardId(0));
-    let mut before = kit.term(&kit.neighbours(ShardId(0), 1)[0]);
+    let mut before = kit.term(&kit.entities_in_shard(ShardId(0), 1)[0]);
     assert!(before > Term(0), "a claim must not return term 0");
     for _ in 0..3 {
         let term = claim().await.expect("a claim");
@@ -257,7 +257,7 @@ pub async fn claims_give_growing_terms<P: Provider>(provider: &P) {
 /// Claiming one shard does not affect the writers of other shards.
 pub async fn shards_are_claimed_apart<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
-    let id = &kit.neighbours(ShardId(1), 1)[0];
+    let id = &kit.entities_in_shard(ShardId(1), 1)[0];
     kit.append(id, 0, 1).await;
     for _ in 0..3 {
         kit.claim(ShardId(0)).await;
@@ -271,12 +271,12 @@ pub async fn shards_are_claimed_apart<P: Provider>(provider: &P) {
 pub async fn an_unknown_shard_is_refused<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     for beyond in [kit.journal().shards(), u16::MAX] {
-        let error = refused(kit.journal().claim(ShardId(beyond)).await);
+        let error = expect_rejected(kit.journal().claim(ShardId(beyond)).await);
         assert_error!(error, JournalError::UnknownShard { shard: ShardId(s), .. } if s == beyond);
         let mut tail = kit.journal().tail(ShardId(beyond), Position::ZERO);
         let first = futures_util::StreamExt::next(&mut tail).await.expect("an error");
-        assert_error!(refused(first), JournalError::UnknownShard { .. });
-        let error = refused(kit.journal().entities(ShardId(beyond), None, 1).await);
+        assert_error!(expect_rejected(first), JournalError::UnknownShard { .. });
+        let error = expect_rejected(kit.journal().entities(ShardId(beyond), None, 1).await);
         assert_error!(error, JournalError::UnknownShard { .. });
     }
 }

@@ -78,7 +78,7 @@ impl<'p, P: Provider> Kit<'p, P> {
     }
 
     /// Returns `n` entities that belong to `shard`.
-    pub(super) fn neighbours(&self, shard: ShardId, n: usize) -> Vec<EntityId> {
+    pub(super) fn entities_in_shard(&self, shard: ShardId, n: usize) -> Vec<EntityId> {
         let here = |id: &EntityId| self.shard(id) == shard;
         (0..).map(|key| entity(&format!("n{key}"))).filter(here).take(n).collect()
     }
@@ -113,10 +113,10 @@ impl<'p, P: Provider> Kit<'p, P> {
 
     /// Appends numbered events up to `total`, in large batches.
     pub(super) async fn fill(&self, entity: &EntityId, total: u64) {
-        let most = self.journal().limits().max_batch_events.min(100) as u64;
+        let max_events = self.journal().limits().max_batch_events.min(100) as u64;
         let mut written = 0;
         while written < total {
-            let n = most.min(total - written);
+            let n = max_events.min(total - written);
             self.append(entity, written, n).await;
             written += n;
         }
@@ -169,24 +169,24 @@ impl<'p, P: Provider> Kit<'p, P> {
 
     /// Asserts that a tail has no pending records, by appending a marker and expecting it next.
     pub(super) async fn assert_drained(&self, tail: &mut Tail, shard: ShardId, marker: &str) {
-        self.assert_drained_but(tail, shard, marker, |_| false).await;
+        self.assert_drained_except(tail, shard, marker, |_| false).await;
     }
 
-    /// Like [`assert_drained`](Kit::assert_drained), but skips records for which `may_come` returns
+    /// Like [`assert_drained`](Kit::assert_drained), but skips records for which `is_allowed` returns
     /// `true`.
-    pub(super) async fn assert_drained_but(
+    pub(super) async fn assert_drained_except(
         &self,
         tail: &mut Tail,
         shard: ShardId,
         marker: &str,
-        may_come: impl Fn(&EventRecord) -> bool,
+        is_allowed: impl Fn(&EventRecord) -> bool,
     ) {
         let is_here = |id: &EntityId| self.shard(id) == shard;
         let keys = (0..).map(|n| entity(&format!("marker {marker} {n}")));
         let marker = keys.into_iter().find(is_here).expect("endless");
         let written = self.append(&marker, 0, 1).await;
         let mut record = tail.next().await.expect("a live tail");
-        while may_come(&record) {
+        while is_allowed(&record) {
             record = tail.next().await.expect("a live tail");
         }
         assert_eq!(
@@ -258,7 +258,7 @@ pub(super) fn sized_event(bytes: usize) -> NewEvent {
 }
 
 /// Asserts that a call failed and returns its error.
-pub(super) fn refused<T: std::fmt::Debug>(result: Result<T, JournalError>) -> JournalError {
+pub(super) fn expect_rejected<T: std::fmt::Debug>(result: Result<T, JournalError>) -> JournalError {
     result.expect_err("the call must be rejected")
 }
 

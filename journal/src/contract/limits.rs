@@ -4,28 +4,28 @@ use bytes::Bytes;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, refused, sized_event},
+    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
 };
 use crate::{
     check::batch_bytes,
-    error::{Effect, JournalError},
+    error::{CommitStatus, JournalError},
     id::{EntityId, Position},
     journal::{Head, ReplayRange},
     record::{AppendBatch, MAX_NAME_BYTES, NewEvent, Request, RequestId},
 };
 
 /// Asserts that a batch for a new entity is rejected without side effects, and returns the error.
-async fn assert_refused<P: Provider>(kit: &Kit<'_, P>, batch: AppendBatch) -> JournalError {
+async fn assert_rejected<P: Provider>(kit: &Kit<'_, P>, batch: AppendBatch) -> JournalError {
     let id = batch.entity.clone();
-    let error = refused(kit.journal().append(batch).await);
-    assert_eq!(error.effect(), Effect::None, "{error}");
+    let error = expect_rejected(kit.journal().append(batch).await);
+    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
     assert_eq!(kit.head(&id).await, Head::default(), "{id} has a head after a rejected append");
     assert!(kit.read(&id, ReplayRange::ALL).await.is_empty(), "{id} was written to");
     error
 }
 
 /// Appends events to a new entity and asserts that they are read back unchanged.
-async fn assert_kept<P: Provider>(kit: &Kit<'_, P>, id: &EntityId, events: Vec<NewEvent>) {
+async fn assert_round_trips<P: Provider>(kit: &Kit<'_, P>, id: &EntityId, events: Vec<NewEvent>) {
     let batch = kit.batch(id, 0, events.clone());
     kit.journal().append(batch).await.unwrap_or_else(|error| panic!("{id}: {error}"));
     let records = kit.read(id, ReplayRange::ALL).await;
@@ -39,9 +39,9 @@ async fn assert_kept<P: Provider>(kit: &Kit<'_, P>, id: &EntityId, events: Vec<N
 pub async fn the_largest_payload_fits_and_no_larger<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let limit = kit.journal().limits().max_payload_bytes;
-    assert_kept(&kit, &entity("largest"), vec![sized_event(limit)]).await;
+    assert_round_trips(&kit, &entity("largest"), vec![sized_event(limit)]).await;
     let id = entity("larger");
-    let error = assert_refused(&kit, kit.batch(&id, 0, vec![sized_event(limit + 1)])).await;
+    let error = assert_rejected(&kit, kit.batch(&id, 0, vec![sized_event(limit + 1)])).await;
     let JournalError::TooLarge { entity, bytes, limit: stated, .. } = error else {
         panic!("unexpected error: {error:?}");
     };
@@ -52,17 +52,17 @@ pub async fn the_largest_payload_fits_and_no_larger<P: Provider>(provider: &P) {
 pub async fn an_event_may_have_no_payload<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let events = vec![sized_event(0), sized_event(3), sized_event(0)];
-    assert_kept(&kit, &entity("empty"), events).await;
-    assert_kept(&kit, &entity("only empty"), vec![sized_event(0)]).await;
+    assert_round_trips(&kit, &entity("empty"), events).await;
+    assert_round_trips(&kit, &entity("only empty"), vec![sized_event(0)]).await;
 }
 
 /// A batch with the maximum number of events is written, and one with an extra event is rejected.
 pub async fn the_fullest_batch_fits_and_no_fuller<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let most = kit.journal().limits().max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
-    assert_kept(&kit, &entity("full"), vec![sized_event(4); most]).await;
-    let fuller = kit.batch(&entity("fuller"), 0, vec![sized_event(4); most + 1]);
-    assert_error!(assert_refused(&kit, fuller).await, JournalError::InvalidBatch { .. });
+    let max_events = kit.journal().limits().max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
+    assert_round_trips(&kit, &entity("full"), vec![sized_event(4); max_events]).await;
+    let fuller = kit.batch(&entity("fuller"), 0, vec![sized_event(4); max_events + 1]);
+    assert_error!(assert_rejected(&kit, fuller).await, JournalError::InvalidBatch { .. });
 }
 
 /// A batch is rejected if its events fit individually but not together, or if its reply is too
@@ -78,15 +78,15 @@ pub async fn a_batch_of_too_many_bytes_is_refused<P: Provider>(provider: &P) {
         batch.events.push(event.clone());
     }
     if batch_bytes(&batch) > limits.max_batch_bytes {
-        let error = assert_refused(&kit, batch.clone()).await;
+        let error = assert_rejected(&kit, batch.clone()).await;
         assert_error!(error, JournalError::TooLarge { .. });
         batch.events.pop();
-        assert_kept(&kit, &entity("heavy"), batch.events).await;
+        assert_round_trips(&kit, &entity("heavy"), batch.events).await;
     }
     let mut batch = kit.numbered(&entity("reply"), 0, 1);
     let reply = Bytes::from(vec![1; limits.max_batch_bytes + 1]);
     batch.request = Some(Request { id: RequestId::new("r").expect("valid"), reply });
-    assert_error!(assert_refused(&kit, batch).await, JournalError::TooLarge { .. });
+    assert_error!(assert_rejected(&kit, batch).await, JournalError::TooLarge { .. });
 }
 
 /// Empty batches, empty names, and overlong names, tags and metadata are rejected. Maximum-length
@@ -111,8 +111,8 @@ pub async fn malformed_batches_are_refused<P: Provider>(provider: &P) {
         vec![event("n", "t", "k", "v"), event("n", "t", "k", &too_long)],
     ];
     for events in malformed {
-        let error = assert_refused(&kit, kit.batch(&id, 0, events)).await;
+        let error = assert_rejected(&kit, kit.batch(&id, 0, events)).await;
         assert_error!(error, JournalError::InvalidBatch { .. });
     }
-    assert_kept(&kit, &id, vec![event(&longest, &longest, &longest, &longest)]).await;
+    assert_round_trips(&kit, &id, vec![event(&longest, &longest, &longest, &longest)]).await;
 }

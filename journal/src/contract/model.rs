@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, Tail, assert_error, entity, refused, sized_event},
+    kit::{Kit, Tail, assert_error, entity, expect_rejected, sized_event},
 };
 use crate::{
     error::JournalError,
@@ -38,7 +38,7 @@ async fn run_seeds<P: Provider>(provider: &P, maintenance: bool) {
     let only: Option<u64> = std::env::var(SEED_VARIABLE).ok().and_then(|seed| seed.parse().ok());
     let seeds = only.map_or(0..SEEDS, |seed| seed..seed + 1);
     for seed in seeds {
-        let replay = Replay(seed);
+        let replay = ReproHint(seed);
         let mut model = Model::open(provider, seed).await;
         for _ in 0..STEPS {
             if maintenance && model.random.one_in(10) {
@@ -52,9 +52,9 @@ async fn run_seeds<P: Provider>(provider: &P, maintenance: bool) {
 }
 
 /// A guard that prints how to reproduce a failure.
-struct Replay(u64);
+struct ReproHint(u64);
 
-impl Drop for Replay {
+impl Drop for ReproHint {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("to reproduce: {SEED_VARIABLE}={} cargo test agrees_with_a_model", self.0);
@@ -113,12 +113,12 @@ impl<'p, P: Provider> Model<'p, P> {
     async fn step(&mut self) {
         match self.random.below(100) {
             0..30 => self.append(1).await,
-            30..35 => self.append_together().await,
+            30..35 => self.append_atomically().await,
             35..47 => {
                 let n = 2 + self.random.below(8);
                 self.append(n).await;
             }
-            47..54 => self.append_refused().await,
+            47..54 => self.append_rejected().await,
             54..66 => self.delete().await,
             66..78 => self.check_range().await,
             78..84 => self.check_tail().await,
@@ -154,17 +154,17 @@ impl<'p, P: Provider> Model<'p, P> {
         }
         for (n, (batch, result)) in (0..).zip(sent.into_iter().zip(join_all(pending).await)) {
             if n >= too_large {
-                refused(result);
+                expect_rejected(result);
                 continue;
             }
             let appended = result.unwrap_or_else(|error| panic!("batch {n}: {error}"));
-            self.learn(batch, appended).await;
+            self.record_commit(batch, appended).await;
         }
         self.check_head(&id).await;
     }
 
     /// Appends atomically to several entities of a shard. Sometimes one of the batches is invalid.
-    async fn append_together(&mut self) {
+    async fn append_atomically(&mut self) {
         let first = self.any_entity();
         let shard = self.kit.shard(&first);
         let ids: Vec<_> =
@@ -184,7 +184,7 @@ impl<'p, P: Provider> Model<'p, P> {
                 _ => batches[n].events.clear(),
             }
             let ids: Vec<_> = batches.iter().map(|batch| batch.entity.clone()).collect();
-            refused(self.kit.journal().append_all(batches).await);
+            expect_rejected(self.kit.journal().append_all(batches).await);
             for id in ids {
                 self.check_head(&id).await;
             }
@@ -194,12 +194,12 @@ impl<'p, P: Provider> Model<'p, P> {
         let appended = appended.unwrap_or_else(|error| panic!("atomic append: {error}"));
         assert_eq!(appended.len(), batches.len());
         for (batch, appended) in batches.into_iter().zip(appended) {
-            self.learn(batch, appended).await;
+            self.record_commit(batch, appended).await;
         }
     }
 
     /// Adds a committed batch to the model. Only the positions are taken from the journal.
-    async fn learn(&mut self, batch: AppendBatch, appended: Appended) {
+    async fn record_commit(&mut self, batch: AppendBatch, appended: Appended) {
         let id = &batch.entity;
         let first = batch.expected_seq.next();
         let count = batch.events.len();
@@ -227,7 +227,7 @@ impl<'p, P: Provider> Model<'p, P> {
     }
 
     /// Appends a batch that is invalid for a randomly chosen reason.
-    async fn append_refused(&mut self) {
+    async fn append_rejected(&mut self) {
         let id = self.any_entity();
         let last = self.streams[&id].last();
         let mut batch = self.random_batch(&id, last);
@@ -237,7 +237,7 @@ impl<'p, P: Provider> Model<'p, P> {
             2 => batch.epoch = Term(batch.epoch.0 - 1),
             _ => batch.events.clear(),
         }
-        refused(self.kit.journal().append(batch).await);
+        expect_rejected(self.kit.journal().append(batch).await);
         self.check_head(&id).await;
     }
 
@@ -251,7 +251,7 @@ impl<'p, P: Provider> Model<'p, P> {
         };
         if self.random.one_in(5) {
             let stale = Term(self.kit.term(&id).0 - 1);
-            let error = refused(self.kit.journal().delete_to(&id, Seq(to), stale).await);
+            let error = expect_rejected(self.kit.journal().delete_to(&id, Seq(to), stale).await);
             assert_error!(error, JournalError::StaleEpoch { .. });
         } else {
             self.kit.delete(&id, Seq(to)).await;
@@ -322,7 +322,7 @@ impl<'p, P: Provider> Model<'p, P> {
                 stream.is_some_and(|stream| record.seq.0 <= stream.deleted_to)
                     && records.contains(record)
             };
-            self.kit.assert_drained_but(live, ShardId(shard), "model", deleted).await;
+            self.kit.assert_drained_except(live, ShardId(shard), "model", deleted).await;
         }
     }
 
@@ -333,8 +333,8 @@ impl<'p, P: Provider> Model<'p, P> {
 
     fn random_batch(&mut self, id: &EntityId, expected: u64) -> AppendBatch {
         let n = 1 + self.random.below(4);
-        let most = self.kit.journal().limits().max_payload_bytes.min(8 * 1024);
-        let events = (0..n).map(|_| self.random.event(most)).collect();
+        let max_bytes = self.kit.journal().limits().max_payload_bytes.min(8 * 1024);
+        let events = (0..n).map(|_| self.random.event(max_bytes)).collect();
         let mut batch = self.kit.batch(id, expected, events);
         if self.random.one_in(3) {
             let id = RequestId::new(&format!("r{}", self.random.next())).expect("valid");
@@ -384,10 +384,10 @@ impl Random {
         self.below(n) == 0
     }
 
-    fn event(&mut self, most: usize) -> NewEvent {
+    fn event(&mut self, max_bytes: usize) -> NewEvent {
         let bytes = match self.below(10) {
             0 => 0,
-            1 => self.below(most as u64 + 1),
+            1 => self.below(max_bytes as u64 + 1),
             _ => self.below(120),
         };
         let mut event = sized_event(bytes as usize);

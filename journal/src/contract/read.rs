@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 
 use super::{
     Provider,
-    kit::{Kit, entity, refused, sized_event},
+    kit::{Kit, entity, expect_rejected, sized_event},
 };
 use crate::{
     error::JournalError,
@@ -94,7 +94,7 @@ pub async fn deleting_everything_keeps_the_head<P: Provider>(provider: &P) {
         assert!(kit.read(&id, ReplayRange::ALL).await.is_empty());
         kit.maintain().await;
     }
-    let error = refused(kit.journal().append(kit.numbered(&id, 0, 1)).await);
+    let error = expect_rejected(kit.journal().append(kit.numbered(&id, 0, 1)).await);
     assert!(
         matches!(error, JournalError::WrongExpectedSeq { actual: Seq(5), .. }),
         "unexpected error: {error:?}"
@@ -150,7 +150,7 @@ pub async fn deleting_beyond_the_end_deletes_what_is_there<P: Provider>(provider
 /// A delete affects only one entity, even if others share its shard.
 pub async fn deleting_leaves_other_entities_alone<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 6);
+    let ids = kit.entities_in_shard(ShardId(0), 6);
     for expected in 0..4 {
         for id in &ids {
             kit.append(id, expected, 1).await;
@@ -180,7 +180,8 @@ pub(super) fn rich_event(n: u64) -> NewEvent {
 /// point, and no entity of another shard.
 pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let (ours, others) = (kit.neighbours(ShardId(0), 5), kit.neighbours(ShardId(1), 2));
+    let (ours, others) =
+        (kit.entities_in_shard(ShardId(0), 5), kit.entities_in_shard(ShardId(1), 2));
     for id in ours.iter().chain(&others) {
         kit.append(id, 0, 5).await;
     }
@@ -192,11 +193,11 @@ pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
     kit.delete(&others[0], Seq(2)).await;
     for _ in 0..2 {
         let mut found = BTreeMap::new();
-        let mut pieces = kit.journal().deletions(ShardId(0));
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.expect("a readable chunk");
-            assert!(!piece.is_empty(), "an empty chunk");
-            for (id, to) in piece {
+        let mut chunks = kit.journal().deletions(ShardId(0));
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.expect("a readable chunk");
+            assert!(!chunk.is_empty(), "an empty chunk");
+            for (id, to) in chunk {
                 assert_eq!(found.insert(id.clone(), to), None, "{id} is listed twice");
             }
         }
@@ -209,7 +210,8 @@ pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
 /// entity of another shard.
 pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let (mut ours, others) = (kit.neighbours(ShardId(0), 6), kit.neighbours(ShardId(1), 2));
+    let (mut ours, others) =
+        (kit.entities_in_shard(ShardId(0), 6), kit.entities_in_shard(ShardId(1), 2));
     for id in ours[..4].iter().chain(&others) {
         kit.append(id, 0, 2).await;
     }
@@ -220,10 +222,10 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
     kit.append(&ours[2], 2, 1).await;
     kit.append(&ours[4], 0, 1).await;
     // This entity never has an event.
-    let unborn = ours.pop().expect("the list is not empty");
-    kit.delete(&unborn, Seq::MAX).await;
-    let place = |id: &EntityId| (id.hash64(), id.clone());
-    ours.sort_by_key(place);
+    let nonexistent = ours.pop().expect("the list is not empty");
+    kit.delete(&nonexistent, Seq::MAX).await;
+    let sort_key = |id: &EntityId| (id.hash64(), id.clone());
+    ours.sort_by_key(sort_key);
     for _ in 0..2 {
         for max in [1, 2, 5, 9] {
             let mut found: Vec<EntityId> = Vec::new();
@@ -240,8 +242,9 @@ pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
             assert_eq!(found, ours, "{max} at a time");
         }
         // Listing can also start after an entity that does not exist.
-        let later: Vec<_> = ours.iter().filter(|id| place(id) > place(&unborn)).cloned().collect();
-        let found = kit.journal().entities(ShardId(0), Some(&unborn), 9).await;
+        let later: Vec<_> =
+            ours.iter().filter(|id| sort_key(id) > sort_key(&nonexistent)).cloned().collect();
+        let found = kit.journal().entities(ShardId(0), Some(&nonexistent), 9).await;
         assert_eq!(found.expect("readable indexes"), later);
         kit.maintain().await;
     }
@@ -355,7 +358,7 @@ pub async fn an_acknowledged_event_is_read_at_once<P: Provider>(provider: &P) {
 /// Clustering and compaction do not change the results of reads, including reads in progress.
 pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 8);
+    let ids = kit.entities_in_shard(ShardId(0), 8);
     for expected in 0..40 {
         for id in &ids {
             kit.append(id, 3 * expected, 3).await;

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, refused},
+    kit::{Kit, assert_error, entity, expect_rejected},
     read::rich_event,
 };
 use crate::{
@@ -65,7 +65,7 @@ pub async fn deletes_outlast_reopening<P: Provider>(provider: &P) {
         kit.delete(&late, Seq(1 + round)).await;
         kit.maintain().await;
     }
-    let error = refused(kit.journal().append(kit.numbered(&all, 0, 1)).await);
+    let error = expect_rejected(kit.journal().append(kit.numbered(&all, 0, 1)).await);
     assert_error!(error, JournalError::WrongExpectedSeq { actual: Seq(6), .. });
     kit.append(&all, 6, 1).await;
     kit.assert_numbered(&all, 7, 7).await;
@@ -86,7 +86,7 @@ pub async fn terms_grow_across_reopening<P: Provider>(provider: &P) {
         assert!(term > before, "{term} after {before}");
         let mut stale = kit.numbered(&id, written + 1, 1);
         stale.epoch = before;
-        let error = refused(kit.journal().append(stale).await);
+        let error = expect_rejected(kit.journal().append(stale).await);
         assert_error!(error, JournalError::StaleEpoch { .. });
     }
     kit.assert_numbered(&id, 1, 4).await;
@@ -96,7 +96,7 @@ pub async fn terms_grow_across_reopening<P: Provider>(provider: &P) {
 pub async fn tail_goes_on_across_reopening<P: Provider>(provider: &P) {
     let case = "tail_goes_on_across_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
-    let ids = kit.neighbours(ShardId(0), 3);
+    let ids = kit.entities_in_shard(ShardId(0), 3);
     let mut seen = Vec::new();
     for round in 0..4 {
         for id in &ids {

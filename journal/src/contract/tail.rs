@@ -4,7 +4,7 @@ use futures_util::{StreamExt, future::join_all};
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, refused},
+    kit::{Kit, assert_error, entity, expect_rejected},
 };
 use crate::{
     error::JournalError,
@@ -15,7 +15,7 @@ use crate::{
 /// A tail from the beginning yields existing and new records once each, and agrees with replay.
 pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 4);
+    let ids = kit.entities_in_shard(ShardId(0), 4);
     let mut early = kit.tail(ShardId(0), Position::ZERO);
     for expected in [0, 3] {
         for id in &ids {
@@ -41,7 +41,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
 /// A tail can resume after any record's position, even in the middle of a batch.
 pub async fn tail_starts_after_any_position<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(1), 2);
+    let ids = kit.entities_in_shard(ShardId(1), 2);
     for expected in [0, 4, 8] {
         for id in &ids {
             kit.append(id, expected, 4).await;
@@ -80,8 +80,8 @@ pub async fn tail_waits_for_what_comes<P: Provider>(provider: &P) {
 /// A tail does not yield records of other shards.
 pub async fn tail_keeps_to_its_shard<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let here = &kit.neighbours(ShardId(0), 1)[0];
-    let there = &kit.neighbours(ShardId(1), 1)[0];
+    let here = &kit.entities_in_shard(ShardId(0), 1)[0];
+    let there = &kit.entities_in_shard(ShardId(1), 1)[0];
     let mut tail = kit.tail(ShardId(0), Position::ZERO);
     for expected in 0..10 {
         kit.append(there, expected, 1).await;
@@ -97,7 +97,7 @@ pub async fn tail_keeps_to_its_shard<P: Provider>(provider: &P) {
 /// A tail that runs concurrently with many writers yields exactly the acknowledged records.
 pub async fn tail_under_concurrent_writers<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 12);
+    let ids = kit.entities_in_shard(ShardId(0), 12);
     let mut tail = kit.tail(ShardId(0), Position::ZERO);
     let reader = tokio::spawn(async move { tail.take(12 * 25 * 2).await });
     let writers = ids.iter().map(|id| {
@@ -145,7 +145,7 @@ pub async fn a_slow_tail_misses_nothing<P: Provider>(provider: &P) {
 /// Only deleted events may be missing from a tail.
 pub async fn tail_misses_only_deleted_events<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 3);
+    let ids = kit.entities_in_shard(ShardId(0), 3);
     for expected in 0..5 {
         for id in &ids {
             kit.append(id, 2 * expected, 2).await;
@@ -203,13 +203,13 @@ pub async fn after_shutdown_everything_is_closed<P: Provider>(provider: &P) {
     journal.shutdown().await;
     assert!(waiting.await.expect("the tail runs").is_none(), "the tail did not end");
     let closed = [
-        refused(journal.append(kit.numbered(&id, 1, 1)).await),
-        refused(journal.claim(shard).await),
-        refused(journal.delete_to(&id, Seq(1), kit.term(&id)).await),
-        refused(journal.head(&id).await),
-        refused(journal.entities(shard, None, 1).await),
-        refused(journal.replay(&id, ReplayRange::ALL).next().await.expect("an error")),
-        refused(journal.tail(shard, Position::ZERO).next().await.expect("an error")),
+        expect_rejected(journal.append(kit.numbered(&id, 1, 1)).await),
+        expect_rejected(journal.claim(shard).await),
+        expect_rejected(journal.delete_to(&id, Seq(1), kit.term(&id)).await),
+        expect_rejected(journal.head(&id).await),
+        expect_rejected(journal.entities(shard, None, 1).await),
+        expect_rejected(journal.replay(&id, ReplayRange::ALL).next().await.expect("an error")),
+        expect_rejected(journal.tail(shard, Position::ZERO).next().await.expect("an error")),
     ];
     for error in closed {
         assert_error!(error, JournalError::Closed);

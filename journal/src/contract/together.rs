@@ -4,10 +4,10 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, refused, sized_event},
+    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
 };
 use crate::{
-    error::{Effect, JournalError},
+    error::{CommitStatus, JournalError},
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::ReplayRange,
     record::{AppendBatch, MAX_TOGETHER},
@@ -17,7 +17,7 @@ use crate::{
 pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let shard = ShardId(1);
-    let ids = kit.neighbours(shard, 4);
+    let ids = kit.entities_in_shard(shard, 4);
     kit.append(&ids[0], 0, 3).await;
     let mut tail = kit.tail(shard, Position::ZERO);
     tail.take(3).await;
@@ -27,8 +27,8 @@ pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
             let expected = if n == stale { wrong } else { right[n] };
             kit.numbered(id, expected, 2)
         });
-        let error = refused(kit.journal().append_all(batches.collect()).await);
-        assert_eq!(error.effect(), Effect::None, "{error}");
+        let error = expect_rejected(kit.journal().append_all(batches.collect()).await);
+        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
         let JournalError::WrongExpectedSeq { entity, expected, actual: found } = error else {
             panic!("unexpected error: {error:?}");
         };
@@ -57,7 +57,7 @@ pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
 /// them sees all.
 pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 3);
+    let ids = kit.entities_in_shard(ShardId(0), 3);
     let rounds = 40;
     let writes = (0..rounds).map(|round| {
         let batches = ids.iter().map(|id| kit.numbered(id, round * 2, 2)).collect();
@@ -97,7 +97,7 @@ pub async fn batches_that_go_together_are_one_entry<P: Provider>(provider: &P) {
 /// batches fail with them.
 pub async fn batches_that_go_together_are_pipelined<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
-    let ids = kit.neighbours(ShardId(0), 3);
+    let ids = kit.entities_in_shard(ShardId(0), 3);
     let (journal, all) = (kit.journal(), |a: u64, b: u64, c: u64| {
         let batches = ids.iter().zip([a, b, c]).map(|(id, expected)| kit.numbered(id, expected, 1));
         kit.journal().append_all(batches.collect())
@@ -115,8 +115,8 @@ pub async fn batches_that_go_together_are_pipelined<P: Provider>(provider: &P) {
     let wrong = all(3, 3, 9);
     let late = journal.append(kit.numbered(&ids[0], 4, 1));
     let unrelated = journal.append(kit.numbered(&ids[2], 2, 1));
-    assert_error!(refused(wrong.await), JournalError::WrongExpectedSeq { .. });
-    assert_error!(refused(late.await), JournalError::WrongExpectedSeq { .. });
+    assert_error!(expect_rejected(wrong.await), JournalError::WrongExpectedSeq { .. });
+    assert_error!(expect_rejected(late.await), JournalError::WrongExpectedSeq { .. });
     unrelated.await.expect("an independent batch");
     for (id, last) in ids.iter().zip([3, 3, 3]) {
         kit.assert_numbered(id, 1, last).await;
@@ -127,13 +127,13 @@ pub async fn batches_that_go_together_are_pipelined<P: Provider>(provider: &P) {
 pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let shard = ShardId(0);
-    let ids = kit.neighbours(shard, 2);
+    let ids = kit.entities_in_shard(shard, 2);
     kit.append(&ids[0], 0, 1).await;
     let stale = kit.numbered(&ids[1], 0, 1);
     let (old, new) = (kit.term(&ids[1]), kit.claim(shard).await);
     let batches = vec![kit.numbered(&ids[0], 1, 1), stale];
-    let error = refused(kit.journal().append_all(batches).await);
-    assert_eq!(error.effect(), Effect::None, "{error}");
+    let error = expect_rejected(kit.journal().append_all(batches).await);
+    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
     let JournalError::StaleEpoch { shard: at, stale, current } = error else {
         panic!("unexpected error: {error:?}");
     };
@@ -150,8 +150,8 @@ pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
 pub async fn malformed_batches_do_not_go_together<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (journal, limits) = (kit.journal(), kit.journal().limits());
-    let here = kit.neighbours(ShardId(0), MAX_TOGETHER + 1);
-    let there = kit.neighbours(ShardId(1), 1);
+    let here = kit.entities_in_shard(ShardId(0), MAX_TOGETHER + 1);
+    let there = kit.entities_in_shard(ShardId(1), 1);
     let one = |id: &EntityId| kit.numbered(id, 0, 1);
     let heavy = |id: &EntityId| {
         let fill = (limits.max_batch_bytes / 2 / limits.max_payload_bytes).max(1);
@@ -167,10 +167,10 @@ pub async fn malformed_batches_do_not_go_together<P: Provider>(provider: &P) {
         here[..2].iter().map(many).collect(),
     ];
     for batches in malformed {
-        let error = refused(journal.append_all(batches).await);
+        let error = expect_rejected(journal.append_all(batches).await);
         assert_error!(error, JournalError::InvalidBatch { .. });
     }
-    let error = refused(journal.append_all(here[..3].iter().map(heavy).collect()).await);
+    let error = expect_rejected(journal.append_all(here[..3].iter().map(heavy).collect()).await);
     assert_error!(error, JournalError::TooLarge { .. });
     for id in here.iter().chain(&there) {
         assert_eq!(kit.head(id).await.last_seq, Seq::ZERO, "{id}");
@@ -190,7 +190,7 @@ pub async fn malformed_batches_do_not_go_together<P: Provider>(provider: &P) {
 pub async fn what_went_together_is_there_after_reopening<P: Provider>(provider: &P) {
     let case = "what_went_together_is_there_after_reopening";
     let Some(mut kit) = Kit::open_persistent(provider, case).await else { return };
-    let ids = kit.neighbours(ShardId(0), 3);
+    let ids = kit.entities_in_shard(ShardId(0), 3);
     let other = entity("alone");
     kit.append(&other, 0, 1).await;
     for round in 0..4u64 {
@@ -199,12 +199,12 @@ pub async fn what_went_together_is_there_after_reopening<P: Provider>(provider: 
             ids.iter().enumerate().map(|(n, id)| kit.numbered(id, right + u64::from(n == 1), 2));
         let wrong = wrong.collect();
         assert_error!(
-            refused(kit.journal().append_all(wrong).await),
+            expect_rejected(kit.journal().append_all(wrong).await),
             JournalError::WrongExpectedSeq { .. }
         );
         let batches: Vec<_> = ids.iter().map(|id| kit.numbered(id, right, 2)).collect();
         let stale = batches.iter().cloned().map(|batch| AppendBatch { epoch: Term(0), ..batch });
-        refused(kit.journal().append_all(stale.collect()).await);
+        expect_rejected(kit.journal().append_all(stale.collect()).await);
         kit.journal().append_all(batches).await.expect("all batches are valid");
         if round % 2 == 1 {
             kit.maintain().await;

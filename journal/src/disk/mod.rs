@@ -80,12 +80,12 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(at),
             Err(error) => return Err(error),
         }
-        match above(at) {
+        match parent_dir(at) {
             Some(parent) => at = parent,
             None => break,
         }
     }
-    match above(at).map(|parent| disk.sync_dir(parent)) {
+    match parent_dir(at).map(|parent| disk.sync_dir(parent)) {
         // A user who may not read the parent directory did not create this directory in it.
         Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
         _ => {}
@@ -93,13 +93,13 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     // Create one level at a time, so that each is durable before it has any contents.
     for dir in missing.into_iter().rev() {
         disk.create_dir_all(dir)?;
-        above(dir).map_or(Ok(()), |parent| disk.sync_dir(parent))?;
+        parent_dir(dir).map_or(Ok(()), |parent| disk.sync_dir(parent))?;
     }
     Ok(())
 }
 
 /// Returns the parent of a directory.
-fn above(dir: &Path) -> Option<&Path> {
+fn parent_dir(dir: &Path) -> Option<&Path> {
     match dir.parent() {
         Some(parent) if parent.as_os_str().is_empty() && dir != Path::new(".") => {
             Some(Path::new("."))

@@ -25,8 +25,8 @@ impl Disk for StdDisk {
             let kind = entry.file_type()?;
             // A symlink to a directory counts as a directory, because the log may be on its own
             // disk.
-            let is_folder = kind.is_dir() || kind.is_symlink() && entry.path().is_dir();
-            if !is_folder {
+            let is_directory = kind.is_dir() || kind.is_symlink() && entry.path().is_dir();
+            if !is_directory {
                 names.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
@@ -84,11 +84,11 @@ impl Disk for StdDisk {
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         /// A lower limit triggers a warning. A 1 TB log has about this many files.
-        const FEW: u64 = 4096;
+        const LOW_FILE_LIMIT: u64 = 4096;
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let allowed = if raised.is_ok() { maximum } else { current };
-        if let Some(files) = allowed.filter(|files| *files < FEW) {
+        if let Some(files) = allowed.filter(|files| *files < LOW_FILE_LIMIT) {
             tracing::warn!(files, "open file limit is low; a large log needs many open files");
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     id::{Position, ShardId},
     log::{
         format::{
-            chunk::{Chunk, Cut, Place},
+            chunk::{Chunk, Cut, ImageCursor},
             entry::{Body, LogId, Ops},
         },
         probe::ProbeCut,
@@ -16,7 +16,7 @@ use crate::{
     raft::{
         types::{decode_membership, encode_membership, from_entry},
         wire::{
-            Answer, Call, Header, Kind, decode_append, decode_appended, encode_append,
+            Call, Header, Kind, Response, decode_append, decode_appended, encode_append,
             encode_appended, finish, parse,
         },
     },
@@ -28,10 +28,12 @@ pub fn group_message(data: &[u8]) {
     match header.kind {
         Kind::Append => append(header, &body),
         Kind::Appended => {
-            again(&body, decode_appended, |(seq, result)| encode_appended(header, *seq, result));
+            round_trip(&body, decode_appended, |(seq, result)| {
+                encode_appended(header, *seq, result)
+            });
         }
         Kind::Call => {
-            let call = again(&body, Call::decode, |call| finish(header, &call.encode()));
+            let call = round_trip(&body, Call::decode, |call| finish(header, &call.encode()));
             if let Some(Call::CheckpointBegin { cut, .. }) = call
                 && let Some((_, members)) = cut.members
             {
@@ -39,9 +41,10 @@ pub fn group_message(data: &[u8]) {
             }
             assert!(!Call::is_members(&body) || matches!(Call::decode(&body), Some(Call::Members)));
         }
-        Kind::Answer => {
-            let answer = again(&body, Answer::decode, |answer| finish(header, &answer.encode()));
-            if let Some(Answer::Members { members, .. }) = answer {
+        Kind::Response => {
+            let response =
+                round_trip(&body, Response::decode, |response| finish(header, &response.encode()));
+            if let Some(Response::Members { members, .. }) = response {
                 membership(&members);
             }
         }
@@ -49,7 +52,7 @@ pub fn group_message(data: &[u8]) {
 }
 
 /// Decodes a frame's body and checks that the value survives a round trip.
-fn again<T: Debug>(
+fn round_trip<T: Debug>(
     body: &Bytes,
     decode: impl Fn(&Bytes) -> Option<T>,
     encode: impl Fn(&T) -> Bytes,
@@ -64,7 +67,7 @@ fn again<T: Debug>(
 
 fn append(header: Header, body: &Bytes) {
     let decode = |body: &Bytes| decode_append(header.shard, body);
-    let read = again(body, decode, |(seq, request)| encode_append(header, *seq, request));
+    let read = round_trip(body, decode, |(seq, request)| encode_append(header, *seq, request));
     let Some((_, request)) = read else { return };
     for entry in request.entries {
         let entry = from_entry(entry);
@@ -95,7 +98,7 @@ fn membership(bytes: &[u8]) {
 pub fn checkpoint_chunk(data: &[u8]) -> Option<(Vec<u8>, ShardId, ProbeCut)> {
     let bytes = [&crc32c::crc32c(data).to_le_bytes()[..], data].concat();
     let mut chunk = Chunk::read(&bytes).ok()?;
-    assert_eq!(Place::decode(&chunk.from.encode()).as_ref(), Some(&chunk.from));
+    assert_eq!(ImageCursor::decode(&chunk.from.encode()).as_ref(), Some(&chunk.from));
     while let Ok(Some(_)) = chunk.next() {}
     let Cut { shard, at: LogId { term, index }, epoch } = chunk.cut;
     Some((bytes, shard, ProbeCut { term, index, epoch }))

@@ -44,26 +44,26 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
                 let (name, to) = decode_delete(payload)?;
                 Some((name.to_id()?, to))
             };
-            again(payload, decode, |(entity, to)| encode_delete(entity, *to));
+            round_trip(payload, decode, |(entity, to)| encode_delete(entity, *to));
         }
-        Kind::Together => again(payload, decode_together, |count| encode_together(*count)),
+        Kind::Together => round_trip(payload, decode_together, |count| encode_together(*count)),
         Kind::Entry => {
             if let Some(Begin::Membership(members)) = decode_begin(payload) {
                 let _ = decode_membership(&members);
             }
         }
         Kind::Vote => {
-            again(payload, decode_vote, |vote| {
+            round_trip(payload, decode_vote, |vote| {
                 [&[0; HEADER_BYTES][..], &encode_vote(vote)[..]].concat()
             });
         }
-        Kind::Applied => again(payload, decode_applied, encode_applied),
-        Kind::Group => again(payload, decode_carried, encode_carried),
+        Kind::Applied => round_trip(payload, decode_applied, encode_applied),
+        Kind::Group => round_trip(payload, decode_carried, encode_carried),
         Kind::Entity => {
-            again(payload, decode_entity, |(entity, index)| encode_entity(entity, index));
+            round_trip(payload, decode_entity, |(entity, index)| encode_entity(entity, index));
         }
-        Kind::Order => again(payload, decode_order, |places| encode_order(places)),
-        Kind::OrderTop => again(payload, decode_order_top, |parts| encode_order_top(parts)),
+        Kind::Order => round_trip(payload, decode_order, |places| encode_order(places)),
+        Kind::OrderTop => round_trip(payload, decode_order_top, |parts| encode_order_top(parts)),
         Kind::Shards => {
             // A group's state is omitted from the encoding if it is empty, so compare the bytes.
             let encode = |payload: &[u8]| Some(encode_shards(&decode_shards(payload)?));
@@ -71,13 +71,13 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
                 assert_eq!(encode(&frame[HEADER_BYTES..]), Some(frame));
             }
         }
-        Kind::Trailer => again(payload, Trailer::decode, Trailer::encode),
+        Kind::Trailer => round_trip(payload, Trailer::decode, Trailer::encode),
         Kind::Claim | Kind::Mark | Kind::End | Kind::Directory => {}
     }
 }
 
 /// Decodes a payload and checks that the value survives a round trip.
-fn again<T: Debug + PartialEq>(
+fn round_trip<T: Debug + PartialEq>(
     payload: &[u8],
     decode: impl Fn(&[u8]) -> Option<T>,
     encode: impl Fn(&T) -> Vec<u8>,

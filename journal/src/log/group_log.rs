@@ -18,17 +18,17 @@ use super::{
     read::checkpoint_source::Image,
     segment::{
         active::Live,
-        checkpoint_receiver::{Intake, Site, Staged},
-        entries::{Lookup, Spot},
+        checkpoint_receiver::{CheckpointReceiver, Destination, Staged},
+        entries::{EntryLocation, Lookup},
         entry_reader::{Stored, read_entries_by},
         file_set::FileSet,
-        head_cache::Known,
-        read_mode::{Access, Missed, cached_first},
+        head_cache::CachedHead,
+        read_mode::{ReadMiss, ReadMode, cached_first},
     },
     state::{
         apply::{Fetched, Machine, Need, Pause, Placed, fetch},
         group_state::{Group, Replica},
-        shared::{Shared, Task},
+        shared::{LogContext, Task},
     },
 };
 use crate::{
@@ -41,10 +41,10 @@ use crate::{
 
 /// Maximum size of a cached read that is performed on the calling thread. Up to this size,
 /// offloading would take longer.
-const AT_ONCE_BYTES: u64 = 64 << 10;
+const MAX_INLINE_READ_BYTES: u64 = 64 << 10;
 
 /// Number of entities per chunk of [`GroupLog::deletions`].
-const DELETIONS: usize = 1024;
+const DELETIONS_PER_CHUNK: usize = 1024;
 
 /// A handle to a group's log. Clones refer to the same log.
 ///
@@ -52,14 +52,14 @@ const DELETIONS: usize = 1024;
 /// one other task calls the state machine methods ([`apply`](Self::apply)).
 #[derive(Clone)]
 pub(crate) struct GroupLog {
-    shared: Arc<Shared>,
+    shared: Arc<LogContext>,
     group: Arc<Group>,
     queue: mpsc::UnboundedSender<Task>,
 }
 
 impl GroupLog {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<LogContext>,
         shard: ShardId,
         queue: mpsc::UnboundedSender<Task>,
     ) -> Self {
@@ -99,7 +99,7 @@ impl GroupLog {
         }
         let bytes = entries.iter().map(Entry::bytes).sum();
         self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.pace.begins();
+        self.shared.pace.write_queued();
         self.send(Task::Append { shard: self.group.shard, entries, bytes, done });
     }
 
@@ -132,8 +132,8 @@ impl GroupLog {
                 Task::Vote { done, .. } | Task::Mark(done) => done(Err(error)),
                 Task::Roll(_)
                 | Task::Install(..)
-                | Task::BringOver(..)
-                | Task::Renew(..)
+                | Task::CarryOver(..)
+                | Task::RewriteUnapplied(..)
                 | Task::Close
                 | Task::Stop => {}
             }
@@ -199,9 +199,9 @@ impl GroupLog {
         let wanted: Vec<_> =
             of_one.map(|(id, spot)| Stored { shard, id: *id, spot: *spot }).collect();
         let bytes: u64 = wanted.iter().map(|stored| u64::from(stored.spot.len)).sum();
-        let read = move |access: Access| -> Result<Vec<Entry>, Missed> {
-            if access == Access::Cached && bytes > AT_ONCE_BYTES {
-                return Err(Missed::Waits);
+        let read = move |access: ReadMode| -> Result<Vec<Entry>, ReadMiss> {
+            if access == ReadMode::Cached && bytes > MAX_INLINE_READ_BYTES {
+                return Err(ReadMiss::WouldBlock);
             }
             let mut entries = Vec::with_capacity(wanted.len());
             read_entries_by(access, &live, &wanted, |entry, _| {
@@ -298,7 +298,7 @@ impl GroupLog {
         .await
     }
 
-    fn spots(&self, entries: &[Entry]) -> Vec<Option<Spot>> {
+    fn spots(&self, entries: &[Entry]) -> Vec<Option<EntryLocation>> {
         let replica = self.group.replica();
         let next = replica.applied.map_or(0, |id| id.index + 1);
         let follows = |(entry, index): (&Entry, u64)| {
@@ -311,7 +311,7 @@ impl GroupLog {
     async fn apply_one(
         &self,
         entry: &Entry,
-        spot: Option<Spot>,
+        spot: Option<EntryLocation>,
     ) -> Result<Vec<Outcome>, JournalError> {
         let unknown = || {
             let cause = format!(
@@ -359,13 +359,13 @@ impl GroupLog {
     }
 
     /// Returns the entity's head as of the last applied entry. May block on the disk.
-    pub(crate) fn head_of(&self, entity: &EntityId) -> Result<Known, JournalError> {
+    pub(crate) fn head_of(&self, entity: &EntityId) -> Result<CachedHead, JournalError> {
         let mut machine = self.group.machine();
         if let Some((_, head)) = machine.heads.get(Name::of(entity)) {
             return Ok(*head);
         }
-        let known = self.shared.files.now().known(entity, false, Access::Waiting);
-        let head = known.map_err(Missed::into_error)?;
+        let known = self.shared.files.now().known(entity, false, ReadMode::Blocking);
+        let head = known.map_err(ReadMiss::into_error)?;
         machine.heads.put(entity.clone(), head);
         Ok(head)
     }
@@ -410,7 +410,7 @@ impl GroupLog {
 
     /// Returns how long a chunk must be delayed to keep all of this node's transfers within the
     /// configured rate limit. Call it once per chunk.
-    pub(crate) fn turn_to_copy(&self, bytes: usize) -> Duration {
+    pub(crate) fn rate_limit_delay(&self, bytes: usize) -> Duration {
         self.shared.copying.turn(bytes)
     }
 
@@ -434,19 +434,19 @@ impl GroupLog {
     ///
     /// Checkpoints are received concurrently if the disk has space for one of this size for every
     /// shard, so a small one rarely waits for large ones.
-    pub(crate) async fn turn_to_arrive(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_checkpoint_permit(&self) -> Option<OwnedSemaphorePermit> {
         let shared = &self.shared;
         let here = shared.files.now().bytes_of(self.group.shard).max(shared.config.segment_bytes);
         let all = here.saturating_mul(shared.config.shards.into());
-        let room = shared.env.disk.check_room(shared.dir(), all);
-        shared.full.copies.turn(room.is_ok()).await
+        let space = shared.env.disk.check_room(shared.dir(), all);
+        shared.full.copies.permit(space.is_ok()).await
     }
 
     /// Records that receiving a checkpoint failed after `took`. If the disk was full, this wakes
     /// maintenance to free space and delays the next checkpoint.
-    pub(crate) fn not_taken(&self, error: &JournalError, took: Duration) {
+    pub(crate) fn record_checkpoint_failure(&self, error: &JournalError, took: Duration) {
         if let JournalError::DiskFull { .. } = error {
-            self.shared.full.copies.had_no_room(took);
+            self.shared.full.copies.record_disk_full(took);
             self.shared.work.notify_one();
         }
     }
@@ -455,12 +455,16 @@ impl GroupLog {
     ///
     /// # Errors
     ///
-    /// The same as [`Intake::begin`].
-    pub(crate) fn intake(&self, at: LogId, epoch: Term) -> Result<Intake, JournalError> {
+    /// The same as [`CheckpointReceiver::begin`].
+    pub(crate) fn checkpoint_receiver(
+        &self,
+        at: LogId,
+        epoch: Term,
+    ) -> Result<CheckpointReceiver, JournalError> {
         let shared = &self.shared;
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
-        let site = Site { env, dir, log_id: shared.log_id, shards: shared.config.shards };
-        Intake::begin(site, self.group.shard, at, epoch)
+        let site = Destination { env, dir, log_id: shared.log_id, shards: shared.config.shards };
+        CheckpointReceiver::begin(site, self.group.shard, at, epoch)
     }
 
     /// Replaces all of the shard's data with a checkpoint, atomically even across a crash.
@@ -478,14 +482,14 @@ impl GroupLog {
         // create it and all commits would stall.
         let _turn = self.shared.installing.lock().await;
         self.shared.wait_for_segment().await;
-        let why = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
+        let stop_error = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
         let (done, installed) = oneshot::channel();
         let task = Task::Install(Box::new(staged), done);
-        self.queue.send(task).map_err(|_| why())?;
-        let done = installed.await.map_err(|_| why())?;
+        self.queue.send(task).map_err(|_| stop_error())?;
+        let done = installed.await.map_err(|_| stop_error())?;
         match &done {
             Ok(()) => self.shared.full.copies.installed(),
-            Err(error) => self.not_taken(error, Duration::ZERO),
+            Err(error) => self.record_checkpoint_failure(error, Duration::ZERO),
         }
         done
     }
@@ -496,7 +500,7 @@ async fn next_deleted(
     image: Option<Image>,
 ) -> Option<(Result<Vec<(EntityId, Seq)>, JournalError>, Option<Image>)> {
     let mut image = image?;
-    let job = move || (image.next_deleted(DELETIONS), image);
+    let job = move || (image.next_deleted(DELETIONS_PER_CHUNK), image);
     match env.offload(job).await {
         Some((Ok(found), _)) if found.is_empty() => None,
         Some((Ok(found), image)) => Some((Ok(found), Some(image))),
@@ -505,6 +509,6 @@ async fn next_deleted(
     }
 }
 
-fn live_of(set: &FileSet, spot: Spot) -> Option<Arc<Live>> {
+fn live_of(set: &FileSet, spot: EntryLocation) -> Option<Arc<Live>> {
     set.live.iter().rev().find(|live| live.id == spot.segment).cloned()
 }

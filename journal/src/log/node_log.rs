@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, atomic::Ordering};
 use futures_util::{future::join_all, stream};
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use super::write::maintenance::Wish;
+pub(crate) use super::write::maintenance::LogRequest;
 use super::{
     group_log::GroupLog,
     read::{
@@ -20,13 +20,13 @@ use super::{
         group_state::Group,
         open::{Opened, open},
         options::{LogConfig, LogUsage},
-        recover::{Recovered, note_applied},
-        shared::{Shared, SharedLock, State, Task},
+        recover::{Recovered, index_applied},
+        shared::{LogContext, SharedLock, State, Task},
     },
     streams::{follow, next_piece},
     write::{
         maintenance::{Maintenance, Request},
-        preallocate::Spares,
+        preallocate::PreallocatedSegments,
         writer::Writer,
     },
 };
@@ -38,13 +38,13 @@ use crate::{
     wait::until,
 };
 
-fn given_up() -> JournalError {
+fn open_cancelled() -> JournalError {
     JournalError::Failed { cause: "opening the log was cancelled".into() }
 }
 
 /// Rebuilds the indexes of the unsealed segments from the applied entries. Segments are indexed in
 /// parallel, because this dominates the time to open a log.
-async fn note_all(
+async fn rebuild_indexes(
     env: &Env,
     files: &FileSet,
     groups: Vec<Recovered>,
@@ -52,13 +52,13 @@ async fn note_all(
     let groups = Arc::new(groups);
     let note = |live: &Arc<Live>| {
         let (groups, live) = (groups.clone(), live.clone());
-        env.offload(move || note_applied(&groups, &live))
+        env.offload(move || index_applied(&groups, &live))
     };
     let jobs: Vec<_> = files.live.iter().map(note).collect();
     for noted in join_all(jobs).await {
-        noted.ok_or_else(given_up)??;
+        noted.ok_or_else(open_cancelled)??;
     }
-    Arc::into_inner(groups).ok_or_else(given_up)
+    Arc::into_inner(groups).ok_or_else(open_cancelled)
 }
 
 /// The log of a node.
@@ -66,7 +66,7 @@ async fn note_all(
 /// It reports data as durable only after an fsync. A failed write or fsync stops it permanently. If
 /// the disk is full, it admits no writes until space is available.
 pub(crate) struct NodeLog {
-    shared: Arc<Shared>,
+    shared: Arc<LogContext>,
     queue: mpsc::UnboundedSender<Task>,
     requests: mpsc::UnboundedSender<Request>,
     lock: Arc<Mutex<Option<SharedLock>>>,
@@ -86,18 +86,18 @@ impl NodeLog {
     pub(crate) async fn open(
         config: LogConfig,
         env: Env,
-    ) -> Result<(Arc<NodeLog>, mpsc::UnboundedReceiver<Wish>), JournalError> {
+    ) -> Result<(Arc<NodeLog>, mpsc::UnboundedReceiver<LogRequest>), JournalError> {
         let (job_config, job_env) = (config.clone(), env.clone());
         let job = move || open(&job_config, &job_env);
-        let mut opened = env.offload(job).await.ok_or_else(given_up)??;
+        let mut opened = env.offload(job).await.ok_or_else(open_cancelled)??;
         let groups = std::mem::take(&mut opened.groups);
-        opened.groups = note_all(&env, &opened.files.now(), groups).await?;
+        opened.groups = rebuild_indexes(&env, &opened.files.now(), groups).await?;
         let (job_config, job_env) = (config.clone(), env.clone());
         let job = move || {
             let active = opened.take_active(&job_config, &job_env)?;
             Ok::<_, JournalError>((opened, active))
         };
-        let (opened, active) = env.offload(job).await.ok_or_else(given_up)??;
+        let (opened, active) = env.offload(job).await.ok_or_else(open_cancelled)??;
         let Opened { lock, meta, files, spare, next_segment, groups, .. } = opened;
         let fresh = groups.iter().all(|group| group.replica.is_fresh());
         let heads = (config.cached_heads / groups.len().max(1) / 2).max(16);
@@ -107,28 +107,28 @@ impl NodeLog {
             Arc::new(Group::new(replica, machine, shard))
         };
         let groups = groups.into_iter().enumerate().map(group).collect();
-        let spares = Spares::new(next_segment, spare);
-        let shared = Arc::new(Shared::new(config, env, meta.log_id, files.into(), groups));
+        let spares = PreallocatedSegments::new(next_segment, spare);
+        let shared = Arc::new(LogContext::new(config, env, meta.log_id, files.into(), groups));
         let (queue, tasks) = mpsc::unbounded_channel();
         let (requests, wanted) = mpsc::unbounded_channel();
-        let (wishes, wished) = mpsc::unbounded_channel();
+        let (log_requests, log_request_rx) = mpsc::unbounded_channel();
         let writer = Writer::new(shared.clone(), spares.clone(), (tasks, lock.clone()), active);
-        let out = (wishes, queue.downgrade());
+        let out = (log_requests, queue.downgrade());
         let maintenance = Maintenance::new(shared.clone(), spares, (wanted, lock.clone()), out);
         // The writer may have to run before maintenance starts, and must not wait for sealing until
         // then.
-        shared.sealing_stuck.store(true, Ordering::Release);
+        shared.sealing_stalled.store(true, Ordering::Release);
         shared.env.offload.worker("duractor-log", Box::pin(writer.run()));
         Self::bring_over(&shared, &queue).await?;
         shared.env.offload.worker("duractor-log-maintenance", Box::pin(maintenance.run()));
         let lock = Arc::new(Mutex::new(Some(lock)));
-        Ok((Arc::new(Self { shared, queue, requests, lock, fresh }), wished))
+        Ok((Arc::new(Self { shared, queue, requests, lock, fresh }), log_request_rx))
     }
 
     /// Completes an interrupted checkpoint installation. Entries that the checkpoint kept are
     /// rewritten after it, before anything is applied or sealed.
     async fn bring_over(
-        shared: &Shared,
+        shared: &LogContext,
         queue: &mpsc::UnboundedSender<Task>,
     ) -> Result<(), JournalError> {
         let set = shared.files.now();
@@ -138,9 +138,9 @@ impl NodeLog {
                 continue;
             }
             let (done, brought) = oneshot::channel();
-            let why = || shared.check_open().err().unwrap_or(JournalError::Closed);
-            queue.send(Task::BringOver(group.shard, done)).map_err(|_| why())?;
-            brought.await.map_err(|_| why())??;
+            let stop_error = || shared.check_open().err().unwrap_or(JournalError::Closed);
+            queue.send(Task::CarryOver(group.shard, done)).map_err(|_| stop_error())?;
+            brought.await.map_err(|_| stop_error())??;
         }
         Ok(())
     }
@@ -178,8 +178,8 @@ impl NodeLog {
     /// The log's reserve is subtracted a second time, because a write may also have to store a
     /// reply whose size is not yet known.
     pub(crate) fn shortage(&self) -> Option<(u64, JournalError)> {
-        let (room, error) = self.shared.shortage()?;
-        Some((room.saturating_sub(self.shared.reserve()), error))
+        let (available, error) = self.shared.shortage()?;
+        Some((available.saturating_sub(self.shared.reserve()), error))
     }
 
     /// Returns the size of the entries that have not been written yet.
@@ -213,13 +213,13 @@ impl NodeLog {
     /// Returns [`JournalError::Unavailable`] if a group does not release its entries within several
     /// seconds. Also fails for the same reasons as a write, or if a file fails verification.
     pub(crate) async fn maintain(&self) -> Result<(), JournalError> {
-        let why = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
+        let stop_error = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
         let (done, rolled) = oneshot::channel();
-        self.queue.send(Task::Roll(done)).map_err(|_| why())?;
-        rolled.await.map_err(|_| why())??;
+        self.queue.send(Task::Roll(done)).map_err(|_| stop_error())?;
+        rolled.await.map_err(|_| stop_error())??;
         let (done, worked) = oneshot::channel();
-        self.requests.send(done).map_err(|_| why())?;
-        worked.await.map_err(|_| why())?
+        self.requests.send(done).map_err(|_| stop_error())?;
+        worked.await.map_err(|_| stop_error())?
     }
 
     /// Scrubs the log: reads and verifies every byte that it relies on, to find damage before the
@@ -257,8 +257,8 @@ impl NodeLog {
         }
         let replay = Replay::new(self.shared.files.clone(), entity.clone(), range);
         let env = self.shared.env.clone();
-        let pieces = stream::unfold(Some(replay), move |replay| next_piece(env.clone(), replay));
-        Box::pin(pieces)
+        let chunks = stream::unfold(Some(replay), move |replay| next_piece(env.clone(), replay));
+        Box::pin(chunks)
     }
 
     /// Returns the entity's head as of the applied entries.

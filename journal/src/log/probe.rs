@@ -16,7 +16,7 @@ use super::{
     group_log::{GroupLog, Outcome},
     node_log::NodeLog,
     read::checkpoint_source::Image,
-    segment::checkpoint_receiver::{Intake, Staged},
+    segment::checkpoint_receiver::{CheckpointReceiver, Staged},
     state::options::LogConfig,
 };
 use crate::{
@@ -47,7 +47,7 @@ pub struct ProbeCut {
 pub struct ProbeImage(Image);
 
 /// A checkpoint that is being received.
-pub struct ProbeIntake(Intake);
+pub struct ProbeIntake(CheckpointReceiver);
 
 /// A checkpoint that is ready to be installed.
 pub struct ProbeStaged(Staged);
@@ -107,7 +107,7 @@ impl Probe {
 
     async fn apply(&self, shard: ShardId, entries: Vec<Entry>) -> Result<(), JournalError> {
         for outcome in self.group(shard).apply(&entries).await?.into_iter().flatten() {
-            if let Outcome::Refused(error) = outcome {
+            if let Outcome::Rejected(error) = outcome {
                 return Err(error);
             }
         }
@@ -227,7 +227,7 @@ impl Probe {
     /// Starts receiving a checkpoint.
     pub fn intake(&self, shard: ShardId, cut: ProbeCut) -> Result<ProbeIntake, JournalError> {
         let ProbeCut { term, index, epoch } = cut;
-        self.group(shard).intake(LogId { term, index }, epoch).map(ProbeIntake)
+        self.group(shard).checkpoint_receiver(LogId { term, index }, epoch).map(ProbeIntake)
     }
 
     /// Installs a checkpoint.

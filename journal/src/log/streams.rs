@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{
     read::replay::{Replay, Tail},
-    segment::read_mode::Missed,
-    state::shared::Shared,
+    segment::read_mode::ReadMiss,
+    state::shared::LogContext,
 };
 use crate::{env::Env, error::JournalError, id::ShardId, record::EventRecord};
 
@@ -17,13 +17,13 @@ pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay
     let mut replay = replay?;
     let read = match replay.next_cached() {
         Ok(records) => Ok(records),
-        Err(Missed::Failed(error)) => Err(error),
-        Err(Missed::Waits) => match env.offload(move || (replay.next(), replay)).await {
+        Err(ReadMiss::Failed(error)) => Err(error),
+        Err(ReadMiss::WouldBlock) => match env.offload(move || (replay.next(), replay)).await {
             Some((read, back)) => {
                 replay = back;
                 read
             }
-            None => return Some((Err(given_up()), None)),
+            None => return Some((Err(read_aborted()), None)),
         },
     };
     match read {
@@ -39,7 +39,11 @@ pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay
 }
 
 /// Returns the next records of a shard, waiting for them if necessary.
-pub(crate) async fn follow(shared: Arc<Shared>, shard: ShardId, tail: Option<Tail>) -> Piece<Tail> {
+pub(crate) async fn follow(
+    shared: Arc<LogContext>,
+    shard: ShardId,
+    tail: Option<Tail>,
+) -> Piece<Tail> {
     let mut tail = tail?;
     loop {
         let applied = shared.group(shard).applied.notified();
@@ -58,6 +62,6 @@ pub(crate) async fn follow(shared: Arc<Shared>, shard: ShardId, tail: Option<Tai
 }
 
 /// Returns the error for a read that panicked or was cancelled by runtime shutdown.
-fn given_up() -> JournalError {
+fn read_aborted() -> JournalError {
     JournalError::Failed { cause: "a read panicked or was cancelled by runtime shutdown".into() }
 }

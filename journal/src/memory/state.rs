@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
-    journal::{AllDone, AppendDone, Appended, Head, ReplayRange},
+    journal::{AppendDone, Appended, AtomicAppendCallback, Head, ReplayRange},
     record::{AppendBatch, EventRecord},
 };
 
@@ -58,7 +58,7 @@ pub(super) enum Op {
     /// Batches to write atomically, each with its stream's failure count at acceptance.
     Together {
         batches: Vec<(AppendBatch, u64)>,
-        done: AllDone,
+        done: AtomicAppendCallback,
     },
     Claim {
         shard: ShardId,
@@ -123,13 +123,13 @@ impl State {
     pub(super) fn read<T>(
         &mut self,
         entity: &EntityId,
-        look: impl FnOnce(&Stream) -> T,
+        inspect: impl FnOnce(&Stream) -> T,
     ) -> Result<Option<T>, JournalError> {
         self.check_open()?;
         if let Some(error) = self.read_faults.pop_front() {
             return Err(error);
         }
-        Ok(self.shard_mut(entity).streams.get(entity).map(look))
+        Ok(self.shard_mut(entity).streams.get(entity).map(inspect))
     }
 
     /// Commits one entry and returns a closure that notifies the writer.

@@ -9,33 +9,33 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 use super::{
     inbound, members, membership_query,
     propose::Gate,
-    registry::Hub,
-    replica::{Parts, Replica},
+    registry::ReplicaRegistry,
+    replica::{Replica, ReplicaParts},
     status::{GroupStatus, Role},
 };
 use crate::{journal::Ownership, transport::Member};
 
 /// How long a group may stay in joint consensus before the leader completes the change itself.
-const HALF_WAY: Duration = Duration::from_secs(1);
+const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Background tasks around the engine.
 impl Replica {
-    async fn stand_when_unbound(self: Arc<Self>) {
-        tokio::time::sleep_until(self.bound_until).await;
+    async fn enable_elections_after_lease(self: Arc<Self>) {
+        tokio::time::sleep_until(self.vote_blocked_until).await;
         self.raft.runtime_config().elect(true);
     }
 
     /// Watches the engine, opens and closes the write gate, and publishes the shard's ownership.
-    async fn watch(self: Arc<Self>, hub: &Hub) {
-        let (mut changes, mut heard) = (self.raft.server_metrics(), self.raft.metrics());
+    async fn watch(self: Arc<Self>, hub: &ReplicaRegistry) {
+        let (mut changes, mut all_metrics) = (self.raft.server_metrics(), self.raft.metrics());
         let tick = Duration::from_millis(self.timing.heartbeat_ms);
-        let mut half_way = None;
+        let mut joint_since = None;
         let mut status = self.status();
         loop {
             // Read this first, because it may change concurrently. A leader that is not a voter
             // must not wait for a metrics change: each iteration requests a leadership transfer,
             // which is itself such a change.
-            let unheard = heard.borrow_watched().last_quorum_acked.is_none()
+            let awaiting_quorum_ack = all_metrics.borrow_watched().last_quorum_acked.is_none()
                 && status.voters.contains(&self.me());
             let complete = self.is_complete();
             let ownership = self.ownership(complete);
@@ -43,18 +43,18 @@ impl Replica {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
-            hub.owned(self.shard, ownership);
-            self.tick_where_needed(tick);
+            hub.set_ownership(self.shard, ownership);
+            self.update_ticking(tick);
             let leading = self.raft.server_metrics().borrow_watched().state == ServerState::Leader;
             let waiting_to_serve = leading && !matches!(ownership, Ownership::Mine { .. });
-            if self.proposals.wants_all() {
-                self.tell_all();
+            if self.proposals.is_awaiting_all_voters() {
+                self.complete_ack_all_writes();
             }
-            self.giving.forget_idle();
+            self.repair_source.forget_idle();
             self.receiving.forget_idle();
             if leading {
-                self.leave_to_a_voter(&status).await;
-                self.finish_change(status.changing, &mut half_way);
+                self.transfer_if_not_voter(&status).await;
+                self.finish_change(status.changing, &mut joint_since);
             }
             let delay = match ownership {
                 // Wake up exactly when the lease expires, so that work that depends on it stops on
@@ -69,11 +69,11 @@ impl Replica {
             let changed = tokio::select! {
                 biased;
                 changed = changes.changed() => changed.is_ok(),
-                () = self.begun.notified(), if !complete => true,
-                () = self.standing.another.notified() => true,
-                () = self.lease.next_answer(), if waiting_to_serve => true,
+                () = self.term_applied.notified(), if !complete => true,
+                () = self.membership_check.leader_changed.notified() => true,
+                () = self.lease.next_ack(), if waiting_to_serve => true,
                 // The engine accepts no claims until a quorum has acknowledged it.
-                changed = heard.changed(), if waiting_to_serve && unheard => changed.is_ok(),
+                changed = all_metrics.changed(), if waiting_to_serve && awaiting_quorum_ack => changed.is_ok(),
                 () = tokio::time::sleep(delay) => true,
             };
             if !changed || self.raft.metrics().borrow_watched().running_state.is_err() {
@@ -90,12 +90,12 @@ impl Replica {
     /// ticks only to decide when to start an election. This function runs once per heartbeat, so
     /// ticks resume before three heartbeats are missed, and no replica starts an election earlier
     /// than that.
-    fn tick_where_needed(&self, heartbeat: Duration) {
+    fn update_ticking(&self, heartbeat: Duration) {
         let needed = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let follows = matches!(metrics.state, ServerState::Follower | ServerState::Learner)
-                && self.standing.follows(heartbeat * 3 / 2);
+                && self.membership_check.follows(heartbeat * 3 / 2);
             // A sole voter starts an election immediately, regardless of the current leader.
             !follows || metrics.membership_config.membership().voter_ids().count() < 2
         };
@@ -104,17 +104,17 @@ impl Replica {
 
     /// Completes a voter change that the previous leader left unfinished. Until then, the group
     /// also needs a quorum of the old voter set.
-    fn finish_change(self: &Arc<Self>, changing: bool, half_way: &mut Option<Instant>) {
+    fn finish_change(self: &Arc<Self>, changing: bool, joint_since: &mut Option<Instant>) {
         if !changing {
-            *half_way = None;
+            *joint_since = None;
             return;
         }
-        let since = *half_way.get_or_insert_with(Instant::now);
-        if since.elapsed() < HALF_WAY {
+        let since = *joint_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < JOINT_CONSENSUS_TIMEOUT {
             // The initiator may still be working on it.
             return;
         }
-        *half_way = None;
+        *joint_since = None;
         let replica = self.clone();
         tokio::spawn(async move {
             if let Err(error) = members::finish(&replica).await {
@@ -125,7 +125,7 @@ impl Replica {
 
     /// Transfers leadership if this leader is no longer a voter. Otherwise it would keep leading
     /// without being able to change the group's membership.
-    async fn leave_to_a_voter(&self, status: &GroupStatus) {
+    async fn transfer_if_not_voter(&self, status: &GroupStatus) {
         if status.role != Role::Leader || status.voters.contains(&self.me()) {
             return;
         }
@@ -137,14 +137,14 @@ impl Replica {
     }
 
     /// Completes the writes that are waiting for acknowledgement by all voters.
-    fn tell_all(&self) {
+    fn complete_ack_all_writes(&self) {
         let status = self.status();
         let others = status.voters.iter().filter(|voter| **voter != self.me());
         let matched = others.map(|voter| status.replicated.get(voter).copied().flatten());
         // With no other voters, the leader's own disk is sufficient.
         match matched.min() {
-            None => self.proposals.on_all(u64::MAX),
-            Some(Some(index)) => self.proposals.on_all(index),
+            None => self.proposals.on_replicated_to_all(u64::MAX),
+            Some(Some(index)) => self.proposals.on_replicated_to_all(index),
             Some(None) => {}
         }
     }
@@ -165,7 +165,7 @@ pub(crate) struct ReplicaActor;
 /// The actor's state. Dropping it stops the replica's tasks.
 pub(crate) struct Running {
     replica: Arc<Replica>,
-    hub: Arc<Hub>,
+    hub: Arc<ReplicaRegistry>,
     tasks: Vec<AbortHandle>,
 }
 
@@ -181,7 +181,7 @@ impl Drop for Running {
 impl Actor for ReplicaActor {
     type Msg = ReplicaMessage;
     type State = Running;
-    type Arguments = (Parts, Arc<Hub>);
+    type Arguments = (ReplicaParts, Arc<ReplicaRegistry>);
 
     async fn pre_start(
         &self,
@@ -199,7 +199,7 @@ impl Actor for ReplicaActor {
         });
         let tasks = vec![
             watch.abort_handle(),
-            tokio::spawn(replica.clone().stand_when_unbound()).abort_handle(),
+            tokio::spawn(replica.clone().enable_elections_after_lease()).abort_handle(),
             tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
             tokio::spawn(replica.proposals.clone().run(replica.raft.clone())).abort_handle(),

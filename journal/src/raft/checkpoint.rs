@@ -18,10 +18,10 @@ use tokio::{
 };
 
 use super::{
-    lagging::Behind,
+    lagging::LaggingFollowers,
     peers::{CallError, Peers},
     types::{Group, RaftLogId, RaftVote, StoredMembership, stored_membership, to_log_id},
-    wire::{Answer, Call, GroupCut},
+    wire::{Call, GroupCut, Response},
 };
 use crate::{
     error::JournalError,
@@ -29,7 +29,7 @@ use crate::{
     log::{
         group_log::GroupLog,
         read::checkpoint_source::Image,
-        segment::checkpoint_receiver::{Intake, Staged},
+        segment::checkpoint_receiver::{CheckpointReceiver, Staged},
     },
     transport::Member,
 };
@@ -38,26 +38,26 @@ use crate::{
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long the sender waits for a chunk's response before it asks for the receiver's progress. If
 /// the receiver is merely busy on a slow disk, the extra query costs nothing.
-pub(super) const CHUNK_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of consecutive retries.
 pub(super) const RETRIES: u32 = 100;
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// An incoming checkpoint is abandoned after being idle for this long, because others may be
 /// waiting for its permit. A live sender makes a request every few seconds.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A checkpoint that is to be sent or has been received. It is boxed because it determines the size
 /// of the messages that the engine passes around.
-pub(crate) struct Content(Box<Parts>);
+pub(crate) struct CheckpointData(Box<CheckpointInner>);
 
-struct Parts {
+struct CheckpointInner {
     cut: Option<GroupCut>,
-    what: What,
+    source: Source,
 }
 
-enum What {
+enum Source {
     /// To be read from the local log when it is sent.
-    Here(GroupLog),
+    Local(GroupLog),
     /// Received but not yet installed.
     Staged(Box<Staged>),
 }
@@ -68,15 +68,15 @@ pub(crate) fn cut(log: &GroupLog) -> Option<GroupCut> {
     state.applied.map(|at| GroupCut { at, epoch: state.epoch, members: state.membership })
 }
 
-impl Content {
+impl CheckpointData {
     /// Creates a checkpoint at the last applied entry.
     pub(crate) fn now(log: &GroupLog) -> Self {
-        Self(Box::new(Parts { cut: cut(log), what: What::Here(log.clone()) }))
+        Self(Box::new(CheckpointInner { cut: cut(log), source: Source::Local(log.clone()) }))
     }
 
     /// Wraps a checkpoint that was received and is not installed yet.
     pub(super) fn staged(cut: GroupCut, staged: Staged) -> Self {
-        Self(Box::new(Parts { cut: Some(cut), what: What::Staged(Box::new(staged)) }))
+        Self(Box::new(CheckpointInner { cut: Some(cut), source: Source::Staged(Box::new(staged)) }))
     }
 
     /// Returns the checkpoint's openraft metadata, or `None` if its membership is malformed.
@@ -89,9 +89,9 @@ impl Content {
 
     /// Replaces the shard's local data with the received checkpoint.
     pub(crate) async fn install(self, log: &GroupLog) -> Result<(), JournalError> {
-        let Parts { cut, what } = *self.0;
-        match (what, cut) {
-            (What::Staged(staged), Some(cut)) => {
+        let CheckpointInner { cut, source } = *self.0;
+        match (source, cut) {
+            (Source::Staged(staged), Some(cut)) => {
                 tracing::info!(shard = log.shard().0, at = ?cut.at, "installing a checkpoint");
                 log.install(*staged).await
             }
@@ -103,22 +103,24 @@ impl Content {
 
 /// Sends a checkpoint and returns the receiver's vote.
 pub(crate) async fn send(
-    (peers, behind): (&Peers, &Behind),
+    (peers, lagging): (&Peers, &LaggingFollowers),
     to: Member,
     shard: ShardId,
     vote: RaftVote,
-    snapshot: SnapshotOf<Group, Content>,
+    snapshot: SnapshotOf<Group, CheckpointData>,
 ) -> Result<RaftVote, String> {
-    let Parts { cut: Some(cut), what: What::Here(log) } = *snapshot.snapshot.0 else {
+    let CheckpointInner { cut: Some(cut), source: Source::Local(log) } = *snapshot.snapshot.0
+    else {
         return Err("there is no checkpoint to send".into());
     };
     let (cut, log) = (&cut, &log);
-    let mut sending = Sending { peers, behind, to, shard, vote, cut, log, image: None, tries: 0 };
-    behind.sent(to, 0);
+    let mut sending =
+        OutgoingCheckpoint { peers, lagging, to, shard, vote, cut, log, image: None, tries: 0 };
+    lagging.sent(to, 0);
     loop {
         match sending.attempt().await {
             Ok(vote) => return Ok(vote),
-            Err(Failure::Final(why)) => return Err(why),
+            Err(Failure::Final(reason)) => return Err(reason),
             Err(Failure::Link(error)) if sending.tries < RETRIES => {
                 sending.tries += 1;
                 let tries = sending.tries;
@@ -143,9 +145,9 @@ impl From<JournalError> for Failure {
 }
 
 /// A checkpoint transfer to another replica.
-struct Sending<'a> {
+struct OutgoingCheckpoint<'a> {
     peers: &'a Peers,
-    behind: &'a Behind,
+    lagging: &'a LaggingFollowers,
     to: Member,
     shard: ShardId,
     vote: RaftVote,
@@ -158,38 +160,38 @@ struct Sending<'a> {
     tries: u32,
 }
 
-impl Drop for Sending<'_> {
+impl Drop for OutgoingCheckpoint<'_> {
     fn drop(&mut self) {
-        self.behind.sent_all(self.to);
+        self.lagging.checkpoint_finished(self.to);
     }
 }
 
-impl Sending<'_> {
+impl OutgoingCheckpoint<'_> {
     /// Waits until the rate limit allows the next chunk. Meanwhile it polls the receiver's progress
     /// as a keepalive, so that the receiver does not abandon the checkpoint.
-    async fn wait_for_turn(&mut self, begin: &Call, bytes: usize) {
-        let until = Instant::now() + self.log.turn_to_copy(bytes);
+    async fn wait_for_rate_limit(&mut self, begin: &Call, bytes: usize) {
+        let until = Instant::now() + self.log.rate_limit_delay(bytes);
         while Instant::now() < until {
-            let next = until.min(Instant::now() + CHUNK_PATIENCE / 2);
+            let next = until.min(Instant::now() + CHUNK_TIMEOUT / 2);
             tokio::time::sleep_until(next).await;
             if next < until {
                 // Any error will resurface when the chunk is sent.
-                let _ = self.ask(begin).await;
+                let _ = self.request(begin).await;
             }
         }
     }
 
-    async fn ask(&mut self, call: &Call) -> Result<Answer, Failure> {
-        let answer = self.peers.call(self.to, self.shard, call, CHUNK_PATIENCE).await;
+    async fn request(&mut self, call: &Call) -> Result<Response, Failure> {
+        let response = self.peers.call(self.to, self.shard, call, CHUNK_TIMEOUT).await;
         // A timeout counts as progress, because installing a checkpoint can take longer than the
         // timeout.
-        if matches!(answer, Ok(_) | Err(CallError::Timeout(_))) {
+        if matches!(response, Ok(_) | Err(CallError::Timeout(_))) {
             // Retain the entries after the cut for this member.
-            self.behind.has(self.to.to_u64(), self.cut.at.index);
+            self.lagging.matched(self.to.to_u64(), self.cut.at.index);
         }
-        match answer {
-            Ok(Answer::Refused(why)) => Err(Failure::Final(why)),
-            Ok(answer) => Ok(answer),
+        match response {
+            Ok(Response::Rejected(reason)) => Err(Failure::Final(reason)),
+            Ok(response) => Ok(response),
             Err(error) => Err(Failure::Link(error)),
         }
     }
@@ -205,12 +207,12 @@ impl Sending<'_> {
     async fn attempt(&mut self) -> Result<RaftVote, Failure> {
         let (vote, at) = (self.vote, self.cut.at);
         let begin = Call::CheckpointBegin { vote, cut: self.cut.clone() };
-        let mut answer = self.ask(&begin).await?;
+        let mut response = self.request(&begin).await?;
         let mut seek = true;
         loop {
-            let cursor = match answer {
-                Answer::Cursor(cursor) => cursor,
-                Answer::Installed(vote) => return Ok(vote),
+            let cursor = match response {
+                Response::Cursor(cursor) => cursor,
+                Response::Installed(vote) => return Ok(vote),
                 _ => return Err(Failure::Final("unexpected response type".into())),
             };
             let image = match self.image.take() {
@@ -225,16 +227,16 @@ impl Sending<'_> {
             #[cfg(feature = "planted")]
             let chunk = chunk.filter(|_| !half);
             seek = false;
-            answer = match chunk {
+            response = match chunk {
                 Some(bytes) => {
                     let length = bytes.len();
-                    self.wait_for_turn(&begin, length).await;
-                    let taken = self.ask(&Call::CheckpointChunk { at, bytes }).await?;
-                    self.behind.sent(self.to, length);
+                    self.wait_for_rate_limit(&begin, length).await;
+                    let taken = self.request(&Call::CheckpointChunk { at, bytes }).await?;
+                    self.lagging.sent(self.to, length);
                     self.tries = 0;
                     taken
                 }
-                None => self.ask(&Call::CheckpointEnd { vote, at }).await?,
+                None => self.request(&Call::CheckpointEnd { vote, at }).await?,
             };
         }
     }
@@ -253,29 +255,29 @@ pub(super) async fn next_chunk(
         let chunk = image.next_chunk(CHUNK_BYTES)?;
         Ok((image, chunk))
     };
-    let gone = || JournalError::Failed { cause: "a read was cancelled".into() };
-    log.env().offload(job).await.ok_or_else(gone)?
+    let cancelled = || JournalError::Failed { cause: "a read was cancelled".into() };
+    log.env().offload(job).await.ok_or_else(cancelled)?
 }
 
 /// The checkpoint that a replica is currently receiving, if any.
 #[derive(Default)]
-pub(crate) struct Receiving(pub(super) Mutex<Option<Open>>);
+pub(crate) struct IncomingCheckpoint(pub(super) Mutex<Option<Transfer>>);
 
-pub(super) struct Open {
+pub(super) struct Transfer {
     pub(super) from: Member,
     pub(super) cut: GroupCut,
-    pub(super) intake: Intake,
-    pub(super) turn: OwnedSemaphorePermit,
+    pub(super) checkpoint_receiver: CheckpointReceiver,
+    pub(super) permit: OwnedSemaphorePermit,
     pub(super) began: Instant,
     pub(super) used: Instant,
 }
 
-impl Receiving {
+impl IncomingCheckpoint {
     /// Abandons an idle transfer to free its disk space. Call this periodically.
     pub(crate) fn forget_idle(&self) {
         // If it is locked, it is not idle.
         if let Ok(mut open) = self.0.try_lock() {
-            drop(open.take_if(|open| open.used.elapsed() > IDLE));
+            drop(open.take_if(|open| open.used.elapsed() > IDLE_TIMEOUT));
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{
     peers::Inbound,
     replica::Replica,
     types::Group,
-    wire::{self, Answer, AppendResult, Call, Kind},
+    wire::{self, AppendResult, Call, Kind, Response},
 };
 use crate::id::Term;
 
@@ -40,17 +40,17 @@ async fn handle(replica: Arc<Replica>, request: Inbound) {
         Kind::Call => match Call::decode(&request.body) {
             Some(call) => {
                 let class = call.class();
-                let answer = answer(&replica, &request, call).await;
-                replica.peers.answer(&request, class, &answer);
+                let answer = reply(&replica, &request, call).await;
+                replica.peers.reply(&request, class, &answer);
             }
             None => {
                 tracing::error!(from = %request.from, "received a malformed request from a \
                                                        replica")
             }
         },
-        Kind::Answer => {
+        Kind::Response => {
             // Votes are the only unsolicited responses.
-            if let Some(Answer::Vote(vote)) = Answer::decode(&request.body) {
+            if let Some(Response::Vote(vote)) = Response::decode(&request.body) {
                 replica.votes.note(request.from, &vote);
             }
         }
@@ -63,7 +63,7 @@ async fn append(replica: &Replica, request: &Inbound) {
         return tracing::error!(from = %request.from, "received malformed log entries from a \
                                                       replica");
     };
-    replica.standing.speaks(&entries.vote);
+    replica.membership_check.observe_leader(&entries.vote);
     if let Some(result) = take(replica, entries, request.body.len()).await {
         replica.peers.appended(request.from, request.header, seq, &result);
     }
@@ -84,52 +84,52 @@ async fn take(
     let prev = entries.prev_log_id;
     let last = entries.entries.last().map(|entry| entry.log_id).or(prev);
     let has_entries = !entries.entries.is_empty();
-    let came = Instant::now();
-    let answer = replica.raft.append_entries(entries);
+    let received_at = Instant::now();
+    let reply = replica.raft.append_entries(entries);
     let response = if has_entries {
-        answer.await
+        reply.await
     } else {
         // The engine responds only once all earlier entries are on disk, which does not happen
         // while the disk is full. In that case report this replica as busy, because responses to
         // the leader's later requests wait for this one.
-        let patience = Duration::from_millis(replica.timing.election_max_ms * 2);
-        let Ok(response) = timeout(patience, answer).await else { return Some(None) };
+        let max_wait = Duration::from_millis(replica.timing.election_max_ms * 2);
+        let Ok(response) = timeout(max_wait, reply).await else { return Some(None) };
         response
     };
     let response = response.ok()?;
     let result = stream_result(response, prev, last);
     if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-        replica.standing.heard();
-        replica.standing.followed(came);
+        replica.membership_check.contacted();
+        replica.membership_check.followed(received_at);
     }
     Some(Some(result))
 }
 
-async fn answer(replica: &Replica, request: &Inbound, call: Call) -> Answer {
+async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
     let raft = &replica.raft;
     match call {
-        Call::Vote(_) | Call::PreVote(_) if replica.is_bound() => Answer::Refused(
+        Call::Vote(_) | Call::PreVote(_) if replica.is_vote_blocked() => Response::Rejected(
             "the replica has just restarted, and a leader's lease may still depend on it".into(),
         ),
         Call::Vote(vote) => match raft.vote(vote).await {
-            Ok(response) => Answer::Vote(response),
-            Err(error) => Answer::Refused(error.to_string()),
+            Ok(response) => Response::Vote(response),
+            Err(error) => Response::Rejected(error.to_string()),
         },
         Call::PreVote(vote) => match raft.pre_vote(vote).await {
-            Ok(response) => Answer::Vote(response),
-            Err(error) => Answer::Refused(error.to_string()),
+            Ok(response) => Response::Vote(response),
+            Err(error) => Response::Rejected(error.to_string()),
         },
         Call::Transfer { from, to, last } => {
             let transfer = TransferLeaderRequest::new(from, to, last);
             match raft.handle_transfer_leader(transfer).await {
-                Ok(Ok(())) => Answer::Done,
-                Ok(Err(error)) => Answer::Refused(error.to_string()),
-                Err(error) => Answer::Refused(error.to_string()),
+                Ok(Ok(())) => Response::Done,
+                Ok(Err(error)) => Response::Rejected(error.to_string()),
+                Err(error) => Response::Rejected(error.to_string()),
             }
         }
         Call::ReadIndex => match replica.leader_read().await {
-            Ok((read, _)) => Answer::ReadIndex(Some(*read.read_log_id().log_id())),
-            Err(error) => Answer::Refused(error.to_string()),
+            Ok((read, _)) => Response::ReadIndex(Some(*read.read_log_id().log_id())),
+            Err(error) => Response::Rejected(error.to_string()),
         },
         Call::CheckpointBegin { vote, cut } => {
             checkpoint_receive::begin(replica, request.from, vote, cut).await
@@ -141,13 +141,13 @@ async fn answer(replica: &Replica, request: &Inbound, call: Call) -> Answer {
             checkpoint_receive::end(replica, request.from, vote, at).await
         }
         Call::RepairBegin => checkpoint::cut(&replica.log).map_or_else(
-            || Answer::Refused("no entries have been applied yet".into()),
-            Answer::Cut,
+            || Response::Rejected("no entries have been applied yet".into()),
+            Response::Cut,
         ),
         Call::RepairChunk { at, epoch, cursor } => {
             let cut = (at, Term(epoch));
-            replica.giving.chunk(&replica.log, request.from, cut, cursor).await
+            replica.repair_source.chunk(&replica.log, request.from, cut, cursor).await
         }
-        Call::Members => membership_query::answer(replica),
+        Call::Members => membership_query::reply(replica),
     }
 }

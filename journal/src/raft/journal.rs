@@ -22,12 +22,12 @@ use tokio::{
 };
 
 use super::{
-    log_store::Alarm,
+    log_store::DamageReporter,
     members::{self, Change},
     peers::Peers,
-    propose::{Bound, Gate, Proposals, Write},
-    registry::Hub,
-    repair_worker::Mender,
+    propose::{Gate, LinkedBatch, Proposals, Write},
+    registry::ReplicaRegistry,
+    repair_worker::RepairWorker,
     replica::Replica,
     runtime,
     status::{GroupStatus, Replication, Role},
@@ -39,8 +39,8 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
-        Ack, AllDone, AppendDone, Deletions, Head, Journal, Ownership, Ownerships, RecordChunks,
-        ReplayRange, Shortage,
+        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal, Ownership,
+        Ownerships, RecordChunks, ReplayRange,
     },
     log::{
         LogConfig, LogUsage,
@@ -49,7 +49,7 @@ use crate::{
             frame::{HEADER_BYTES, Kind},
         },
         group_log::Outcome,
-        node_log::{NodeLog, Wish},
+        node_log::{LogRequest, NodeLog},
     },
     record::{AppendBatch, Limits},
     transport::{Member, NoPeers},
@@ -59,12 +59,12 @@ use crate::{
 type Opened = Result<Arc<LogJournal>, JournalError>;
 
 /// How long a single node may take to become the leader of all its groups.
-const ALONE_PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long shutdown waits for a quorum to commit the accepted writes.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for the replicas to stop before it stops the log.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The file-backed journal: one segmented log for all shards of a node, in which each shard's
 /// entries are replicated by its Raft group.
@@ -99,7 +99,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// ```
 pub struct LogJournal {
     log: Arc<NodeLog>,
-    hub: Arc<Hub>,
+    registry: Arc<ReplicaRegistry>,
     proposals: Vec<Arc<Proposals>>,
     /// Total bytes waiting in `proposals`.
     all_waiting: Arc<AtomicUsize>,
@@ -108,9 +108,9 @@ pub struct LogJournal {
     me: Member,
     /// Whether the journal was opened as a single node, which leads every group for as long as it
     /// runs.
-    alone: AtomicBool,
-    mender: Mender,
-    alarm: Alarm,
+    single_node: AtomicBool,
+    repair_worker: RepairWorker,
+    damage_reporter: DamageReporter,
 }
 
 impl LogJournal {
@@ -127,16 +127,16 @@ impl LogJournal {
     /// - [`JournalError::Incompatible`] if the log was created by another version or with a
     ///   different number of shards, or belongs to a multi-node cluster.
     pub async fn open(config: LogConfig, env: Env) -> Result<Arc<Self>, JournalError> {
-        Self::begin_alone(config, env).await
+        Self::begin_single_node(config, env).await
     }
 
     /// Boxed for the same reason as [`begin`](Self::begin).
     #[inline(never)]
-    fn begin_alone(config: LogConfig, env: Env) -> BoxFuture<'static, Opened> {
-        let alone = Replication::new(Arc::new(NoPeers(Member::new(1, 1))));
+    fn begin_single_node(config: LogConfig, env: Env) -> BoxFuture<'static, Opened> {
+        let single_node = Replication::new(Arc::new(NoPeers(Member::new(1, 1))));
         let open = async move {
-            let journal = Self::begin(config, env, alone).await?;
-            let Err(error) = journal.lead_alone().await else { return Ok(journal) };
+            let journal = Self::begin(config, env, single_node).await?;
+            let Err(error) = journal.lead_single_node().await else { return Ok(journal) };
             // A replica that needs damaged data fails. Report the damage as the root cause.
             let damage = match error {
                 JournalError::Unavailable { .. } => journal.verify().await.err(),
@@ -174,22 +174,22 @@ impl LogJournal {
     async fn assemble(config: LogConfig, env: Env, replication: Replication) -> Opened {
         runtime::seed(env.entropy.next_u64());
         let me = replication.transport.me();
-        let (log, wishes) = NodeLog::open(config, env).await?;
+        let (log, requests) = NodeLog::open(config, env).await?;
         let shards = log.shards();
         let (peers, wanted) = Peers::new(replication.transport, shards);
-        let hub = Hub::new(shards);
+        let registry = ReplicaRegistry::new(shards);
         let all_waiting = Arc::<AtomicUsize>::default();
         let proposals: Vec<_> =
             (0..shards).map(|n| Proposals::new(ShardId(n), all_waiting.clone())).collect();
         let (damaged, reports) = mpsc::unbounded_channel();
-        let alarm = Alarm(damaged);
+        let damage_reporter = DamageReporter(damaged);
         let common = Common {
             log: log.clone(),
             peers: peers.clone(),
             proposals: proposals.clone(),
-            hub: hub.clone(),
+            registry: registry.clone(),
             timing: replication.timing,
-            alarm: alarm.clone(),
+            damage_reporter: damage_reporter.clone(),
         };
         let started = Actor::spawn(None, Supervisor, Arc::new(common)).await;
         let (supervisor, _) = match started {
@@ -199,27 +199,36 @@ impl LogJournal {
                 return Err(JournalError::Failed { cause: error.to_string() });
             }
         };
-        let mender =
-            Mender { log: log.clone(), peers, hub: hub.clone(), supervisor: supervisor.clone() };
+        let repair_worker = RepairWorker {
+            log: log.clone(),
+            peers,
+            registry: registry.clone(),
+            supervisor: supervisor.clone(),
+        };
         let tasks = vec![
-            tokio::spawn(start_wanted(wanted, supervisor.clone())).abort_handle(),
-            tokio::spawn(fulfil(wishes, hub.clone(), alarm.clone(), supervisor.clone()))
-                .abort_handle(),
-            tokio::spawn(mender.clone().run(reports)).abort_handle(),
+            tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
+            tokio::spawn(serve_log_requests(
+                requests,
+                registry.clone(),
+                damage_reporter.clone(),
+                supervisor.clone(),
+            ))
+            .abort_handle(),
+            tokio::spawn(repair_worker.clone().run(reports)).abort_handle(),
             tokio::spawn(end_with_log(log.clone(), proposals.clone())).abort_handle(),
         ];
-        let alone = AtomicBool::new(false);
+        let single_node = AtomicBool::new(false);
         let journal = Arc::new(Self {
             log,
-            hub,
+            registry,
             proposals,
             all_waiting,
             supervisor,
             tasks,
             me,
-            alone,
-            mender,
-            alarm,
+            single_node,
+            repair_worker,
+            damage_reporter,
         });
         for n in 0..shards {
             let state = journal.log.group(ShardId(n)).state();
@@ -236,8 +245,8 @@ impl LogJournal {
     }
 
     /// Makes this node the leader and only voter of every group.
-    async fn lead_alone(&self) -> Result<(), JournalError> {
-        let until = Instant::now() + ALONE_PATIENCE;
+    async fn lead_single_node(&self) -> Result<(), JournalError> {
+        let until = Instant::now() + STARTUP_TIMEOUT;
         for n in 0..self.shards() {
             self.start(ShardId(n));
         }
@@ -263,21 +272,21 @@ impl LogJournal {
             }
         }
         for n in 0..self.shards() {
-            self.led(ShardId(n), until).await?;
+            self.wait_until_leader(ShardId(n), until).await?;
         }
-        self.alone.store(true, Ordering::Release);
+        self.single_node.store(true, Ordering::Release);
         Ok(())
     }
 
     /// Waits until a shard's replica is running and returns it.
     async fn running(&self, shard: ShardId, until: Instant) -> Result<Arc<Replica>, JournalError> {
-        self.wait(shard, until, |hub| hub.replica(shard)).await
+        self.wait(shard, until, |registry| registry.replica(shard)).await
     }
 
     /// Waits until this node leads a shard.
-    async fn led(&self, shard: ShardId, until: Instant) -> Result<(), JournalError> {
-        self.wait(shard, until, |hub| {
-            matches!(hub.ownership(shard), Ownership::Mine { .. }).then_some(())
+    async fn wait_until_leader(&self, shard: ShardId, until: Instant) -> Result<(), JournalError> {
+        self.wait(shard, until, |registry| {
+            matches!(registry.ownership(shard), Ownership::Mine { .. }).then_some(())
         })
         .await
     }
@@ -286,11 +295,11 @@ impl LogJournal {
         &self,
         shard: ShardId,
         until: Instant,
-        look: impl Fn(&Hub) -> Option<T>,
+        check: impl Fn(&ReplicaRegistry) -> Option<T>,
     ) -> Result<T, JournalError> {
         tokio::select! {
             biased;
-            found = wait::until(&self.hub.moved, || look(&self.hub)) => Ok(found),
+            found = wait::until(&self.registry.moved, || check(&self.registry)) => Ok(found),
             error = self.log.stopped() => Err(error),
             () = tokio::time::sleep_until(until) => {
                 let reason = "timed out waiting for its replica".into();
@@ -303,7 +312,9 @@ impl LogJournal {
         self.log.check_open()?;
         self.known(shard)?;
         let reason = || "this node has no replica of it".into();
-        self.hub.replica(shard).ok_or_else(|| JournalError::Unavailable { shard, reason: reason() })
+        self.registry
+            .replica(shard)
+            .ok_or_else(|| JournalError::Unavailable { shard, reason: reason() })
     }
 
     fn known(&self, shard: ShardId) -> Result<&Arc<Proposals>, JournalError> {
@@ -356,23 +367,23 @@ impl LogJournal {
     ) -> Result<(), JournalError> {
         self.known(shard)?;
         self.start(shard);
-        let replica = self.running(shard, Instant::now() + ALONE_PATIENCE).await?;
+        let replica = self.running(shard, Instant::now() + STARTUP_TIMEOUT).await?;
         members::initialize(&replica, voters).await
     }
 
     /// Returns the status of a shard's group as seen from this node.
     #[must_use]
     pub fn group(&self, shard: ShardId) -> GroupStatus {
-        if let Some(replica) = self.hub.replica(shard) {
+        if let Some(replica) = self.registry.replica(shard) {
             return replica.status();
         }
-        GroupStatus { problem: self.hub.problem(shard), ..GroupStatus::outside(shard) }
+        GroupStatus { problem: self.registry.problem(shard), ..GroupStatus::outside(shard) }
     }
 
     /// Returns a stream of the shards whose [status](Self::group) has changed in role, leader, term
     /// or membership. The stream starts by yielding every shard.
     pub fn group_changes(&self) -> BoxStream<'static, ShardId> {
-        self.hub.changes()
+        self.registry.changes()
     }
 
     /// Changes a group's membership. Must be called on the leader.
@@ -577,7 +588,7 @@ impl LogJournal {
     async fn repair_inner(&self, shard: ShardId) -> Result<(), JournalError> {
         self.log.check_open()?;
         self.known(shard)?;
-        let repaired = self.mender.repair(shard).await;
+        let repaired = self.repair_worker.repair(shard).await;
         repaired.map_err(|reason| JournalError::Unavailable { shard, reason })
     }
 
@@ -614,7 +625,7 @@ impl LogJournal {
     /// which caps the lease of any leader on this node. Until this is called, the node assumes that
     /// they use its own value.
     pub fn limit_lease(&self, election_max_ms: u64) {
-        self.hub.lease_limit.set(election_max_ms);
+        self.registry.lease_limit.set(election_max_ms);
     }
 
     /// Returns the number and size of the log's sealed files and segments.
@@ -637,7 +648,7 @@ impl LogJournal {
     }
 
     /// Proposes a write and returns a future for its outcome.
-    fn ask(
+    fn propose_and_wait(
         &self,
         shard: ShardId,
         (kind, epoch, frame): (Kind, Term, Vec<u8>),
@@ -651,7 +662,7 @@ impl LogJournal {
             frame,
             ack: Ack::Quorum,
             batch: None,
-            bound: Vec::new(),
+            linked: Vec::new(),
             done,
         };
         self.propose(shard, write);
@@ -659,10 +670,10 @@ impl LogJournal {
     }
 
     /// Wraps a read stream so that any damage it finds is repaired from other replicas.
-    fn mending(&self, chunks: RecordChunks, shard: ShardId) -> RecordChunks {
-        let alarm = self.alarm.clone();
-        let told = chunks.inspect_err(move |error| alarm.hear(shard, error));
-        told.boxed()
+    fn with_repair(&self, chunks: RecordChunks, shard: ShardId) -> RecordChunks {
+        let damage_reporter = self.damage_reporter.clone();
+        let reported = chunks.inspect_err(move |error| damage_reporter.report(shard, error));
+        reported.boxed()
     }
 }
 
@@ -676,7 +687,7 @@ impl Journal for LogJournal {
     }
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        let claimed = self.ask(shard, (Kind::Claim, Term(0), vec![0; HEADER_BYTES]));
+        let claimed = self.propose_and_wait(shard, (Kind::Claim, Term(0), vec![0; HEADER_BYTES]));
         Box::pin(async move {
             match claimed.await? {
                 Outcome::Claimed(term) => Ok(term),
@@ -688,19 +699,19 @@ impl Journal for LogJournal {
         })
     }
 
-    fn shortage(&self, shard: ShardId) -> Option<Shortage> {
-        let Some((room, error)) = self.log.shortage() else {
+    fn shortage(&self, shard: ShardId) -> Option<Backpressure> {
+        let Some((available, error)) = self.log.shortage() else {
             // The log receives only a few entries per shard at a time, so writes that are not yet
             // proposed count as queued too.
             let queued_bytes = self.log.queued_bytes() + self.all_waiting.load(Ordering::Relaxed);
             let is_busy = queued_bytes > self.log.config().queue_bytes;
             return is_busy
-                .then_some(Shortage { bytes: 0, error: JournalError::Busy { queued_bytes } });
+                .then_some(Backpressure { bytes: 0, error: JournalError::Busy { queued_bytes } });
         };
         // Writes that are waiting to be proposed get the space first.
         let waiting = self.known(shard).map_or(0, |proposals| proposals.waiting_bytes());
-        let bytes = room.saturating_sub(waiting as u64) as usize;
-        Some(Shortage { bytes, error })
+        let bytes = available.saturating_sub(waiting as u64) as usize;
+        Some(Backpressure { bytes, error })
     }
 
     fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
@@ -715,7 +726,7 @@ impl Journal for LogJournal {
             frame: encode_batch(&batch),
             ack,
             batch: Some((batch.entity, batch.expected_seq)),
-            bound: Vec::new(),
+            linked: Vec::new(),
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Appended(appended)) => Ok(appended),
@@ -730,7 +741,7 @@ impl Journal for LogJournal {
         self.propose(shard, write);
     }
 
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         let checked = check_together(&batches, &self.log.config().limits, self.shards());
         if let Err(error) = checked {
             return done(Err(error));
@@ -738,23 +749,23 @@ impl Journal for LogJournal {
         let Some(shard) = batches.first().map(|batch| batch.entity.shard(self.shards())) else {
             return done(Ok(Vec::new()));
         };
-        let bound = batches.into_iter().map(|batch| Bound {
+        let linked = batches.into_iter().map(|batch| LinkedBatch {
             epoch: batch.epoch,
             records: batch.events.len() as u32,
             frame: encode_batch(&batch),
             entity: batch.entity,
             expected: batch.expected_seq,
         });
-        let bound: Vec<_> = bound.collect();
+        let linked: Vec<_> = linked.collect();
         let write = Write {
             kind: Kind::Together,
             // Each batch has its own epoch.
             epoch: Term(0),
             records: 1,
-            frame: encode_together(bound.len()),
+            frame: encode_together(linked.len()),
             ack: Ack::Quorum,
             batch: None,
-            bound,
+            linked,
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Together(appended)) => Ok(appended),
@@ -797,13 +808,13 @@ impl Journal for LogJournal {
     }
 
     fn ownerships(&self) -> Ownerships {
-        if self.alone.load(Ordering::Acquire) {
+        if self.single_node.load(Ordering::Acquire) {
             // No other node can ever lead, so reads need no confirmation.
             let mine = Ownership::Mine { term: Term(0) };
             let all: Vec<_> = (0..self.shards()).map(|n| (ShardId(n), mine)).collect();
             return stream::iter(all).chain(stream::pending()).boxed();
         }
-        self.hub.ownerships()
+        self.registry.ownerships()
     }
 
     fn stopped(&self) -> BoxFuture<'static, JournalError> {
@@ -812,14 +823,15 @@ impl Journal for LogJournal {
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        self.mending(self.log.replay(entity, range), entity.shard(self.shards()))
+        self.with_repair(self.log.replay(entity, range), entity.shard(self.shards()))
     }
 
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-        let (log, entity, alarm) = (self.log.clone(), entity.clone(), self.alarm.clone());
+        let (log, entity, damage_reporter) =
+            (self.log.clone(), entity.clone(), self.damage_reporter.clone());
         Box::pin(async move {
             let head = log.head(&entity).await;
-            head.inspect_err(|error| alarm.hear(entity.shard(log.shards()), error))
+            head.inspect_err(|error| damage_reporter.report(entity.shard(log.shards()), error))
         })
     }
 
@@ -830,7 +842,8 @@ impl Journal for LogJournal {
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
         let shard = entity.shard(self.shards());
-        let deleted = self.ask(shard, (Kind::Delete, epoch, encode_delete(entity, to)));
+        let deleted =
+            self.propose_and_wait(shard, (Kind::Delete, epoch, encode_delete(entity, to)));
         Box::pin(async move { deleted.await.map(drop) })
     }
 
@@ -853,16 +866,19 @@ impl Journal for LogJournal {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        let (found, alarm) = (self.log.entities(shard, after, max), self.alarm.clone());
-        Box::pin(async move { found.await.inspect_err(|error| alarm.hear(shard, error)) })
+        let (found, damage_reporter) =
+            (self.log.entities(shard, after, max), self.damage_reporter.clone());
+        Box::pin(
+            async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
+        )
     }
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        self.mending(self.log.tail(shard, after), shard)
+        self.with_repair(self.log.tail(shard, after), shard)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.hub.close();
+        self.registry.close();
         let (supervisor, log) = (self.supervisor.clone(), self.log.clone());
         // Stop accepting writes as of this call, and complete the accepted ones.
         let mut drains: Vec<BoxFuture<'static, ()>> = Vec::new();
@@ -878,11 +894,11 @@ impl Journal for LogJournal {
         let proposals = self.proposals.clone();
         Box::pin(async move {
             let drained = futures_util::future::join_all(drains);
-            if tokio::time::timeout(DRAIN_PATIENCE, drained).await.is_err() {
+            if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
                 tracing::warn!("shutdown is abandoning writes that did not reach a quorum");
             }
             proposals.iter().for_each(|proposals| proposals.set_gate(Gate::Ended));
-            supervisor.stop_children_and_wait(None, Some(STOP_PATIENCE)).await;
+            supervisor.stop_children_and_wait(None, Some(STOP_TIMEOUT)).await;
             // On a full disk, an engine may be waiting for space and cannot stop until the log has.
             log.shutdown().await;
             // The supervisor may have stopped already.
@@ -895,14 +911,14 @@ impl Drop for LogJournal {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
         self.proposals.iter().for_each(|proposals| proposals.set_gate(Gate::Ended));
-        self.hub.close();
+        self.registry.close();
         self.supervisor.kill();
         self.log.close();
     }
 }
 
 /// Starts the replicas that other nodes send requests to.
-async fn start_wanted(
+async fn start_requested_replicas(
     mut wanted: mpsc::UnboundedReceiver<ShardId>,
     supervisor: ActorRef<SupervisorMessage>,
 ) {
@@ -915,28 +931,28 @@ async fn start_wanted(
 
 /// Serves the log's requests: has Raft release entries that block sealing, and reports damage found
 /// by background work.
-async fn fulfil(
-    mut wishes: mpsc::UnboundedReceiver<Wish>,
-    hub: Arc<Hub>,
-    alarm: Alarm,
+async fn serve_log_requests(
+    mut requests: mpsc::UnboundedReceiver<LogRequest>,
+    registry: Arc<ReplicaRegistry>,
+    damage_reporter: DamageReporter,
     supervisor: ActorRef<SupervisorMessage>,
 ) {
-    while let Some(wish) = wishes.recv().await {
-        match wish {
-            Wish::Release { shard, upto, must } => match hub.replica(shard) {
+    while let Some(request) = requests.recv().await {
+        match request {
+            LogRequest::Release { shard, upto, must } => match registry.replica(shard) {
                 Some(replica) => {
                     tokio::spawn(async move { replica.purge(upto, must).await });
                 }
                 // An error means that the journal is shutting down.
                 None => drop(supervisor.cast(SupervisorMessage::Release(shard))),
             },
-            Wish::Mend(shard, error) => alarm.hear(shard, &error),
+            LogRequest::Repair(shard, error) => damage_reporter.report(shard, &error),
         }
     }
 }
 
 /// Fails all pending writes once the log has stopped.
 async fn end_with_log(log: Arc<NodeLog>, proposals: Vec<Arc<Proposals>>) {
-    let why = log.stopped().await;
-    proposals.iter().for_each(|proposals| proposals.end(why.clone()));
+    let reason = log.stopped().await;
+    proposals.iter().for_each(|proposals| proposals.end(reason.clone()));
 }

@@ -24,17 +24,17 @@ use crate::transport::Member;
 
 /// No entries are retained for a member that has been silent for this long. The timeout is longer
 /// than the transfer of a checkpoint chunk, and shorter than the wait of a maintenance request.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the members that this leader replicates to.
 #[derive(Default)]
-pub(crate) struct Behind(Mutex<State>);
+pub(crate) struct LaggingFollowers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     /// For each member, the last entry that it has, or will have after its current checkpoint, and
     /// when that was reported.
-    has: BTreeMap<u64, (u64, Instant)>,
+    matched: BTreeMap<u64, (u64, Instant)>,
     /// Entries up to this index are no longer sent to any member.
     released: u64,
     /// Bytes sent so far to each member that is receiving a checkpoint.
@@ -46,16 +46,16 @@ struct State {
     forgetful: BTreeSet<Member>,
 }
 
-impl Behind {
+impl LaggingFollowers {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a member has the log up to `last`. Returns `false` if it is too far behind to
     /// be sent the next entries.
-    pub(crate) fn has(&self, member: u64, last: u64) -> bool {
+    pub(crate) fn matched(&self, member: u64, last: u64) -> bool {
         let mut state = self.lock();
-        state.has.insert(member, (last, Instant::now()));
+        state.matched.insert(member, (last, Instant::now()));
         last >= state.released
     }
 
@@ -65,7 +65,7 @@ impl Behind {
     }
 
     /// Records that a member's checkpoint transfer has ended.
-    pub(crate) fn sent_all(&self, member: Member) {
+    pub(crate) fn checkpoint_finished(&self, member: Member) {
         self.lock().copied.remove(&member);
     }
 
@@ -75,7 +75,7 @@ impl Behind {
     }
 
     /// Records that a member has acknowledged the log of the leader of `term` up to `last`.
-    pub(crate) fn acknowledges(&self, member: Member, term: u64, last: u64) {
+    pub(crate) fn record_ack(&self, member: Member, term: u64, last: u64) {
         let mut state = self.lock();
         let known = state.acknowledged.entry(member).or_default();
         *known = (*known).max((term, last));
@@ -83,16 +83,16 @@ impl Behind {
 
     /// Records that a member lacks an entry from the leader of `term`. Returns `true` if it had
     /// acknowledged that entry.
-    pub(crate) fn lacks(&self, member: Member, term: u64, at: u64) -> bool {
+    pub(crate) fn record_missing(&self, member: Member, term: u64, at: u64) -> bool {
         let mut state = self.lock();
         let known = state.acknowledged.get(&member);
-        let forgot = known.is_some_and(|(of, last)| *of == term && at <= *last);
-        if forgot {
+        let lost_writes = known.is_some_and(|(of, last)| *of == term && at <= *last);
+        if lost_writes {
             // Track its acknowledgements from scratch.
             state.acknowledged.remove(&member);
             state.forgetful.insert(member);
         }
-        forgot
+        lost_writes
     }
 
     /// Returns the members that have lost acknowledged entries since this replica started.
@@ -100,12 +100,12 @@ impl Behind {
         self.lock().forgetful.clone()
     }
 
-    /// Returns the highest index that all live members selected by `counts` have reached, or `None`
+    /// Returns the highest index that all live members selected by `is_member` have reached, or `None`
     /// if there are no such members.
-    pub(crate) fn reached(&self, counts: impl Fn(u64) -> bool) -> Option<u64> {
+    pub(crate) fn reached(&self, is_member: impl Fn(u64) -> bool) -> Option<u64> {
         let mut state = self.lock();
-        state.has.retain(|_, (_, at)| at.elapsed() < SILENCE);
-        let members = state.has.iter().filter(|(member, _)| counts(**member));
+        state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);
+        let members = state.matched.iter().filter(|(member, _)| is_member(**member));
         members.map(|(_, (last, _))| *last).min()
     }
 
@@ -122,31 +122,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_is_retained_for_slowest_live_member() {
-        let behind = Behind::default();
+        let lagging = LaggingFollowers::default();
         let all = |_| true;
-        assert_eq!(behind.reached(all), None);
-        assert!(behind.has(2, 70) && behind.has(3, 20));
-        assert_eq!(behind.reached(all), Some(20));
-        assert_eq!(behind.reached(|member| member == 2), Some(70));
-        tokio::time::advance(SILENCE / 2).await;
-        assert!(behind.has(2, 80));
-        tokio::time::advance(SILENCE / 2).await;
-        assert_eq!(behind.reached(all), Some(80), "the other member has timed out");
-        behind.release(50);
-        behind.release(40);
-        assert!(!behind.has(3, 49) && behind.has(3, 50));
+        assert_eq!(lagging.reached(all), None);
+        assert!(lagging.matched(2, 70) && lagging.matched(3, 20));
+        assert_eq!(lagging.reached(all), Some(20));
+        assert_eq!(lagging.reached(|member| member == 2), Some(70));
+        tokio::time::advance(SILENCE_TIMEOUT / 2).await;
+        assert!(lagging.matched(2, 80));
+        tokio::time::advance(SILENCE_TIMEOUT / 2).await;
+        assert_eq!(lagging.reached(all), Some(80), "the other member has timed out");
+        lagging.release(50);
+        lagging.release(40);
+        assert!(!lagging.matched(3, 49) && lagging.matched(3, 50));
     }
 
     #[test]
     fn missing_acknowledged_entry_is_detected() {
-        let (behind, member) = (Behind::default(), Member::new(2, 1));
-        behind.acknowledges(member, 3, 70);
-        behind.acknowledges(member, 3, 60);
-        assert!(!behind.lacks(member, 3, 71), "the entry was never acknowledged");
-        assert!(!behind.lacks(member, 4, 5), "nothing was acknowledged to the next leader");
-        assert!(behind.forgetful().is_empty());
-        assert!(behind.lacks(member, 3, 70));
-        assert!(!behind.lacks(member, 3, 50), "the loss was already reported");
-        assert_eq!(behind.forgetful(), [member].into());
+        let (lagging, member) = (LaggingFollowers::default(), Member::new(2, 1));
+        lagging.record_ack(member, 3, 70);
+        lagging.record_ack(member, 3, 60);
+        assert!(!lagging.record_missing(member, 3, 71), "the entry was never acknowledged");
+        assert!(
+            !lagging.record_missing(member, 4, 5),
+            "nothing was acknowledged to the next leader"
+        );
+        assert!(lagging.forgetful().is_empty());
+        assert!(lagging.record_missing(member, 3, 70));
+        assert!(!lagging.record_missing(member, 3, 50), "the loss was already reported");
+        assert_eq!(lagging.forgetful(), [member].into());
     }
 }

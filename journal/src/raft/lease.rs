@@ -18,7 +18,7 @@
 //! - It grants a vote itself, although it counts as part of the quorum.
 //! - The membership changes, so a different quorum decides.
 //!
-//! [`Lease::doubt`] is therefore called before any of these is visible to other replicas. It also
+//! [`Lease::invalidate`] is therefore called before any of these is visible to other replicas. It also
 //! prevents a read in progress from caching what it saw earlier.
 
 use std::{
@@ -41,22 +41,22 @@ use super::{status::Timing, types::RaftMembership};
 pub(crate) struct Lease {
     me: u64,
     length: Duration,
-    heard: Mutex<Heard>,
-    answered: Notify,
-    known: Mutex<Known>,
+    acks: Mutex<Acks>,
+    acked: Notify,
+    cached: Mutex<CachedLease>,
 }
 
 /// The lease state cached by reads.
 #[derive(Default)]
-struct Known {
+struct CachedLease {
     /// Number of times the cache has been invalidated.
-    doubts: u64,
+    generation: u64,
     /// The time up to which a quorum had seen no other leader.
     seen: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct Acks {
     /// The leader term to which the acknowledgements belong.
     term: u64,
     /// For each member, the send time of the latest request that it acknowledged.
@@ -65,42 +65,42 @@ struct Heard {
 
 impl Lease {
     pub(crate) fn new(me: u64, timing: Timing) -> Self {
-        let length = of(timing.election_max_ms);
-        let (heard, known) = (Mutex::default(), Mutex::default());
-        Self { me, length, heard, answered: Notify::new(), known }
+        let length = lease_period(timing.election_max_ms);
+        let (acks, cached) = (Mutex::default(), Mutex::default());
+        Self { me, length, acks, acked: Notify::new(), cached }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Acks> {
+        self.acks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a member acknowledged a request that this replica sent at `sent` as the leader
     /// of `term`.
-    pub(crate) fn answered(&self, term: u64, by: u64, sent: Instant) {
-        let mut heard = self.lock();
-        if term > heard.term {
-            *heard = Heard { term, sent: BTreeMap::new() };
+    pub(crate) fn acked(&self, term: u64, by: u64, sent: Instant) {
+        let mut acks = self.lock();
+        if term > acks.term {
+            *acks = Acks { term, sent: BTreeMap::new() };
         }
-        if term == heard.term {
-            let newest = heard.sent.entry(by).or_insert(sent);
+        if term == acks.term {
+            let newest = acks.sent.entry(by).or_insert(sent);
             *newest = sent.max(*newest);
         }
-        drop(heard);
-        self.answered.notify_waiters();
+        drop(acks);
+        self.acked.notify_waiters();
     }
 
     /// Returns a future that resolves on the next acknowledgement.
-    pub(crate) fn next_answer(&self) -> Notified<'_> {
-        self.answered.notified()
+    pub(crate) fn next_ack(&self) -> Notified<'_> {
+        self.acked.notified()
     }
 
     /// Returns the time up to which a quorum of `members` had seen no leader other than this
     /// replica in `term`. Returns `None` if this replica is not a voter, because the voters then do
     /// not wait for it.
     pub(crate) fn seen_by_quorum(&self, term: u64, members: &RaftMembership) -> Option<Instant> {
-        let heard = self.lock();
+        let acks = self.lock();
         let nothing = BTreeMap::new();
-        let sent = if heard.term == term { &heard.sent } else { &nothing };
+        let sent = if acks.term == term { &acks.sent } else { &nothing };
         let now = Instant::now();
         if !members.voter_ids().any(|voter| voter == self.me) {
             return None;
@@ -111,55 +111,55 @@ impl Lease {
 
     /// Returns how much longer no other leader can be elected, given that every other member keeps
     /// its promise for at least `others_ms`.
-    pub(crate) fn left(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> Duration {
-        let end = seen_by_quorum.map(|at| at + self.length.min(of(others_ms)));
+    pub(crate) fn remaining(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> Duration {
+        let end = seen_by_quorum.map(|at| at + self.length.min(lease_period(others_ms)));
         end.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 
     /// Returns whether the lease is still valid.
     pub(crate) fn holds(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> bool {
-        self.left(seen_by_quorum, others_ms) > Duration::ZERO
+        self.remaining(seen_by_quorum, others_ms) > Duration::ZERO
     }
 }
 
 /// Cached reads; see the module documentation.
 impl Lease {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> MutexGuard<'_, CachedLease> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the cache generation to pass to [`know`](Self::know). Call this before validating
+    /// Returns the cache generation to pass to [`cache`](Self::cache). Call this before validating
     /// the lease.
-    pub(crate) fn doubts(&self) -> u64 {
-        self.known().doubts
+    pub(crate) fn generation(&self) -> u64 {
+        self.cached().generation
     }
 
     /// Caches a validated lease, unless it was invalidated in the meantime. Everything committed
     /// before the read must have been applied locally.
-    pub(crate) fn know(&self, seen_by_quorum: Option<Instant>, doubts: u64) {
-        let mut known = self.known();
-        if known.doubts == doubts {
-            known.seen = known.seen.max(seen_by_quorum);
+    pub(crate) fn cache(&self, seen_by_quorum: Option<Instant>, generation: u64) {
+        let mut cached = self.cached();
+        if cached.generation == generation {
+            cached.seen = cached.seen.max(seen_by_quorum);
         }
     }
 
     /// Invalidates the cached lease, because another leader may be elected from now on.
-    pub(crate) fn doubt(&self) {
-        let mut known = self.known();
-        known.doubts += 1;
-        known.seen = None;
+    pub(crate) fn invalidate(&self) {
+        let mut cached = self.cached();
+        cached.generation += 1;
+        cached.seen = None;
     }
 
     /// Returns whether the lease cached by earlier reads is still valid.
-    pub(crate) fn is_known(&self, others_ms: u64) -> bool {
-        let seen = self.known().seen;
+    pub(crate) fn is_cached_lease_valid(&self, others_ms: u64) -> bool {
+        let seen = self.cached().seen;
         self.holds(seen, others_ms)
     }
 }
 
 /// Returns the lease period, which is 10% shorter than the others' promise to allow for clock
 /// drift.
-fn of(election_max_ms: u64) -> Duration {
+fn lease_period(election_max_ms: u64) -> Duration {
     Duration::from_millis(election_max_ms).mul_f64(0.9)
 }
 
@@ -221,13 +221,13 @@ mod tests {
         let (lease, five) = (Lease::new(1, TIMING), members(&[&[1, 2, 3, 4, 5]]));
         let start = Instant::now();
         tokio::time::advance(ms(100)).await;
-        lease.answered(7, 2, start);
+        lease.acked(7, 2, start);
         assert_eq!(lease.seen_by_quorum(7, &five), None, "two of five");
-        lease.answered(7, 3, start + ms(20));
-        lease.answered(7, 9, start + ms(90));
+        lease.acked(7, 3, start + ms(20));
+        lease.acked(7, 9, start + ms(90));
         assert_eq!(lease.seen_by_quorum(7, &five), Some(start), "a non-voter does not count");
-        lease.answered(7, 2, start + ms(50));
-        lease.answered(7, 2, start + ms(10));
+        lease.acked(7, 2, start + ms(50));
+        lease.acked(7, 2, start + ms(10));
         assert_eq!(lease.seen_by_quorum(7, &five), Some(start + ms(20)));
         tokio::time::advance(ms(189)).await;
         assert!(lease.holds(lease.seen_by_quorum(7, &five), u64::MAX));
@@ -246,10 +246,10 @@ mod tests {
         tokio::time::advance(ms(10)).await;
         let now = Instant::now();
         assert_eq!(lease.seen_by_quorum(7, &members(&[&[1]])), Some(now), "alone");
-        lease.answered(7, 2, start + ms(5));
+        lease.acked(7, 2, start + ms(5));
         let joint = members(&[&[1, 2, 3], &[1, 4, 5]]);
         assert_eq!(lease.seen_by_quorum(7, &joint), None);
-        lease.answered(7, 4, start);
+        lease.acked(7, 4, start);
         assert_eq!(lease.seen_by_quorum(7, &joint), Some(start));
         assert_eq!(
             lease.seen_by_quorum(7, &members(&[&[2, 4]])),
@@ -269,10 +269,10 @@ mod tests {
     async fn acks_from_other_terms_are_ignored() {
         let (lease, three) = (Lease::new(1, TIMING), members(&[&[1, 2, 3]]));
         let now = Instant::now();
-        lease.answered(7, 2, now);
+        lease.acked(7, 2, now);
         assert_eq!(lease.seen_by_quorum(8, &three), None);
-        lease.answered(8, 3, now);
-        lease.answered(7, 2, now);
+        lease.acked(8, 3, now);
+        lease.acked(7, 2, now);
         assert_eq!(lease.seen_by_quorum(7, &three), None);
         assert_eq!(lease.seen_by_quorum(8, &three), Some(now));
     }
@@ -280,19 +280,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn read_does_not_cache_invalidated_lease() {
         let lease = Lease::new(1, TIMING);
-        let (now, doubts) = (Some(Instant::now()), lease.doubts());
-        lease.know(now, doubts);
-        assert!(lease.is_known(u64::MAX));
-        lease.doubt();
-        assert!(!lease.is_known(u64::MAX));
-        lease.know(now, doubts);
-        assert!(!lease.is_known(u64::MAX), "the read began before the invalidation");
-        lease.know(now, lease.doubts());
-        assert!(lease.is_known(u64::MAX));
+        let (now, generation) = (Some(Instant::now()), lease.generation());
+        lease.cache(now, generation);
+        assert!(lease.is_cached_lease_valid(u64::MAX));
+        lease.invalidate();
+        assert!(!lease.is_cached_lease_valid(u64::MAX));
+        lease.cache(now, generation);
+        assert!(!lease.is_cached_lease_valid(u64::MAX), "the read began before the invalidation");
+        lease.cache(now, lease.generation());
+        assert!(lease.is_cached_lease_valid(u64::MAX));
         tokio::time::advance(ms(200)).await;
-        assert!(lease.is_known(u64::MAX));
-        assert!(!lease.is_known(200), "another member has a shorter election timeout");
+        assert!(lease.is_cached_lease_valid(u64::MAX));
+        assert!(!lease.is_cached_lease_valid(200), "another member has a shorter election timeout");
         tokio::time::advance(ms(100)).await;
-        assert!(!lease.is_known(u64::MAX));
+        assert!(!lease.is_cached_lease_valid(u64::MAX));
     }
 }

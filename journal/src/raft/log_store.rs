@@ -37,7 +37,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct Store {
     log: GroupLog,
     proposals: Arc<Proposals>,
-    alarm: Alarm,
+    damage_reporter: DamageReporter,
     /// Invalidated by any write that could lead to another leader.
     lease: Arc<Lease>,
     /// The last vote that this engine waited for. It is on disk, as is everything queued before it.
@@ -48,10 +48,10 @@ impl Store {
     pub(crate) fn new(
         log: GroupLog,
         proposals: Arc<Proposals>,
-        alarm: Alarm,
+        damage_reporter: DamageReporter,
         lease: Arc<Lease>,
     ) -> Self {
-        Self { log, proposals, alarm, lease, promised: None }
+        Self { log, proposals, damage_reporter, lease, promised: None }
     }
 
     /// Returns whether a vote merely marks an already durable vote as having won its election.
@@ -59,7 +59,7 @@ impl Store {
     /// Such an update may safely be lost in a crash: the vote itself still holds, a restarted
     /// leader does not resume leadership anyway, and no entry of the term reaches the disk before
     /// the vote.
-    fn only_wins(&self, vote: &RaftVote) -> bool {
+    fn only_commits_durable_vote(&self, vote: &RaftVote) -> bool {
         let promised = self.promised.is_some_and(|promised| promised.leader_id == vote.leader_id);
         // Once a vote is saved, the engine considers everything that it appended earlier to be
         // durable.
@@ -73,7 +73,7 @@ impl Store {
     async fn read(&self, from: u64, to: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let read = self.log.read(from, to, READ_BYTES).await;
         let entries = read.map_err(|error| {
-            self.alarm.hear(self.log.shard(), &error);
+            self.damage_reporter.report(self.log.shard(), &error);
             to_io(error)
         })?;
         if entries.is_empty() {
@@ -92,23 +92,23 @@ pub(crate) struct Damage {
     pub(crate) shard: ShardId,
     pub(crate) found: Instant,
     /// `true` for an I/O error, which may be transient, and `false` for corrupt data.
-    pub(crate) unread: bool,
+    pub(crate) unreadable: bool,
 }
 
 /// A handle for reporting damage, so that the files are replaced.
 #[derive(Clone)]
-pub(crate) struct Alarm(pub(crate) mpsc::UnboundedSender<Damage>);
+pub(crate) struct DamageReporter(pub(crate) mpsc::UnboundedSender<Damage>);
 
-impl Alarm {
+impl DamageReporter {
     /// Reports `error` if it indicates damage. Call this for every error from reading a shard.
-    pub(crate) fn hear(&self, shard: ShardId, error: &JournalError) {
-        let unread = match error {
+    pub(crate) fn report(&self, shard: ShardId, error: &JournalError) {
+        let unreadable = match error {
             JournalError::Corrupt(_) => false,
             JournalError::Read { .. } => true,
             _ => return,
         };
         // Sending fails only if the journal has shut down, and then no repair is needed.
-        let _ = self.0.send(Damage { shard, found: Instant::now(), unread });
+        let _ = self.0.send(Damage { shard, found: Instant::now(), unreadable });
     }
 }
 
@@ -185,7 +185,7 @@ impl RaftLogStorage<Group> for Store {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
-        self.lease.doubt();
+        self.lease.invalidate();
         let (tx, rx) = oneshot::channel();
         let done = move |result| drop(tx.send(result));
         self.log.save_vote(encode_vote(vote), Box::new(done));
@@ -195,7 +195,7 @@ impl RaftLogStorage<Group> for Store {
         }
         // The engine stalls while it waits, so waiting here would add two fsyncs to a leadership
         // transfer.
-        if self.only_wins(vote) {
+        if self.only_commits_durable_vote(vote) {
             return self.log.check_open().map_err(to_io);
         }
         rx.await.map_err(|_| io::Error::other("the log has shut down"))?.map_err(to_io)?;
@@ -214,7 +214,7 @@ impl RaftLogStorage<Group> for Store {
     {
         let entries: Vec<Entry> = entries.into_iter().map(from_entry).collect();
         if entries.iter().any(|entry| matches!(entry.body, Body::Membership(_))) {
-            self.lease.doubt();
+            self.lease.invalidate();
         }
         let tags: Vec<(u64, u64)> = entries.iter().filter_map(tag).collect();
         // The entry that creates a group is written in term 0. If its flush is reported after the

@@ -19,7 +19,7 @@ use super::{
         Group, RaftMembership, RaftVote, decode_vote, encode_membership, encode_vote, members,
         stored_membership,
     },
-    wire::Answer,
+    wire::Response,
 };
 use crate::{
     error::JournalError,
@@ -32,19 +32,19 @@ use crate::{
 };
 
 /// How long to wait for new members that make no progress in catching up.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval for polling the progress of checkpoints to new members.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a quorum to commit a membership change.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a leadership transfer.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that is at most this many entries behind has caught up.
-const CLOSE: u64 = 64;
+const MAX_CAUGHT_UP_LAG: u64 = 64;
 /// Number of terms to skip when a group is forced to continue without its lost nodes. They may have
 /// seen later terms than this node has, and a writer epoch must never repeat, because fencing
 /// tokens are derived from it.
-const LEFT_OUT: u64 = 1 << 16;
+const SKIPPED_TERMS: u64 = 1 << 16;
 
 /// The desired membership of a group.
 pub(crate) struct Change {
@@ -56,7 +56,7 @@ fn ids(members: &BTreeSet<Member>) -> BTreeSet<u64> {
     members.iter().map(|member| member.to_u64()).collect()
 }
 
-fn refused(shard: ShardId, reason: impl ToString) -> JournalError {
+fn membership_error(shard: ShardId, reason: impl ToString) -> JournalError {
     JournalError::Membership { shard, reason: reason.to_string() }
 }
 
@@ -69,12 +69,12 @@ fn stopped(shard: ShardId) -> JournalError {
 /// Returns the group's membership and whether it is committed. Queries the engine directly, because
 /// its metrics lag slightly.
 async fn now(replica: &Replica) -> Result<(RaftMembership, bool), Fatal<Group>> {
-    let look = |state: &openraft::RaftState<Group>| {
-        let (last, agreed) =
+    let check = |state: &openraft::RaftState<Group>| {
+        let (last, is_committed) =
             (state.membership_state.effective(), state.membership_state.committed());
-        (last.membership().clone(), last.log_id() == agreed.log_id())
+        (last.membership().clone(), last.log_id() == is_committed.log_id())
     };
-    replica.raft.with_raft_state(look).await
+    replica.raft.with_raft_state(check).await
 }
 
 /// Returns the group's voters. During a change, this includes both the old and the new ones.
@@ -93,9 +93,9 @@ pub(crate) async fn initialize(
     match replica.raft.initialize(ids(&voters)).await {
         Ok(()) => Ok(()),
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
-            Err(refused(replica.shard, "the group is already initialized"))
+            Err(membership_error(replica.shard, "the group is already initialized"))
         }
-        Err(error) => Err(refused(replica.shard, error)),
+        Err(error) => Err(membership_error(replica.shard, error)),
     }
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
     let known: BTreeSet<Member> = status.voters.union(&status.learners).copied().collect();
     let wanted: BTreeSet<Member> = change.voters.union(&change.learners).copied().collect();
     if change.voters.is_empty() {
-        return Err(refused(shard, "a group needs at least one voter"));
+        return Err(membership_error(shard, "a group needs at least one voter"));
     }
     let new: BTreeMap<u64, EmptyNode> =
         wanted.difference(&known).map(|m| (m.to_u64(), EmptyNode {})).collect();
@@ -119,27 +119,27 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
     }
     let joining: BTreeSet<Member> = change.voters.difference(&status.voters).copied().collect();
     caught_up(replica, &joining).await?;
-    let (found, agreed) = now(replica).await.map_err(|_| stopped(shard))?;
+    let (found, is_committed) = now(replica).await.map_err(|_| stopped(shard))?;
     // An earlier attempt may have stopped in joint consensus. The voters then appear to be the
     // desired ones, but the change is not complete.
-    let complete = agreed && *found.get_joint_config() == [ids(&change.voters)];
+    let complete = is_committed && *found.get_joint_config() == [ids(&change.voters)];
     if !complete {
         apply(replica, ChangeMembers::ReplaceAllVoters(ids(&change.voters)), true).await?;
     }
     let (found, _) = now(replica).await.map_err(|_| stopped(shard))?;
     let left = members(found.learner_ids());
-    let gone: BTreeSet<u64> = left.difference(&change.learners).map(|m| m.to_u64()).collect();
-    if !gone.is_empty() {
-        apply(replica, ChangeMembers::RemoveNodes(gone), false).await?;
+    let removed: BTreeSet<u64> = left.difference(&change.learners).map(|m| m.to_u64()).collect();
+    if !removed.is_empty() {
+        apply(replica, ChangeMembers::RemoveNodes(removed), false).await?;
     }
     Ok(())
 }
 
 /// Completes a voter change that was left in joint consensus.
 pub(crate) async fn finish(replica: &Replica) -> Result<(), JournalError> {
-    let (found, agreed) = now(replica).await.map_err(|_| stopped(replica.shard))?;
+    let (found, is_committed) = now(replica).await.map_err(|_| stopped(replica.shard))?;
     match found.get_joint_config().as_slice() {
-        [_, .., wanted] if agreed => {
+        [_, .., wanted] if is_committed => {
             tracing::info!(
                 shard = replica.shard.0,
                 ?wanted,
@@ -158,7 +158,7 @@ async fn apply(
 ) -> Result<(), JournalError> {
     let shard = replica.shard;
     let changed = replica.raft.change_membership(change, retain);
-    let Ok(changed) = tokio::time::timeout(CHANGE_PATIENCE, changed).await else {
+    let Ok(changed) = tokio::time::timeout(CHANGE_TIMEOUT, changed).await else {
         let reason = "timed out waiting for a quorum to commit the change".into();
         return Err(JournalError::OutcomeUnknown { shard, reason });
     };
@@ -169,7 +169,7 @@ async fn apply(
             Err(JournalError::NotLeader { shard, leader })
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-            Err(refused(shard, error))
+            Err(membership_error(shard, error))
         }
         Err(error) => Err(JournalError::OutcomeUnknown { shard, reason: error.to_string() }),
     }
@@ -180,7 +180,7 @@ pub(crate) async fn caught_up(
     replica: &Replica,
     joining: &BTreeSet<Member>,
 ) -> Result<(), JournalError> {
-    let mut until = Instant::now() + CATCH_UP_PATIENCE;
+    let mut until = Instant::now() + CATCH_UP_TIMEOUT;
     let mut best = (0, 0);
     let mut metrics = replica.raft.metrics();
     loop {
@@ -190,7 +190,7 @@ pub(crate) async fn caught_up(
         }
         let last = status.last_index.unwrap_or(0);
         let at = |m: &Member| status.replicated.get(m).copied().flatten();
-        let close = |m: &Member| at(m).is_some_and(|at| at + CLOSE >= last);
+        let close = |m: &Member| at(m).is_some_and(|at| at + MAX_CAUGHT_UP_LAG >= last);
         if joining.iter().filter(|member| **member != replica.me()).all(close) {
             return Ok(());
         }
@@ -198,15 +198,17 @@ pub(crate) async fn caught_up(
         let has = (joining.iter().filter_map(at).sum::<u64>(), copied);
         if has > best {
             best = has;
-            until = Instant::now() + CATCH_UP_PATIENCE;
+            until = Instant::now() + CATCH_UP_TIMEOUT;
         }
         // Poll, because checkpoint progress does not update the metrics.
-        let look = until.min(Instant::now() + LOOK_AGAIN);
-        match tokio::time::timeout_at(look, metrics.changed()).await {
+        let check = until.min(Instant::now() + POLL_INTERVAL);
+        match tokio::time::timeout_at(check, metrics.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(stopped(replica.shard)),
             Err(_) if Instant::now() < until => {}
-            Err(_) => return Err(refused(replica.shard, "a new member is not catching up")),
+            Err(_) => {
+                return Err(membership_error(replica.shard, "a new member is not catching up"));
+            }
         }
     }
 }
@@ -222,14 +224,14 @@ pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), Journa
         return Err(JournalError::NotLeader { shard, leader: status.leader });
     }
     if !status.voters.contains(&to) {
-        return Err(refused(shard, format!("{to} is not a voter")));
+        return Err(membership_error(shard, format!("{to} is not a voter")));
     }
-    let failed = || refused(shard, format!("{to} did not take over leadership"));
+    let failed = || membership_error(shard, format!("{to} did not take over leadership"));
     let mut metrics = replica.raft.metrics();
-    let until = Instant::now() + TRANSFER_PATIENCE;
+    let until = Instant::now() + TRANSFER_TIMEOUT;
     // An error means that the engine has stopped, which the wait below reports.
     let _ = replica.raft.trigger().transfer_leader(to.to_u64()).await;
-    let mut may_vote = status.voters.contains(&replica.me()) && !replica.is_bound();
+    let mut may_vote = status.voters.contains(&replica.me()) && !replica.is_vote_blocked();
     loop {
         let (leader, term) = {
             let metrics = metrics.borrow_watched();
@@ -278,7 +280,7 @@ async fn vote_for(replica: &Replica, to: Member) -> bool {
     // The engine rejects the vote if more entries have been appended since.
     match replica.raft.vote(request).await {
         Ok(vote) if vote.vote_granted => {
-            replica.peers.answer_unasked(to, replica.shard, &Answer::Vote(vote));
+            replica.peers.reply_unsolicited(to, replica.shard, &Response::Vote(vote));
             true
         }
         _ => false,
@@ -315,20 +317,20 @@ pub(crate) async fn force_single_voter(
             // vote, and the shard would never get a leader.
             if state.vote.is_some() {
                 let (done, saved) = tokio::sync::oneshot::channel();
-                let nobody = encode_vote(&RaftVote::new(0, me.to_u64()));
-                group.save_vote(nobody, Box::new(move |r| drop(done.send(r))));
+                let empty_vote = encode_vote(&RaftVote::new(0, me.to_u64()));
+                group.save_vote(empty_vote, Box::new(move |r| drop(done.send(r))));
                 saved.await.unwrap_or(Err(JournalError::Closed))?;
             }
             continue;
         };
         let promised = state.vote.as_deref().and_then(decode_vote);
-        let term = promised.map_or(0, |vote| vote.leader_id.term).max(last.term) + LEFT_OUT;
+        let term = promised.map_or(0, |vote| vote.leader_id.term).max(last.term) + SKIPPED_TERMS;
         let vote = RaftVote::new(term, me.to_u64());
         let members = openraft::Membership::<u64, EmptyNode>::new(
             vec![BTreeSet::from([me.to_u64()])],
             BTreeMap::from([(me.to_u64(), EmptyNode {})]),
         )
-        .map_err(|error| refused(ShardId(n), error))?;
+        .map_err(|error| membership_error(ShardId(n), error))?;
         let entry = Entry {
             id: LogId { term, index: last.index + 1 },
             body: Body::Membership(encode_membership(&members)),

@@ -29,48 +29,54 @@ use crate::transport::Member;
 
 /// A replica discards its view of the leader after this many maximum election timeouts without
 /// contact.
-const SILENCE: u32 = 4;
+const SILENCE_ELECTION_TIMEOUTS: u32 = 4;
 /// A replica's record of its last contact with its group.
-pub(crate) struct Standing {
+pub(crate) struct MembershipCheck {
     pub(super) silence: Duration,
     contact: Mutex<Contact>,
     /// The last member that sent a request as leader, and its term.
-    speaker: Mutex<Option<(u64, Member)>>,
+    latest_leader: Mutex<Option<(u64, Member)>>,
     /// Notified when a leader with a newer term makes contact.
-    pub(super) another: Notify,
+    pub(super) leader_changed: Notify,
     /// Arrival time of the latest leader request that the engine accepted.
     followed: Mutex<Option<Instant>>,
 }
 
 struct Contact {
-    heard: Instant,
+    contacted: Instant,
     outside: bool,
 }
 
-impl Standing {
+impl MembershipCheck {
     pub(crate) fn new(timing: Timing) -> Self {
-        let silence = Duration::from_millis(timing.election_max_ms) * SILENCE;
-        let contact = Contact { heard: Instant::now(), outside: false };
-        let (contact, speaker) = (Mutex::new(contact), Mutex::default());
-        Self { silence, contact, speaker, another: Notify::new(), followed: Mutex::default() }
+        let silence = Duration::from_millis(timing.election_max_ms) * SILENCE_ELECTION_TIMEOUTS;
+        let contact = Contact { contacted: Instant::now(), outside: false };
+        let (contact, latest_leader) = (Mutex::new(contact), Mutex::default());
+        Self {
+            silence,
+            contact,
+            latest_leader,
+            leader_changed: Notify::new(),
+            followed: Mutex::default(),
+        }
     }
 
     /// Records a leader's request before the engine handles it, which can take as long as
     /// persisting a vote.
-    pub(crate) fn speaks(&self, vote: &RaftVote) {
-        let mut speaker = self.speaker.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn observe_leader(&self, vote: &RaftVote) {
+        let mut latest_leader = self.latest_leader.lock().unwrap_or_else(PoisonError::into_inner);
         let term = vote.leader_id.term;
-        if vote.committed && speaker.is_none_or(|(last, _)| last < term) {
-            *speaker = Some((term, Member::from_u64(vote.leader_id.voted_for)));
-            self.heard();
-            self.another.notify_one();
+        if vote.committed && latest_leader.is_none_or(|(last, _)| last < term) {
+            *latest_leader = Some((term, Member::from_u64(vote.leader_id.voted_for)));
+            self.contacted();
+            self.leader_changed.notify_one();
         }
     }
 
     /// Returns the leader if the engine does not know about it yet.
     pub(super) fn newer_leader(&self, known: &RaftMetrics<Group>) -> Option<Member> {
-        let speaker = *self.speaker.lock().unwrap_or_else(PoisonError::into_inner);
-        let (term, leader) = speaker?;
+        let latest_leader = *self.latest_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let (term, leader) = latest_leader?;
         let unknown = term == known.current_term && known.current_leader.is_none();
         (term > known.current_term || unknown).then_some(leader)
     }
@@ -80,42 +86,42 @@ impl Standing {
     }
 
     /// Records that a leader's request was accepted.
-    pub(crate) fn heard(&self) {
-        self.heard_at(Instant::now());
+    pub(crate) fn contacted(&self) {
+        self.contacted_at(Instant::now());
     }
 
     /// Records the arrival time of a leader request that the engine accepted. The response may be
     /// much later, because a slow disk delays responses but not the engine's clock.
-    pub(super) fn followed(&self, came: Instant) {
+    pub(super) fn followed(&self, received_at: Instant) {
         let mut last = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = (*last).max(Some(came));
+        *last = (*last).max(Some(received_at));
     }
 
     /// Returns whether the engine accepted a leader request that arrived within the last `within`.
     pub(super) fn follows(&self, within: Duration) -> bool {
         let last = *self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        last.is_some_and(|came| came.elapsed() < within)
+        last.is_some_and(|received_at| received_at.elapsed() < within)
     }
 
     /// Records contact at `at`. For a leader, this is the send time of the requests that a quorum
     /// acknowledged.
-    pub(super) fn heard_at(&self, at: Instant) {
+    pub(super) fn contacted_at(&self, at: Instant) {
         let mut contact = self.lock();
-        if at > contact.heard {
-            *contact = Contact { heard: at, outside: false };
+        if at > contact.contacted {
+            *contact = Contact { contacted: at, outside: false };
         }
     }
 
     /// Returns whether there has been no contact with a leader for so long that the leader is
     /// unknown.
     pub(crate) fn is_silent(&self) -> bool {
-        let heard = self.lock().heard;
-        self.is_past(heard)
+        let contacted = self.lock().contacted;
+        self.is_expired(contacted)
     }
 
     /// Returns whether contact at the given time is too old to be relevant.
-    pub(super) fn is_past(&self, heard: Instant) -> bool {
-        heard.elapsed() >= self.silence
+    pub(super) fn is_expired(&self, contacted: Instant) -> bool {
+        contacted.elapsed() >= self.silence
     }
 
     /// Returns whether peers have reported that this replica was removed from the group.
@@ -126,7 +132,7 @@ impl Standing {
     /// Records the result of a query made at `asked`, unless there has been contact since.
     pub(super) fn found(&self, outside: bool, asked: Instant) {
         let mut contact = self.lock();
-        if contact.heard < asked {
+        if contact.contacted < asked {
             contact.outside = outside;
         }
     }

@@ -10,43 +10,43 @@ use tokio::time::Instant;
 use super::{
     replica::Replica,
     types::{decode_membership, from_log_id},
-    wire::{Answer, Call},
+    wire::{Call, Response},
 };
 use crate::{log::format::entry::LogId, transport::Member};
 
 /// Maximum backoff between rounds of membership queries.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const MAX_QUERY_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Queries the membership whenever the group is silent, for as long as the replica runs.
 pub(crate) async fn watch(replica: Arc<Replica>) {
-    let standing = &replica.standing;
-    let mut pause = standing.silence;
+    let membership_check = &replica.membership_check;
+    let mut pause = membership_check.silence;
     loop {
         tokio::time::sleep(pause).await;
-        if let Some(at) = replica.led_at() {
-            standing.heard_at(at);
+        if let Some(at) = replica.quorum_acked_at() {
+            membership_check.contacted_at(at);
         }
-        if !standing.is_silent() {
-            pause = standing.silence;
+        if !membership_check.is_silent() {
+            pause = membership_check.silence;
             continue;
         }
         let asked = Instant::now();
-        if let Some(outside) = ask(&replica).await {
-            if outside && !standing.is_outside() {
+        if let Some(outside) = query_membership(&replica).await {
+            if outside && !membership_check.is_outside() {
                 tracing::info!(
                     shard = replica.shard.0,
                     "this replica has been removed from its \
                                                         Raft group"
                 );
             }
-            standing.found(outside, asked);
+            membership_check.found(outside, asked);
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(MAX_QUERY_BACKOFF);
     }
 }
 
 /// Asks peers whether this replica was removed. Returns `None` if no peer has a newer view.
-async fn ask(replica: &Replica) -> Option<bool> {
+async fn query_membership(replica: &Replica) -> Option<bool> {
     let (known, members) = {
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -57,8 +57,8 @@ async fn ask(replica: &Replica) -> Option<bool> {
     let others: BTreeSet<Member> =
         replica.peers.linked().into_iter().filter(|peer| !members.contains(peer)).collect();
     // All known members may have been replaced since, so fall back to the other connected peers.
-    for some in [members, others] {
-        if let Some(outside) = newest(replica, known, some).await {
+    for candidates in [members, others] {
+        if let Some(outside) = newest(replica, known, candidates).await {
             return Some(outside);
         }
     }
@@ -67,28 +67,28 @@ async fn ask(replica: &Replica) -> Option<bool> {
 
 async fn newest(replica: &Replica, known: LogId, members: BTreeSet<Member>) -> Option<bool> {
     let me = replica.me();
-    let patience = Duration::from_millis(replica.timing.election_max_ms);
+    let timeout = Duration::from_millis(replica.timing.election_max_ms);
     let others = members.into_iter().filter(|member| *member != me);
-    let answers = others.map(|other| async move {
+    let replies = others.map(|other| async move {
         let (shard, call) = (replica.shard, Call::Members);
-        match replica.peers.call(other, shard, &call, patience).await {
-            Ok(Answer::Members { committed, members }) if committed > known => {
+        match replica.peers.call(other, shard, &call, timeout).await {
+            Ok(Response::Members { committed, members }) if committed > known => {
                 let members = decode_membership(&members)?;
                 Some((committed, members.get_node(&me.to_u64()).is_none()))
             }
             _ => None,
         }
     });
-    let answers = futures_util::future::join_all(answers).await;
-    answers.into_iter().flatten().max_by_key(|(at, _)| *at).map(|(_, outside)| outside)
+    let replies = futures_util::future::join_all(replies).await;
+    replies.into_iter().flatten().max_by_key(|(at, _)| *at).map(|(_, outside)| outside)
 }
 
 /// Responds with the membership as far as this replica knows it.
-pub(crate) fn answer(replica: &Replica) -> Answer {
+pub(crate) fn reply(replica: &Replica) -> Response {
     let state = replica.log.state();
     match (state.applied, state.membership) {
         // Applied entries are committed.
-        (Some(committed), Some((_, members))) => Answer::Members { committed, members },
-        _ => Answer::Refused("this node does not know the shard's membership".into()),
+        (Some(committed), Some((_, members))) => Response::Members { committed, members },
+        _ => Response::Rejected("this node does not know the shard's membership".into()),
     }
 }

@@ -16,19 +16,19 @@ use openraft::{
 use tokio::time::Instant;
 
 use super::{
-    checkpoint::{self, Content},
-    lagging::Behind,
+    checkpoint::{self, CheckpointData},
+    lagging::LaggingFollowers,
     lease::Lease,
     peers::{Peers, StreamEvent},
-    pipeline::{Failure, Pipeline, Side, UnderWay, term, unreachable},
+    pipeline::{Failure, InFlight, Pipeline, StreamContext, term, unreachable},
     types::{Group, RaftLogId, RaftVote},
     votes::Votes,
-    wire::{Answer, Call},
+    wire::{Call, Response},
 };
 use crate::{
     id::ShardId,
     log::group_log::GroupLog,
-    transport::{Class, Member},
+    transport::{Member, Priority},
 };
 
 /// A factory for the links of a group's replica.
@@ -37,10 +37,10 @@ pub(crate) struct Network {
     pub(crate) log: GroupLog,
     pub(crate) shard: ShardId,
     /// How long to wait for a response before treating the peer as unreachable.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// The lease, which records acknowledgements.
     pub(crate) lease: Arc<Lease>,
-    pub(crate) behind: Arc<Behind>,
+    pub(crate) lagging: Arc<LaggingFollowers>,
     pub(crate) votes: Arc<Votes>,
 }
 
@@ -52,9 +52,9 @@ impl RaftNetworkFactory<Group> for Network {
             peers: self.peers.clone(),
             log: self.log.clone(),
             shard: self.shard,
-            patience: self.patience,
+            timeout: self.timeout,
             lease: self.lease.clone(),
-            behind: self.behind.clone(),
+            lagging: self.lagging.clone(),
             votes: self.votes.clone(),
             to: Member::from_u64(target),
             found: None,
@@ -67,34 +67,34 @@ pub(crate) struct Link {
     peers: Arc<Peers>,
     log: GroupLog,
     shard: ShardId,
-    patience: Duration,
+    timeout: Duration,
     lease: Arc<Lease>,
-    behind: Arc<Behind>,
+    lagging: Arc<LaggingFollowers>,
     votes: Arc<Votes>,
     to: Member,
-    /// See [`Side::found`].
+    /// See [`StreamContext::found`].
     found: Option<(u64, Option<RaftLogId>)>,
 }
 
 impl Link {
-    async fn ask(&self, call: &Call) -> Result<Answer, Failure> {
-        let asked = self.peers.call(self.to, self.shard, call, self.patience).await;
+    async fn request_peer(&self, call: &Call) -> Result<Response, Failure> {
+        let asked = self.peers.call(self.to, self.shard, call, self.timeout).await;
         match asked.map_err(unreachable)? {
-            Answer::Refused(why) => Err(unreachable(why)),
-            answer => Ok(answer),
+            Response::Rejected(reason) => Err(unreachable(reason)),
+            response => Ok(response),
         }
     }
 
-    async fn ask_for_vote(&self, call: &Call) -> Result<VoteResponse<Group>, Failure> {
-        match self.ask(call).await? {
-            Answer::Vote(response) => Ok(response),
+    async fn request_vote(&self, call: &Call) -> Result<VoteResponse<Group>, Failure> {
+        match self.request_peer(call).await? {
+            Response::Vote(response) => Ok(response),
             _ => Err(unreachable("unexpected response type")),
         }
     }
 }
 
 impl RaftNetworkV2<Group> for Link {
-    type SnapshotData = Content;
+    type SnapshotData = CheckpointData;
 
     async fn append_entries(
         &mut self,
@@ -103,18 +103,18 @@ impl RaftNetworkV2<Group> for Link {
     ) -> Result<AppendEntriesResponse<Group>, Failure> {
         let (mut stream, mut events) = self.peers.open_stream(self.to, self.shard);
         let (term, since) = (term(&request), Instant::now());
-        let sent = UnderWay { seq: 0, term, since, arrives: since, has_entries: false };
-        stream.send(&request, Class::Control).map_err(unreachable)?;
-        let answer = match tokio::time::timeout(self.patience, events.recv()).await {
-            Ok(Some(StreamEvent::Appended(_, Some(answer)))) => answer,
+        let sent = InFlight { seq: 0, term, since, arrives: since, has_entries: false };
+        stream.send(&request, Priority::Control).map_err(unreachable)?;
+        let response = match tokio::time::timeout(self.timeout, events.recv()).await {
+            Ok(Some(StreamEvent::Appended(_, Some(response)))) => response,
             Ok(Some(StreamEvent::Appended(_, None))) => {
                 return Err(unreachable("the follower is busy"));
             }
             Ok(_) => return Err(unreachable("the link was lost")),
             Err(_) => return Err(unreachable("timed out waiting for a response")),
         };
-        sent.answered(&self.lease, self.to, &answer);
-        Ok(match answer {
+        sent.acked(&self.lease, self.to, &response);
+        Ok(match response {
             Ok(_) => AppendEntriesResponse::Success,
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
             Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
@@ -130,20 +130,20 @@ impl RaftNetworkV2<Group> for Link {
         S: Stream<Item = AppendEntriesRequest<Group>> + OptionalSend + Unpin + 'static,
     {
         let (stream, events) = self.peers.open_stream(self.to, self.shard);
-        let side = Side {
+        let context = StreamContext {
             to: self.to,
             log: self.log.clone(),
             lease: self.lease.clone(),
-            behind: self.behind.clone(),
+            lagging: self.lagging.clone(),
             votes: self.votes.clone(),
-            patience: self.patience,
+            timeout: self.timeout,
             found: &mut self.found,
         };
-        let pipeline = Pipeline::new(input, stream, events, side);
-        let answers = futures_util::stream::unfold(pipeline, |mut pipeline| async move {
+        let pipeline = Pipeline::new(input, stream, events, context);
+        let responses = futures_util::stream::unfold(pipeline, |mut pipeline| async move {
             pipeline.next().await.map(|result| (result, pipeline))
         });
-        async move { Ok(answers.boxed()) }.boxed()
+        async move { Ok(responses.boxed()) }.boxed()
     }
 
     async fn vote(
@@ -154,9 +154,9 @@ impl RaftNetworkV2<Group> for Link {
         let call = Call::Vote(request.clone());
         tokio::select! {
             biased;
-            vote = self.votes.unasked(self.to, &request) => Ok(vote),
-            answer = self.ask_for_vote(&call) => {
-                answer.inspect(|vote| self.votes.note(self.to, vote))
+            vote = self.votes.wait_for_vote(self.to, &request) => Ok(vote),
+            response = self.request_vote(&call) => {
+                response.inspect(|vote| self.votes.note(self.to, vote))
             }
         }
     }
@@ -166,18 +166,18 @@ impl RaftNetworkV2<Group> for Link {
         request: VoteRequest<Group>,
         _: RPCOption,
     ) -> Result<VoteResponse<Group>, Failure> {
-        self.ask_for_vote(&Call::PreVote(request)).await
+        self.request_vote(&Call::PreVote(request)).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: openraft::alias::SnapshotOf<Group, Content>,
+        snapshot: openraft::alias::SnapshotOf<Group, CheckpointData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Group>, StreamingError<Group>> {
         let sending =
-            checkpoint::send((&self.peers, &self.behind), self.to, self.shard, vote, snapshot);
+            checkpoint::send((&self.peers, &self.lagging), self.to, self.shard, vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -192,13 +192,13 @@ impl RaftNetworkV2<Group> for Link {
         request: TransferLeaderRequest<Group>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Group>, Failure> {
-        self.lease.doubt();
+        self.lease.invalidate();
         let call = Call::Transfer {
             from: *request.from_leader(),
             to: *request.to_node_id(),
             last: request.last_log_id().copied(),
         };
-        self.ask(&call).await.map(|_| Ok(()))
+        self.request_peer(&call).await.map(|_| Ok(()))
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -15,11 +15,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     types::Group,
-    wire::{self, Answer, AppendResult, Call, Header, Kind, Malformed, UNASKED},
+    wire::{self, AppendResult, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
 };
 use crate::{
     id::ShardId,
-    transport::{Channel, Class, Event, Member, Receiver, SendError, Transport},
+    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
 };
 
 /// An incoming request for a replica, or an unsolicited response.
@@ -33,7 +33,7 @@ pub(crate) struct Inbound {
 /// Maximum number of requests buffered for a replica that is still starting. Senders of further
 /// requests retry. A leader has at most this many in flight to a follower that has not yet
 /// responded.
-const EARLY: usize = 8;
+const MAX_BUFFERED_REQUESTS: usize = 8;
 
 /// The request channel of a shard's replica. Sending fails if the replica has stopped.
 pub(crate) type Inbox = mpsc::UnboundedSender<Inbound>;
@@ -58,7 +58,7 @@ pub(crate) enum StreamEvent {
     Lost,
 }
 
-type Waiting = (Member, oneshot::Sender<Result<Answer, CallError>>);
+type Waiting = (Member, oneshot::Sender<Result<Response, CallError>>);
 type Stream = (Member, mpsc::UnboundedSender<StreamEvent>);
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ struct State {
     streams: BTreeMap<u64, Stream>,
     inboxes: BTreeMap<ShardId, Inbox>,
     /// Buffered requests for replicas that are being started because of them.
-    early: BTreeMap<ShardId, Vec<Inbound>>,
+    buffered: BTreeMap<ShardId, Vec<Inbound>>,
 }
 
 /// The node's endpoint for all communication between replicas.
@@ -90,12 +90,12 @@ impl Peers {
         let (wanted, requests) = mpsc::unbounded_channel();
         let peers = Arc::new(Self {
             transport: transport.clone(),
-            next: AtomicU64::new(UNASKED + 1),
+            next: AtomicU64::new(UNSOLICITED_ID + 1),
             state: Mutex::default(),
             wanted,
             shards,
         });
-        transport.listen(Channel::Journal, Arc::new(Ear(Arc::downgrade(&peers))));
+        transport.listen(Channel::Journal, Arc::new(TransportReceiver(Arc::downgrade(&peers))));
         (peers, requests)
     }
 
@@ -115,7 +115,7 @@ impl Peers {
     /// Routes a shard's requests to `inbox`, starting with the buffered ones.
     pub(crate) fn serve(&self, shard: ShardId, inbox: Inbox) {
         let mut state = self.lock();
-        for request in state.early.remove(&shard).into_iter().flatten() {
+        for request in state.buffered.remove(&shard).into_iter().flatten() {
             // The replica may already have stopped again.
             let _ = inbox.send(request);
         }
@@ -129,40 +129,40 @@ impl Peers {
         shard: ShardId,
         call: &Call,
         timeout: Duration,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<Response, CallError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
         self.lock().calls.insert(id, (to, tx));
-        let _forget = Forget { peers: self, id };
+        let _guard = CallGuard { peers: self, id };
         let frame = wire::finish(Header { kind: Kind::Call, shard, id }, &call.encode());
         self.send(to, call.class(), frame)?;
         match tokio::time::timeout(timeout, rx).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(CallError::Lost(to)),
             Err(_) => Err(CallError::Timeout(to)),
         }
     }
 
     /// Sends the response to a request.
-    pub(crate) fn answer(&self, request: &Inbound, class: Class, answer: &Answer) {
-        let header = Header { kind: Kind::Answer, ..request.header };
+    pub(crate) fn reply(&self, request: &Inbound, class: Priority, reply: &Response) {
+        let header = Header { kind: Kind::Response, ..request.header };
         // If the response is lost, the requester retries.
-        let frame = wire::finish(header, &answer.encode());
+        let frame = wire::finish(header, &reply.encode());
         let _ = self.send(request.from, class, frame);
     }
 
     /// Sends a response before the request has arrived. Nodes that run earlier releases ignore it.
-    pub(crate) fn answer_unasked(&self, to: Member, shard: ShardId, answer: &Answer) {
-        let header = Header { kind: Kind::Answer, shard, id: UNASKED };
+    pub(crate) fn reply_unsolicited(&self, to: Member, shard: ShardId, reply: &Response) {
+        let header = Header { kind: Kind::Response, shard, id: UNSOLICITED_ID };
         // If it is lost, the peer sends its request as usual.
-        let _ = self.send(to, Class::Data, wire::finish(header, &answer.encode()));
+        let _ = self.send(to, Priority::Data, wire::finish(header, &reply.encode()));
     }
 
     /// Sends a request or response, falling back to the control lane if the data lane is full.
-    fn send(&self, to: Member, class: Class, frame: Bytes) -> Result<(), SendError> {
+    fn send(&self, to: Member, class: Priority, frame: Bytes) -> Result<(), SendError> {
         match self.transport.send(to, Channel::Journal, class, frame.clone()) {
-            Err(SendError::Full) if class == Class::Data => {
-                self.transport.send(to, Channel::Journal, Class::Control, frame)
+            Err(SendError::Full) if class == Priority::Data => {
+                self.transport.send(to, Channel::Journal, Priority::Control, frame)
             }
             sent => sent,
         }
@@ -186,7 +186,7 @@ impl Peers {
         let frame = wire::encode_appended(header, seq, result);
         // Use the data lane: these responses are as frequent as appends, and that lane is the
         // cheapest.
-        let _ = self.send(to, Class::Data, frame);
+        let _ = self.send(to, Priority::Data, frame);
     }
 
     fn frame(&self, from: Member, frame: Bytes) {
@@ -213,21 +213,21 @@ impl Peers {
                     let _ = stream.send(StreamEvent::Appended(seq, result));
                 }
             }
-            Kind::Answer if header.id == UNASKED => {
+            Kind::Response if header.id == UNSOLICITED_ID => {
                 // Without a replica, no request would ever need this response.
                 if let Some(inbox) = self.lock().inboxes.get(&header.shard) {
                     let _ = inbox.send(Inbound { from, header, body });
                 }
             }
-            Kind::Answer => {
+            Kind::Response => {
                 let mut state = self.lock();
                 if state.calls.get(&header.id).is_none_or(|(to, _)| *to != from) {
                     return;
                 }
                 if let Some((_, waiting)) = state.calls.remove(&header.id) {
                     drop(state);
-                    let answer = Answer::decode(&body).ok_or(CallError::Malformed(from));
-                    let _ = waiting.send(answer);
+                    let reply = Response::decode(&body).ok_or(CallError::Malformed(from));
+                    let _ = waiting.send(reply);
                 }
             }
         }
@@ -244,29 +244,29 @@ impl Peers {
         if !state.inboxes.contains_key(&shard) && Call::is_members(&request.body) {
             // A replica started for this request would not know the membership either.
             drop(state);
-            let answer = Answer::Refused("this node has no replica of the shard".into());
-            return self.answer(&request, Class::Control, &answer);
+            let reply = Response::Rejected("this node has no replica of the shard".into());
+            return self.reply(&request, Priority::Control, &reply);
         }
-        let refused = match state.inboxes.get(&shard) {
-            Some(inbox) => inbox.send(request).err().map(|refused| refused.0),
+        let undelivered = match state.inboxes.get(&shard) {
+            Some(inbox) => inbox.send(request).err().map(|undelivered| undelivered.0),
             None => Some(request),
         };
-        let Some(request) = refused else { return };
+        let Some(request) = undelivered else { return };
         state.inboxes.remove(&shard);
         // Without this buffer, a new replica would receive nothing until the leader's requests time
         // out.
-        let early = state.early.entry(shard).or_default();
-        if early.len() < EARLY {
-            early.push(request);
+        let buffered = state.buffered.entry(shard).or_default();
+        if buffered.len() < MAX_BUFFERED_REQUESTS {
+            buffered.push(request);
         }
         let _ = self.wanted.send(shard);
     }
 
     fn lost(&self, peer: Member) {
         let mut state = self.lock();
-        let gone: Vec<u64> =
+        let failed: Vec<u64> =
             state.calls.iter().filter(|(_, (to, _))| *to == peer).map(|(id, _)| *id).collect();
-        for id in gone {
+        for id in failed {
             if let Some((_, waiting)) = state.calls.remove(&id) {
                 let _ = waiting.send(Err(CallError::Lost(peer)));
             }
@@ -278,12 +278,12 @@ impl Peers {
 }
 
 /// A guard that unregisters a call when its caller stops waiting.
-struct Forget<'a> {
+struct CallGuard<'a> {
     peers: &'a Peers,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.peers.lock().calls.remove(&self.id);
     }
@@ -303,7 +303,7 @@ impl AppendStream {
     pub(crate) fn send(
         &mut self,
         request: &AppendEntriesRequest<Group>,
-        class: Class,
+        class: Priority,
     ) -> Result<u64, SendError> {
         let seq = self.next;
         self.next += 1;
@@ -314,9 +314,12 @@ impl AppendStream {
     }
 
     /// Sends an empty append request, falling back to the control lane if the data lane is full.
-    pub(crate) fn ask(&mut self, request: &AppendEntriesRequest<Group>) -> Result<u64, SendError> {
-        match self.send(request, Class::Data) {
-            Err(SendError::Full) => self.send(request, Class::Control),
+    pub(crate) fn send_empty(
+        &mut self,
+        request: &AppendEntriesRequest<Group>,
+    ) -> Result<u64, SendError> {
+        match self.send(request, Priority::Data) {
+            Err(SendError::Full) => self.send(request, Priority::Control),
             sent => sent,
         }
     }
@@ -329,9 +332,9 @@ impl Drop for AppendStream {
 }
 
 /// The receiver for transport events.
-struct Ear(std::sync::Weak<Peers>);
+struct TransportReceiver(std::sync::Weak<Peers>);
 
-impl Receiver for Ear {
+impl Receiver for TransportReceiver {
     fn event(&self, event: Event) {
         let Some(peers) = self.0.upgrade() else { return };
         match event {

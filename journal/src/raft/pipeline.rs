@@ -14,7 +14,7 @@ use openraft::{
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    lagging::Behind,
+    lagging::LaggingFollowers,
     lease::Lease,
     peers::{AppendStream, StreamEvent},
     types::{Group, RaftEntry, RaftLogId, from_log_id, to_log_id},
@@ -23,30 +23,30 @@ use super::{
 };
 use crate::{
     log::{format::entry::LogId, group_log::GroupLog},
-    transport::{Class, Member, SendError},
+    transport::{Member, Priority, SendError},
 };
 
 /// Maximum number of in-flight requests per stream. This depth hides fsync latency with 16 to 64
 /// writers, and a greater one gains nothing.
-const PIPELINE: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 
 /// How long an empty request is held back so that a request with entries can replace it.
 ///
 /// An empty request carries only the commit index, as every other request does too, and under load
 /// half of all requests would be empty. This delays the follower's apply by at most this long.
-const QUIET: Duration = Duration::from_millis(2);
+const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(2);
 
 /// Delay before retrying a request that did not fit into the link's buffer.
-const FULL: Duration = Duration::from_millis(10);
+const LINK_FULL_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Assumed throughput of a slow link, in bytes per microsecond. On a slower link, requests time out
 /// and are resent indefinitely.
-const SLOW_LINE: u64 = 4;
+const SLOW_LINK_BYTES_PER_MICRO: u64 = 4;
 
 /// With debug assertions, the engine rejects an acknowledgement for more entries than it sent, so
 /// it is given only that much. Both values are true, but without the assertions the engine can skip
 /// straight to the follower's last entry.
-const TOLD_BY_HALVES: bool = cfg!(debug_assertions);
+const ACK_ONLY_SENT_ENTRIES: bool = cfg!(debug_assertions);
 
 pub(super) type Failure = RPCError<Group>;
 
@@ -56,7 +56,7 @@ pub(super) fn unreachable(error: impl ToString) -> Failure {
 
 /// An in-flight request: its sequence number in the stream, the leader's term, its send time, its
 /// expected arrival time on a slow link, and whether it has entries.
-pub(super) struct UnderWay {
+pub(super) struct InFlight {
     pub(super) seq: u64,
     pub(super) term: u64,
     pub(super) since: Instant,
@@ -64,12 +64,12 @@ pub(super) struct UnderWay {
     pub(super) has_entries: bool,
 }
 
-impl UnderWay {
+impl InFlight {
     /// Extends the lease unless the follower reports a higher vote. A follower that accepts
     /// entries, or rejects them only because of a conflict, knows no other leader.
-    pub(super) fn answered(&self, lease: &Lease, by: Member, answer: &StreamAppendResult<Group>) {
-        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
-            lease.answered(self.term, by.to_u64(), self.since);
+    pub(super) fn acked(&self, lease: &Lease, by: Member, response: &StreamAppendResult<Group>) {
+        if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
+            lease.acked(self.term, by.to_u64(), self.since);
         }
     }
 }
@@ -79,40 +79,42 @@ pub(super) fn term(request: &AppendEntriesRequest<Group>) -> u64 {
 }
 
 /// Returns how long a request's entries take to cross a slow link.
-fn on_a_slow_line(request: &AppendEntriesRequest<Group>) -> Duration {
+fn slow_link_transfer_time(request: &AppendEntriesRequest<Group>) -> Duration {
     let bytes = |entry: &RaftEntry| match &entry.payload {
         EntryPayload::Normal(ops) => ops.bytes().len() as u64,
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    Duration::from_micros(request.entries.iter().map(bytes).sum::<u64>() / SLOW_LINE)
+    Duration::from_micros(
+        request.entries.iter().map(bytes).sum::<u64>() / SLOW_LINK_BYTES_PER_MICRO,
+    )
 }
 
 /// A request that did not fit into the link's buffer, with the times of its first and next
 /// attempts.
-struct Refused {
+struct BlockedRequest {
     request: AppendEntriesRequest<Group>,
     since: Instant,
-    again: Instant,
+    retry_at: Instant,
 }
 
 /// The state that a stream takes from its link.
-pub(super) struct Side<'s> {
+pub(super) struct StreamContext<'s> {
     pub(super) to: Member,
     pub(super) log: GroupLog,
     pub(super) lease: Arc<Lease>,
-    pub(super) behind: Arc<Behind>,
+    pub(super) lagging: Arc<LaggingFollowers>,
     pub(super) votes: Arc<Votes>,
     /// How long to wait for a response before treating the follower as unreachable.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The term in which the follower reported how much of the log it has, and its last matching
     /// entry.
     pub(super) found: &'s mut Option<(u64, Option<RaftLogId>)>,
 }
 
-impl Side<'_> {
+impl StreamContext<'_> {
     /// Uses the last entry that the follower reported with its vote in this term. If this log has
     /// that entry too, the follower has everything before it.
-    fn hear_vote(&mut self, term: u64) {
+    fn use_vote_hint(&mut self, term: u64) {
         if self.found.is_none_or(|(of, _)| of != term)
             && let Some(last) = self.votes.last(self.to, term)
             && self.log.has_durable(from_log_id(&last))
@@ -128,7 +130,7 @@ pub(super) struct Pipeline<'s, S> {
     input: Option<S>,
     stream: AppendStream,
     events: mpsc::UnboundedReceiver<StreamEvent>,
-    under_way: VecDeque<UnderWay>,
+    in_flight: VecDeque<InFlight>,
     /// Responses that arrived before those to earlier requests.
     ready: VecDeque<(u64, AppendResult)>,
     /// The last entry of this leader's log that the follower has acknowledged in this stream.
@@ -138,12 +140,12 @@ pub(super) struct Pipeline<'s, S> {
     /// A synthetic response to a request that was not sent, because the follower already has its
     /// entries. The engine wrongly treats it as a heartbeat, but the lease counts only real
     /// responses.
-    had: Option<RaftLogId>,
+    synthetic_ack: Option<RaftLogId>,
     /// A held-back empty request, and the time at which to send it if no other request arrives.
     held: Option<(AppendEntriesRequest<Group>, Instant)>,
     /// A request that did not fit into the link's buffer.
-    refused: Option<Refused>,
-    side: Side<'s>,
+    blocked: Option<BlockedRequest>,
+    context: StreamContext<'s>,
     ended: bool,
 }
 
@@ -155,7 +157,7 @@ struct Search {
     /// The request that the engine wanted to send.
     request: AppendEntriesRequest<Group>,
     /// The probed entries that are awaiting a response, newest first.
-    asked: VecDeque<LogId>,
+    probed: VecDeque<LogId>,
 }
 
 impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<'s, S> {
@@ -163,20 +165,20 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         input: S,
         stream: AppendStream,
         events: mpsc::UnboundedReceiver<StreamEvent>,
-        side: Side<'s>,
+        context: StreamContext<'s>,
     ) -> Self {
         Self {
             input: Some(input),
             stream,
             events,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             ready: VecDeque::new(),
             matched: None,
             search: None,
-            had: None,
+            synthetic_ack: None,
             held: None,
-            refused: None,
-            side,
+            blocked: None,
+            context,
             ended: false,
         }
     }
@@ -185,24 +187,25 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     /// which is not a failure.
     pub(super) async fn next(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
         while !self.ended {
-            if let Some(answer) = self.take_ready() {
-                return Some(answer);
+            if let Some(response) = self.take_ready() {
+                return Some(response);
             }
-            let idle = self.under_way.is_empty() && self.held.is_none() && self.refused.is_none();
+            let idle = self.in_flight.is_empty() && self.held.is_none() && self.blocked.is_none();
             if self.input.is_none() && idle {
                 return None;
             }
-            let again = self.refused.as_ref().map(|refused| refused.again);
-            let deadline = self.under_way.front().map(|first| first.arrives + self.side.patience);
-            let quiet = self.held.as_ref().map(|(_, until)| *until);
-            let room =
-                self.under_way.len() < PIPELINE && self.refused.is_none() && self.search.is_none();
+            let retry_at = self.blocked.as_ref().map(|blocked| blocked.retry_at);
+            let deadline = self.in_flight.front().map(|first| first.arrives + self.context.timeout);
+            let held_until = self.held.as_ref().map(|(_, until)| *until);
+            let has_capacity = self.in_flight.len() < MAX_IN_FLIGHT
+                && self.blocked.is_none()
+                && self.search.is_none();
             let event = tokio::select! {
                 biased;
                 event = self.events.recv() => Step::Event(event),
-                request = next_of(&mut self.input), if room => Step::Request(request),
-                () = sleep_until(quiet), if room => Step::Quiet,
-                () = sleep_until(again) => Step::Again,
+                request = next_of(&mut self.input), if has_capacity => Step::Request(request),
+                () = sleep_until(held_until), if has_capacity => Step::SendHeld,
+                () = sleep_until(retry_at) => Step::Retry,
                 () = sleep_until(deadline) => Step::Timeout,
             };
             if let Err(failure) = self.step(event) {
@@ -220,15 +223,18 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 Ok(())
             }
             Step::Event(_) => Err(unreachable("the link was lost")),
-            Step::Again => self.send_refused(),
+            Step::Retry => self.send_blocked(),
             Step::Timeout => Err(unreachable("timed out waiting for a response")),
-            Step::Quiet => self.send_held(),
+            Step::SendHeld => self.send_held(),
             Step::Request(None) => {
                 self.input = None;
                 self.send_held()
             }
             Step::Request(Some(request)) if request.entries.is_empty() => {
-                let until = self.held.take().map_or_else(|| Instant::now() + QUIET, |held| held.1);
+                let until = self
+                    .held
+                    .take()
+                    .map_or_else(|| Instant::now() + EMPTY_APPEND_DELAY, |held| held.1);
                 self.held = Some((request, until));
                 Ok(())
             }
@@ -242,26 +248,26 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 
     /// Sends the entries that the follower lacks, probing its log first if necessary.
     fn begin(&mut self, mut request: AppendEntriesRequest<Group>) -> Result<(), Failure> {
-        if self.matched.is_some() || !self.under_way.is_empty() {
+        if self.matched.is_some() || !self.in_flight.is_empty() {
             return self.send(request);
         }
-        let to = self.side.to;
-        if self.side.behind.forgetful().contains(&to) {
+        let to = self.context.to;
+        if self.context.lagging.forgetful().contains(&to) {
             // What this follower reported may no longer be true, so leave the search to the engine.
             return self.send(request);
         }
-        self.side.hear_vote(term(&request));
-        let found = self.side.found.filter(|(of, _)| *of == term(&request));
+        self.context.use_vote_hint(term(&request));
+        let found = self.context.found.filter(|(of, _)| *of == term(&request));
         let Some((term, found)) = found else { return self.search(request) };
         if let Some(last) = found {
-            self.side.behind.acknowledges(to, term, last.index);
+            self.context.lagging.record_ack(to, term, last.index);
         }
         let has = |entry: &&RaftEntry| Some(entry.log_id) <= found;
         let known = request.entries.iter().take_while(has).count();
         let last = request.entries.drain(..known).next_back().map(|entry| entry.log_id);
         request.prev_log_id = last.or(request.prev_log_id);
         if request.entries.is_empty() {
-            self.had = if TOLD_BY_HALVES { last } else { found };
+            self.synthetic_ack = if ACK_ONLY_SENT_ENTRIES { last } else { found };
             return Ok(());
         }
         self.send(request)
@@ -269,13 +275,13 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 
     fn search(&mut self, request: AppendEntriesRequest<Group>) -> Result<(), Failure> {
         let (term, prev) = (term(&request), request.prev_log_id.as_ref().map(from_log_id));
-        let milestones = self.side.log.milestones(term, prev);
+        let milestones = self.context.log.milestones(term, prev);
         if milestones.is_empty() {
-            *self.side.found = Some((term, None));
+            *self.context.found = Some((term, None));
             return self.send(request);
         }
         for id in &milestones {
-            let question = AppendEntriesRequest {
+            let probe = AppendEntriesRequest {
                 vote: request.vote,
                 prev_log_id: Some(to_log_id(*id)),
                 leader_commit: None,
@@ -284,25 +290,25 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             // Take the time before sending. The process may stall in between, and the lease is
             // measured from this instant.
             let since = Instant::now();
-            let seq = self.stream.ask(&question).map_err(unreachable)?;
+            let seq = self.stream.send_empty(&probe).map_err(unreachable)?;
             let arrives = since;
-            self.under_way.push_back(UnderWay { seq, term, since, arrives, has_entries: false });
+            self.in_flight.push_back(InFlight { seq, term, since, arrives, has_entries: false });
         }
-        self.search = Some(Search { request, asked: milestones.into() });
+        self.search = Some(Search { request, probed: milestones.into() });
         Ok(())
     }
 
     /// Handles the response to the oldest outstanding probe.
-    fn hear(&mut self, has: bool) -> Result<(), Failure> {
+    fn on_probe_response(&mut self, has: bool) -> Result<(), Failure> {
         let Some(mut search) = self.search.take() else { return Ok(()) };
-        let id = search.asked.pop_front().filter(|_| has);
-        if id.is_none() && !search.asked.is_empty() {
+        let id = search.probed.pop_front().filter(|_| has);
+        if id.is_none() && !search.probed.is_empty() {
             self.search = Some(search);
             return Ok(());
         }
         // The follower also has all earlier entries, so the remaining probes are irrelevant.
-        self.under_way.clear();
-        *self.side.found = Some((term(&search.request), id.map(to_log_id)));
+        self.in_flight.clear();
+        *self.context.found = Some((term(&search.request), id.map(to_log_id)));
         self.begin(search.request)
     }
 
@@ -313,9 +319,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         }
     }
 
-    fn send_refused(&mut self) -> Result<(), Failure> {
-        match self.refused.take() {
-            Some(refused) => self.send_since(refused.request, refused.since),
+    fn send_blocked(&mut self) -> Result<(), Failure> {
+        match self.blocked.take() {
+            Some(blocked) => self.send_since(blocked.request, blocked.since),
             None => Ok(()),
         }
     }
@@ -333,23 +339,25 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let has_entries = !request.entries.is_empty();
         // Heartbeats must get through even if the data lane is full. However, a request must not
         // overtake in-flight entries of this stream.
-        let sent = if has_entries || !self.under_way.is_empty() {
-            self.stream.send(&request, Class::Data)
+        let sent = if has_entries || !self.in_flight.is_empty() {
+            self.stream.send(&request, Priority::Data)
         } else {
-            self.stream.ask(&request)
+            self.stream.send_empty(&request)
         };
         // The link carries nothing else, and may stay full, until the in-flight requests have
         // arrived.
-        let clear = self.under_way.back().map_or(since, |last| last.arrives.max(since));
+        let clear = self.in_flight.back().map_or(since, |last| last.arrives.max(since));
         match sent {
             Ok(seq) => {
-                let (term, arrives) = (term(&request), clear.max(now) + on_a_slow_line(&request));
-                self.under_way.push_back(UnderWay { seq, term, since: now, arrives, has_entries });
+                let (term, arrives) =
+                    (term(&request), clear.max(now) + slow_link_transfer_time(&request));
+                self.in_flight.push_back(InFlight { seq, term, since: now, arrives, has_entries });
             }
             // Failing immediately would discard the responses to the in-flight requests. The engine
             // would then resend them and overload the link again.
-            Err(SendError::Full) if now < clear + self.side.patience => {
-                self.refused = Some(Refused { request, since, again: now + FULL });
+            Err(SendError::Full) if now < clear + self.context.timeout => {
+                self.blocked =
+                    Some(BlockedRequest { request, since, retry_at: now + LINK_FULL_RETRY_DELAY });
             }
             Err(error) => return Err(unreachable(error)),
         }
@@ -358,20 +366,20 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 
     /// Returns the response to the oldest request, if it has arrived.
     fn take_ready(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
-        if let Some(had) = self.had.take() {
-            return Some(Ok(Ok(Some(had))));
+        if let Some(synthetic_ack) = self.synthetic_ack.take() {
+            return Some(Ok(Ok(Some(synthetic_ack))));
         }
-        let oldest = self.under_way.front()?.seq;
+        let oldest = self.in_flight.front()?.seq;
         let at = self.ready.iter().position(|(seq, _)| *seq == oldest)?;
-        let request = self.under_way.pop_front()?;
+        let request = self.in_flight.pop_front()?;
         let (_, result) = self.ready.remove(at)?;
-        if let Some(answer) = &result {
-            request.answered(&self.side.lease, self.side.to, answer);
+        if let Some(response) = &result {
+            request.acked(&self.context.lease, self.context.to, response);
         }
         if self.search.is_some()
             && let Some(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result
         {
-            return match self.hear(matches!(result, Some(Ok(_)))) {
+            return match self.on_probe_response(matches!(result, Some(Ok(_)))) {
                 Ok(()) => self.take_ready(),
                 Err(failure) => {
                     self.ended = true;
@@ -379,8 +387,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 }
             };
         }
-        let keeps_up = |at: &RaftLogId| self.side.behind.has(self.side.to.to_u64(), at.index);
-        let answer = match result {
+        let keeps_up =
+            |at: &RaftLogId| self.context.lagging.matched(self.context.to.to_u64(), at.index);
+        let response = match result {
             None => Err(unreachable("the follower is busy")),
             Some(Err(StreamAppendError::Conflict(at))) if Some(at) <= self.matched => {
                 Err(unreachable("the follower processed requests out of order"))
@@ -393,24 +402,24 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             }
             Some(result) => Ok(result),
         };
-        if let Ok(answer) = &answer {
-            self.note(request.term, answer);
+        if let Ok(response) = &response {
+            self.note(request.term, response);
         }
         // After a conflict or a higher vote, all later requests are invalid.
-        self.ended = !matches!(answer, Ok(Ok(_)));
-        Some(answer)
+        self.ended = !matches!(response, Ok(Ok(_)));
+        Some(response)
     }
 
     /// Records which entries the follower has or lacks.
-    fn note(&mut self, term: u64, answer: &StreamAppendResult<Group>) {
-        let (to, behind) = (self.side.to, &self.side.behind);
-        match answer {
+    fn note(&mut self, term: u64, response: &StreamAppendResult<Group>) {
+        let (to, lagging) = (self.context.to, &self.context.lagging);
+        match response {
             Ok(Some(last)) => {
-                behind.acknowledges(to, term, last.index);
+                lagging.record_ack(to, term, last.index);
                 self.matched = self.matched.max(Some(*last));
             }
-            Err(StreamAppendError::Conflict(at)) if behind.lacks(to, term, at.index) => {
-                let shard = self.side.log.shard();
+            Err(StreamAppendError::Conflict(at)) if lagging.record_missing(to, term, at.index) => {
+                let shard = self.context.log.shard();
                 tracing::error!(shard = shard.0, member = %to, "member's disk has lost entries that it \
                                                        had acknowledged");
             }
@@ -422,8 +431,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 enum Step {
     Event(Option<StreamEvent>),
     Request(Option<AppendEntriesRequest<Group>>),
-    Quiet,
-    Again,
+    SendHeld,
+    Retry,
     Timeout,
 }
 

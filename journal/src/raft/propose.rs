@@ -33,10 +33,10 @@ const MAX_RECORDS: u32 = 1024;
 const MAX_BYTES: usize = 256 << 10;
 /// Maximum number of in-flight entries. At this limit, further writes accumulate for the next
 /// entry.
-const PIPELINE: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 
 /// A callback that receives the outcome of a write.
-pub(crate) type Done = Box<dyn FnOnce(Result<Outcome, JournalError>) + Send>;
+pub(crate) type WriteCallback = Box<dyn FnOnce(Result<Outcome, JournalError>) + Send>;
 
 /// A write that is waiting to be proposed.
 pub(crate) struct Write {
@@ -50,12 +50,12 @@ pub(crate) struct Write {
     /// For a batch, its entity and expected sequence number.
     pub batch: Option<(EntityId, Seq)>,
     /// For an atomic append, its batches. They follow this write in the same entry.
-    pub bound: Vec<Bound>,
-    pub done: Done,
+    pub linked: Vec<LinkedBatch>,
+    pub done: WriteCallback,
 }
 
 /// A batch that is part of an atomic append.
-pub(crate) struct Bound {
+pub(crate) struct LinkedBatch {
     pub epoch: Term,
     pub records: u32,
     pub frame: Vec<u8>,
@@ -66,12 +66,12 @@ pub(crate) struct Bound {
 impl Write {
     /// Returns the number of positions occupied, including linked batches.
     fn all_records(&self) -> u32 {
-        self.records + self.bound.iter().map(|bound| bound.records).sum::<u32>()
+        self.records + self.linked.iter().map(|linked| linked.records).sum::<u32>()
     }
 
     /// Returns the size of the frames, including linked batches.
     pub(crate) fn bytes(&self) -> usize {
-        self.frame.len() + self.bound.iter().map(|bound| bound.frame.len()).sum::<usize>()
+        self.frame.len() + self.linked.iter().map(|linked| linked.frame.len()).sum::<usize>()
     }
 }
 
@@ -80,17 +80,17 @@ struct Proposed {
     ack: Ack,
     /// The offset of its last record in the entry.
     last_offset: u32,
-    mark: Mark,
+    prediction: Prediction,
     entity: Option<EntityId>,
     /// The entities of its linked batches.
-    bound: Vec<EntityId>,
+    linked: Vec<EntityId>,
     /// `None` once the write has been acknowledged.
-    done: Option<Done>,
+    done: Option<WriteCallback>,
 }
 
 /// The prediction made for a write at submission.
 #[derive(Debug, Clone, Copy, Default)]
-struct Mark {
+struct Prediction {
     /// Whether the write is counted in [`Predicted::heads`].
     counted: bool,
     /// If set, the write may be acknowledged with this last sequence number as soon as it is
@@ -120,13 +120,13 @@ struct State {
     led: Term,
     /// The error that ended the gate, if any.
     failed: Option<JournalError>,
-    waiting: VecDeque<(Write, Mark)>,
+    waiting: VecDeque<(Write, Prediction)>,
     waiting_bytes: usize,
     /// In-flight entries by tag, and therefore in proposal order.
     proposed: BTreeMap<u64, Vec<Proposed>>,
     next_tag: u64,
     /// Committed writes that are waiting for all voters to have the entry at this index.
-    for_all: Vec<(u64, Done, Outcome)>,
+    awaiting_all_voters: Vec<(u64, WriteCallback, Outcome)>,
     /// The sequence numbers that entities will have once all pending writes commit. Tracked only
     /// after the first write that requests leader-only acknowledgement.
     predicted: Option<Predicted>,
@@ -148,7 +148,7 @@ pub(crate) struct Proposals {
     all_waiting: Arc<AtomicUsize>,
     work: Notify,
     /// Notified when a write completes.
-    answered: Notify,
+    completed: Notify,
 }
 
 impl Proposals {
@@ -162,7 +162,7 @@ impl Proposals {
             waiting_bytes: 0,
             proposed: BTreeMap::new(),
             next_tag: 1,
-            for_all: Vec::new(),
+            awaiting_all_voters: Vec::new(),
             predicted: None,
         };
         Arc::new(Self {
@@ -170,7 +170,7 @@ impl Proposals {
             state: Mutex::new(state),
             all_waiting,
             work: Notify::new(),
-            answered: Notify::new(),
+            completed: Notify::new(),
         })
     }
 
@@ -185,11 +185,11 @@ impl Proposals {
             drop(state);
             return (write.done)(Err(error));
         }
-        let mark = state.predict(&write, log);
+        let prediction = state.predict(&write, log);
         state.waiting_bytes += write.bytes();
         self.all_waiting.fetch_add(write.bytes(), Relaxed);
         let first = state.waiting.is_empty();
-        state.waiting.push_back((write, mark));
+        state.waiting.push_back((write, prediction));
         drop(state);
         if first {
             self.work.notify_one();
@@ -219,15 +219,15 @@ impl Proposals {
     pub(crate) fn lead(&self, term: Term, complete: bool) {
         let mut state = self.lock();
         let before = state.gate;
-        let anew = std::mem::replace(&mut state.led, term) != term;
+        let is_new_term = std::mem::replace(&mut state.led, term) != term;
         drop(state);
-        if anew && matches!(before, Gate::Open | Gate::Elected) {
+        if is_new_term && matches!(before, Gate::Open | Gate::Elected) {
             // Writes accepted in an earlier term do not carry over.
             self.set_gate(Gate::Closed { leader: None });
         }
         if complete {
             self.set_gate(Gate::Open);
-        } else if anew || before != Gate::Open {
+        } else if is_new_term || before != Gate::Open {
             self.set_gate(Gate::Elected);
         }
     }
@@ -249,9 +249,9 @@ impl Proposals {
         let waiting = std::mem::take(&mut state.waiting);
         self.all_waiting.fetch_sub(std::mem::take(&mut state.waiting_bytes), Relaxed);
         let proposed = std::mem::take(&mut state.proposed);
-        let for_all = std::mem::take(&mut state.for_all);
+        let awaiting_all_voters = std::mem::take(&mut state.awaiting_all_voters);
         state.predicted = None;
-        let refused = self.check(&state, Kind::Batch).err().unwrap_or(JournalError::Closed);
+        let rejected = self.check(&state, Kind::Batch).err().unwrap_or(JournalError::Closed);
         let unknown = match &state.failed {
             Some(JournalError::Failed { cause }) => {
                 JournalError::FailedUnderWay { cause: cause.clone() }
@@ -259,21 +259,21 @@ impl Proposals {
             _ => self.unknown("this node is no longer the leader"),
         };
         drop(state);
-        self.answered.notify_waiters();
+        self.completed.notify_waiters();
         for (write, _) in waiting {
-            (write.done)(Err(refused.clone()));
+            (write.done)(Err(rejected.clone()));
         }
         for done in proposed.into_values().flatten().filter_map(|proposed| proposed.done) {
             done(Err(unknown.clone()));
         }
-        for (_, done, _) in for_all {
+        for (_, done, _) in awaiting_all_voters {
             done(Err(self.unknown("committed, but not known to be on all replicas")));
         }
     }
 
     /// Ends the gate because the log has stopped with the given error.
-    pub(crate) fn end(&self, why: JournalError) {
-        self.lock().failed.get_or_insert(why);
+    pub(crate) fn end(&self, reason: JournalError) {
+        self.lock().failed.get_or_insert(reason);
         self.set_gate(Gate::Ended);
     }
 
@@ -286,10 +286,11 @@ impl Proposals {
             }
             state.gate = Gate::Draining;
         }
-        until(&self.answered, || {
+        until(&self.completed, || {
             let state = self.lock();
             let idle = state.waiting.is_empty() && state.proposed.is_empty();
-            (state.gate != Gate::Draining || (idle && state.for_all.is_empty())).then_some(())
+            (state.gate != Gate::Draining || (idle && state.awaiting_all_voters.is_empty()))
+                .then_some(())
         })
         .await;
     }
@@ -322,7 +323,7 @@ impl Proposals {
         builder: &mut OpsBuilder,
     ) -> Option<(u64, crate::log::format::entry::Ops)> {
         let mut state = self.lock();
-        if state.proposed.len() >= PIPELINE || state.waiting.is_empty() {
+        if state.proposed.len() >= MAX_IN_FLIGHT || state.waiting.is_empty() {
             return None;
         }
         let tag = state.next_tag;
@@ -334,20 +335,20 @@ impl Proposals {
             if !builder.is_empty() && (full || buggify("small_entry")) {
                 break;
             }
-            let Some((write, mark)) = state.waiting.pop_front() else { break };
+            let Some((write, prediction)) = state.waiting.pop_front() else { break };
             state.waiting_bytes -= write.bytes();
             self.all_waiting.fetch_sub(write.bytes(), Relaxed);
             let last_offset = builder.records() + write.all_records() - 1;
             builder.push(write.kind, write.epoch, write.records, &write.frame);
-            for bound in &write.bound {
-                builder.push(Kind::Batch, bound.epoch, bound.records, &bound.frame);
+            for linked in &write.linked {
+                builder.push(Kind::Batch, linked.epoch, linked.records, &linked.frame);
             }
             proposed.push(Proposed {
                 ack: write.ack,
                 last_offset,
-                mark,
+                prediction,
                 entity: write.batch.map(|(entity, _)| entity),
-                bound: write.bound.into_iter().map(|bound| bound.entity).collect(),
+                linked: write.linked.into_iter().map(|linked| linked.entity).collect(),
                 done: Some(write.done),
             });
         }
@@ -362,7 +363,7 @@ impl Proposals {
         let mut state = self.lock();
         let Some(proposed) = state.proposed.get_mut(&tag) else { return };
         for write in proposed {
-            if let Some(last_seq) = write.mark.early
+            if let Some(last_seq) = write.prediction.early
                 && let Some(done) = write.done.take()
             {
                 let position = Position::new(index, write.last_offset as u16);
@@ -380,7 +381,7 @@ impl Proposals {
         let mut state = self.lock();
         let Some(proposed) = state.proposed.remove(&tag) else { return };
         state.settle(&proposed);
-        let mut answers = Vec::with_capacity(proposed.len());
+        let mut results = Vec::with_capacity(proposed.len());
         match result {
             Ok(response) => {
                 let index = from_log_id(&response.log_id).index;
@@ -388,33 +389,33 @@ impl Proposals {
                 for write in proposed {
                     let Some(outcome) = outcomes.next() else { break };
                     // The outcome of the linking record covers all of its batches.
-                    outcomes.by_ref().take(write.bound.len()).for_each(drop);
+                    outcomes.by_ref().take(write.linked.len()).for_each(drop);
                     let Some(done) = write.done else { continue };
                     if matches!(outcome, Outcome::Claimed(_)) && state.gate == Gate::Elected {
                         // The claimant will write immediately.
                         state.gate = Gate::Open;
                     }
                     match outcome {
-                        Outcome::Refused(error) => answers.push((done, Err(error))),
+                        Outcome::Rejected(error) => results.push((done, Err(error))),
                         outcome if write.ack == Ack::All => {
-                            state.for_all.push((index, done, outcome));
+                            state.awaiting_all_voters.push((index, done, outcome));
                         }
-                        outcome => answers.push((done, Ok(outcome))),
+                        outcome => results.push((done, Ok(outcome))),
                     }
                 }
             }
             Err(error) => {
                 let error = self.error(error);
                 let dones = proposed.into_iter().filter_map(|write| write.done);
-                answers.extend(dones.map(|done| (done, Err(error.clone()))));
+                results.extend(dones.map(|done| (done, Err(error.clone()))));
             }
         }
         drop(state);
         self.work.notify_one();
-        for (done, result) in answers {
+        for (done, result) in results {
             done(result);
         }
-        self.answered.notify_waiters();
+        self.completed.notify_waiters();
     }
 
     fn error(&self, error: ClientWriteError<Group>) -> JournalError {
@@ -429,65 +430,66 @@ impl Proposals {
     }
 
     /// Completes the writes that were waiting for all voters to reach an index up to `index`.
-    pub(crate) fn on_all(&self, index: u64) {
+    pub(crate) fn on_replicated_to_all(&self, index: u64) {
         let mut state = self.lock();
-        if state.for_all.is_empty() {
+        if state.awaiting_all_voters.is_empty() {
             return;
         }
-        let (ready, rest) =
-            std::mem::take(&mut state.for_all).into_iter().partition(|(at, ..)| *at <= index);
-        state.for_all = rest;
+        let (ready, rest) = std::mem::take(&mut state.awaiting_all_voters)
+            .into_iter()
+            .partition(|(at, ..)| *at <= index);
+        state.awaiting_all_voters = rest;
         drop(state);
-        let ready: Vec<(u64, Done, Outcome)> = ready;
+        let ready: Vec<(u64, WriteCallback, Outcome)> = ready;
         for (_, done, outcome) in ready {
             done(Ok(outcome));
         }
-        self.answered.notify_waiters();
+        self.completed.notify_waiters();
     }
 
     /// Returns whether any write is waiting for all voters.
-    pub(crate) fn wants_all(&self) -> bool {
-        !self.lock().for_all.is_empty()
+    pub(crate) fn is_awaiting_all_voters(&self) -> bool {
+        !self.lock().awaiting_all_voters.is_empty()
     }
 }
 
 impl State {
     /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.
-    fn predict(&mut self, write: &Write, log: &GroupLog) -> Mark {
+    fn predict(&mut self, write: &Write, log: &GroupLog) -> Prediction {
         if self.predicted.is_none() {
             if write.ack != Ack::Leader {
-                return Mark::default();
+                return Prediction::default();
             }
             let uncounted =
                 self.waiting.len() + self.proposed.values().map(Vec::len).sum::<usize>();
             self.predicted = Some(Predicted { uncounted, heads: HashMap::new() });
         }
-        let Some(predicted) = &mut self.predicted else { return Mark::default() };
-        if !write.bound.is_empty() {
-            predicted.together(&write.bound, log);
-            return Mark { counted: true, early: None };
+        let Some(predicted) = &mut self.predicted else { return Prediction::default() };
+        if !write.linked.is_empty() {
+            predicted.together(&write.linked, log);
+            return Prediction { counted: true, early: None };
         }
-        let Some((entity, expected)) = &write.batch else { return Mark::default() };
+        let Some((entity, expected)) = &write.batch else { return Prediction::default() };
         let before = predicted.before(entity, log);
         let fits = before == Some(*expected) && write.epoch == log.state().epoch;
         let last = expected.plus(u64::from(write.records));
         predicted.add(entity, if fits { last } else { before.unwrap_or(Seq::MAX) });
         let early = (fits && write.ack == Ack::Leader).then_some(last);
-        Mark { counted: true, early }
+        Prediction { counted: true, early }
     }
 
     /// Removes completed writes from the prediction.
     fn settle(&mut self, proposed: &[Proposed]) {
         let Some(predicted) = &mut self.predicted else { return };
         for write in proposed {
-            if !write.mark.counted {
+            if !write.prediction.counted {
                 predicted.uncounted = predicted.uncounted.saturating_sub(1);
                 continue;
             }
-            for entity in write.entity.iter().chain(&write.bound) {
-                if let Some((_, under_way)) = predicted.heads.get_mut(entity) {
-                    *under_way -= 1;
-                    if *under_way == 0 {
+            for entity in write.entity.iter().chain(&write.linked) {
+                if let Some((_, in_flight)) = predicted.heads.get_mut(entity) {
+                    *in_flight -= 1;
+                    if *in_flight == 0 {
                         predicted.heads.remove(entity);
                     }
                 }
@@ -510,18 +512,19 @@ impl Predicted {
 
     /// Records another pending write of the entity, after which its sequence number will be `head`.
     fn add(&mut self, entity: &EntityId, head: Seq) {
-        let under_way = self.heads.get(entity).map_or(0, |(_, n)| *n);
-        self.heads.insert(entity.clone(), (head, under_way + 1));
+        let in_flight = self.heads.get(entity).map_or(0, |(_, n)| *n);
+        self.heads.insert(entity.clone(), (head, in_flight + 1));
     }
 
     /// Predicts an atomic append. Sequence numbers advance only if all of its batches are valid.
-    fn together(&mut self, bound: &[Bound], log: &GroupLog) {
+    fn together(&mut self, linked: &[LinkedBatch], log: &GroupLog) {
         let epoch = log.state().epoch;
-        let before: Vec<_> = bound.iter().map(|b| self.before(&b.entity, log)).collect();
-        let fits =
-            |(b, before): (&Bound, &Option<Seq>)| *before == Some(b.expected) && b.epoch == epoch;
-        let all = bound.iter().zip(&before).all(fits);
-        for (b, before) in bound.iter().zip(before) {
+        let before: Vec<_> = linked.iter().map(|b| self.before(&b.entity, log)).collect();
+        let fits = |(b, before): (&LinkedBatch, &Option<Seq>)| {
+            *before == Some(b.expected) && b.epoch == epoch
+        };
+        let all = linked.iter().zip(&before).all(fits);
+        for (b, before) in linked.iter().zip(before) {
             let last = b.expected.plus(u64::from(b.records));
             self.add(&b.entity, if all { last } else { before.unwrap_or(Seq::MAX) });
         }

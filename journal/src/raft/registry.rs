@@ -20,25 +20,25 @@ use crate::{
 };
 
 /// The parts of a group's status whose changes are published.
-type Seen = (Role, Option<Member>, Term, usize, u64);
+type StatusSummary = (Role, Option<Member>, Term, usize, u64);
 
-struct Slot {
+struct ShardState {
     replica: Option<Arc<Replica>>,
     /// The reason that the last replica failed, until a new one starts.
     problem: Option<String>,
     ownership: Ownership,
-    seen: Option<(Seen, GroupStatus)>,
+    seen: Option<(StatusSummary, GroupStatus)>,
 }
 
 #[derive(Default)]
 struct State {
-    slots: Vec<Slot>,
+    slots: Vec<ShardState>,
     owners: Vec<mpsc::UnboundedSender<(ShardId, Ownership)>>,
     watchers: Vec<mpsc::UnboundedSender<ShardId>>,
 }
 
 /// The replica registry of one node.
-pub(crate) struct Hub {
+pub(crate) struct ReplicaRegistry {
     state: Mutex<State>,
     closing: AtomicBool,
     /// See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
@@ -47,10 +47,10 @@ pub(crate) struct Hub {
     pub(crate) moved: Notify,
 }
 
-impl Hub {
+impl ReplicaRegistry {
     pub(crate) fn new(shards: u16) -> Arc<Self> {
         let ownership = Ownership::Other { leader: None };
-        let slot = |_| Slot { replica: None, problem: None, ownership, seen: None };
+        let slot = |_| ShardState { replica: None, problem: None, ownership, seen: None };
         let state = State { slots: (0..shards).map(slot).collect(), ..State::default() };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -86,9 +86,9 @@ impl Hub {
     }
 
     /// Records that a shard's replica has failed and will be restarted.
-    pub(crate) fn failed(&self, shard: ShardId, why: String) {
+    pub(crate) fn failed(&self, shard: ShardId, reason: String) {
         if let Some(slot) = self.lock().slots.get_mut(usize::from(shard.0)) {
-            slot.problem = Some(why);
+            slot.problem = Some(reason);
         }
     }
 
@@ -105,7 +105,7 @@ impl Hub {
             None => None,
         };
         if ended.is_some() {
-            self.owned(shard, Ownership::Other { leader: None });
+            self.set_ownership(shard, Ownership::Other { leader: None });
             self.moved.notify_waiters();
         }
         ended.is_some()
@@ -120,7 +120,7 @@ impl Hub {
             .map_or(Ownership::Other { leader: None }, |slot| slot.ownership)
     }
 
-    pub(crate) fn owned(&self, shard: ShardId, ownership: Ownership) {
+    pub(crate) fn set_ownership(&self, shard: ShardId, ownership: Ownership) {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(usize::from(shard.0)) else { return };
         if slot.ownership == ownership {

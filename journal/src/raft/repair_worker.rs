@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     log_store::Damage,
     peers::Peers,
-    registry::Hub,
+    registry::ReplicaRegistry,
     repair,
     status::Role,
     supervisor::{Repaired, SupervisorMessage},
@@ -31,47 +31,49 @@ use crate::{
 
 /// Initial and maximum pause between repairs of a shard. The pause doubles after each repair, and
 /// resets if the last repair was longer ago than the maximum.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
 /// The window after a first read error in which another one counts as damage. An earlier repeat may
 /// just be a brief outage of the disk.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+const READ_ERROR_WINDOW: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(3600));
 
 /// The most recent repair of a shard.
-struct Last {
+struct LastRepair {
     ended: Instant,
     pause: Duration,
 }
 
 /// The repair worker of one node.
 #[derive(Clone)]
-pub(crate) struct Mender {
+pub(crate) struct RepairWorker {
     pub(crate) log: Arc<NodeLog>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) registry: Arc<ReplicaRegistry>,
     pub(crate) supervisor: ActorRef<SupervisorMessage>,
 }
 
-impl Mender {
+impl RepairWorker {
     /// Repairs reported shards until the journal closes.
     ///
     /// Reports that arrive too soon after a repair are ignored, because the damage will be found
     /// again. This keeps a shard from being copied endlessly if new files do not help.
     pub(crate) async fn run(self, mut damaged: mpsc::UnboundedReceiver<Damage>) {
-        let mut repairs: BTreeMap<ShardId, Last> = BTreeMap::new();
-        let mut unread = BTreeMap::new();
+        let mut repairs: BTreeMap<ShardId, LastRepair> = BTreeMap::new();
+        let mut unreadable = BTreeMap::new();
         while let Some(damage) = damaged.recv().await {
             let Damage { shard, found, .. } = damage;
             let last = repairs.get(&shard);
             if last.is_some_and(|last| found < last.ended + last.pause)
                 || repair::others(&self.log.group(shard), &self.peers).is_empty()
                 || self.log.check_open().is_err()
-                || (damage.unread && !comes_again(&mut unread, shard, found))
+                || (damage.unreadable && !is_recurring(&mut unreadable, shard, found))
             {
                 continue;
             }
-            let again = last.filter(|last| last.ended.elapsed() < PAUSE.1);
-            let pause = again.map_or(PAUSE.0, |last| (last.pause * 2).min(PAUSE.1));
+            let recent = last.filter(|last| last.ended.elapsed() < REPAIR_BACKOFF.1);
+            let pause =
+                recent.map_or(REPAIR_BACKOFF.0, |last| (last.pause * 2).min(REPAIR_BACKOFF.1));
             tracing::error!(
                 shard = shard.0,
                 "shard files are damaged; replacing them from another replica"
@@ -79,8 +81,8 @@ impl Mender {
             if let Err(error) = self.repair(shard).await {
                 tracing::error!(shard = shard.0, error, "failed to replace damaged shard files");
             }
-            repairs.insert(shard, Last { ended: Instant::now(), pause });
-            unread.remove(&shard);
+            repairs.insert(shard, LastRepair { ended: Instant::now(), pause });
+            unreadable.remove(&shard);
         }
     }
 
@@ -89,8 +91,8 @@ impl Mender {
         self.check_others(shard).await?;
         let (done, repaired) = oneshot::channel();
         let _ = self.supervisor.cast(SupervisorMessage::Repair(shard, done));
-        let gone = |_| Err("the journal is shut down".into());
-        repaired.await.unwrap_or_else(gone)
+        let shut_down = |_| Err("the journal is shut down".into());
+        repaired.await.unwrap_or_else(shut_down)
     }
 
     /// Checks that other replicas can supply new files and can operate without this one. Otherwise
@@ -98,11 +100,12 @@ impl Mender {
     async fn check_others(&self, shard: ShardId) -> Repaired {
         let log = self.log.group(shard);
         let others = repair::others(&log, &self.peers);
-        let answers = join_all(others.iter().map(|peer| repair::ask(&log, &self.peers, *peer)));
-        let answers: Vec<_> = others.iter().zip(answers.await).collect();
-        let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| **peer);
+        let responses =
+            join_all(others.iter().map(|peer| repair::request_cut(&log, &self.peers, *peer)));
+        let responses: Vec<_> = others.iter().zip(responses.await).collect();
+        let up = responses.iter().filter(|(_, response)| response.is_ok()).map(|(peer, _)| **peer);
         let up: BTreeSet<Member> = up.collect();
-        let leads = self.hub.replica(shard).is_some_and(|it| it.status().role == Role::Leader);
+        let leads = self.registry.replica(shard).is_some_and(|it| it.status().role == Role::Leader);
         // With two voters, neither has a quorum alone, but a damaged follower is of little use
         // anyway.
         let all = !up.is_empty() && up.len() == others.len() && !leads;
@@ -110,7 +113,7 @@ impl Mender {
             return Ok(());
         }
         let silent =
-            answers.iter().filter_map(|(peer, answer)| Some((peer, answer.as_ref().err()?)));
+            responses.iter().filter_map(|(peer, response)| Some((peer, response.as_ref().err()?)));
         let silent: Vec<_> = silent.map(|(peer, error)| format!("{peer}: {error}")).collect();
         Err(format!("the other replicas do not form a quorum without this one {silent:?}"))
     }
@@ -118,13 +121,13 @@ impl Mender {
 
 /// Returns whether an earlier read error for this shard falls within the repeat window. Records the
 /// time of the first error.
-fn comes_again(first: &mut BTreeMap<ShardId, Instant>, shard: ShardId, now: Instant) -> bool {
+fn is_recurring(first: &mut BTreeMap<ShardId, Instant>, shard: ShardId, now: Instant) -> bool {
     let known = first.entry(shard).or_insert(now);
     let since = now.saturating_duration_since(*known);
-    if since > AGAIN.1 {
+    if since > READ_ERROR_WINDOW.1 {
         *known = now;
     }
-    (AGAIN.0..=AGAIN.1).contains(&since)
+    (READ_ERROR_WINDOW.0..=READ_ERROR_WINDOW.1).contains(&since)
 }
 
 fn is_quorum(log: &GroupLog, up: &BTreeSet<Member>) -> bool {

@@ -11,15 +11,15 @@ use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    checkpoint::Receiving,
-    lagging::Behind,
+    checkpoint::IncomingCheckpoint,
+    lagging::LaggingFollowers,
     lease::{Lease, LeaseLimit},
-    log_store::{Alarm, Store},
-    membership_check::Standing,
+    log_store::{DamageReporter, Store},
+    membership_check::MembershipCheck,
     network::Network,
     peers::Peers,
     propose::Proposals,
-    repair::Giving,
+    repair::RepairSource,
     state_machine::Machine,
     status::{GroupStatus, Role, Timing},
     types::{
@@ -27,7 +27,7 @@ use super::{
         stored_membership,
     },
     votes::Votes,
-    wire::{Answer, Call},
+    wire::{Call, Response},
 };
 use crate::{
     buggify::buggify,
@@ -49,29 +49,29 @@ pub(crate) struct Replica {
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) timing: Timing,
     pub(super) lease: Arc<Lease>,
-    pub(super) behind: Arc<Behind>,
+    pub(super) lagging: Arc<LaggingFollowers>,
     pub(super) votes: Arc<Votes>,
     /// Notified once all entries from before the current term have been applied.
-    pub(super) begun: Arc<Notify>,
-    pub(crate) standing: Standing,
+    pub(super) term_applied: Arc<Notify>,
+    pub(crate) membership_check: MembershipCheck,
     /// The checkpoint that is being received, if any.
-    pub(crate) receiving: Receiving,
+    pub(crate) receiving: IncomingCheckpoint,
     /// The image that is being served to a replica with damaged files, if any.
-    pub(crate) giving: Giving,
-    /// Until this time the replica neither grants nor requests votes; see [`bound`].
-    pub(super) bound_until: Instant,
+    pub(crate) repair_source: RepairSource,
+    /// Until this time the replica neither grants nor requests votes; see [`vote_blocked`].
+    pub(super) vote_blocked_until: Instant,
     lease_limit: Arc<LeaseLimit>,
 }
 
 /// The dependencies from which a replica is built.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub(crate) struct ReplicaParts {
     pub(crate) log: GroupLog,
     pub(crate) peers: Arc<Peers>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) lease_limit: Arc<LeaseLimit>,
     pub(crate) timing: Timing,
-    pub(crate) alarm: Alarm,
+    pub(crate) damage_reporter: DamageReporter,
 }
 
 /// A read index, and the time at which a quorum last saw no other leader, if known.
@@ -84,7 +84,7 @@ type Read = (Linearizer<Group>, Option<Instant>);
 /// promised not to elect another. The promise must hold across a restart, but it is not stored.
 /// Every replica that has a vote on disk and is not the sole voter therefore waits for one lease
 /// period.
-fn bound(log: &GroupLog, me: u64) -> bool {
+fn vote_blocked(log: &GroupLog, me: u64) -> bool {
     // The wait would almost always mask an unsynced vote, so skip it when that bug is planted.
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::VoteNotSynced)
@@ -95,44 +95,45 @@ fn bound(log: &GroupLog, me: u64) -> bool {
     let state = log.state();
     let Some(vote) = &state.vote else { return false };
     let own = decode_vote(vote).is_some_and(|vote| vote.leader_id.voted_for == me);
-    !(own && votes_alone(stored_membership(&state.membership), me))
+    !(own && is_sole_voter(stored_membership(&state.membership), me))
 }
 
 /// Returns whether, according to its disk, this replica was its group's only voter.
 ///
 /// Applied state reaches the disk with a delay. A replica that followed a single voter may since
 /// have become a voter, and a former sole voter may have voted for another node.
-fn votes_alone(stored: Option<StoredMembership>, me: u64) -> bool {
+fn is_sole_voter(stored: Option<StoredMembership>, me: u64) -> bool {
     stored.is_some_and(|stored| stored.membership().voter_ids().eq([me]))
 }
 
 impl Replica {
-    pub(super) async fn new(parts: Parts) -> Result<Arc<Self>, ActorProcessingErr> {
-        let Parts { log, peers, proposals, lease_limit, timing, alarm } = parts;
+    pub(super) async fn new(parts: ReplicaParts) -> Result<Arc<Self>, ActorProcessingErr> {
+        let ReplicaParts { log, peers, proposals, lease_limit, timing, damage_reporter } = parts;
         let shard = log.shard();
-        let patience = Duration::from_millis(timing.election_max_ms * 2);
+        let timeout = Duration::from_millis(timing.election_max_ms * 2);
         let me = peers.me().to_u64();
         let lease = Arc::new(Lease::new(me, timing));
-        let behind = Arc::new(Behind::default());
+        let lagging = Arc::new(LaggingFollowers::default());
         let votes = Arc::new(Votes::default());
         let network = Network {
             peers: peers.clone(),
             log: log.clone(),
             shard,
-            patience,
+            timeout,
             lease: lease.clone(),
-            behind: behind.clone(),
+            lagging: lagging.clone(),
             votes: votes.clone(),
         };
-        let store = Store::new(log.clone(), proposals.clone(), alarm.clone(), lease.clone());
-        let begun = Arc::new(Notify::new());
+        let store =
+            Store::new(log.clone(), proposals.clone(), damage_reporter.clone(), lease.clone());
+        let term_applied = Arc::new(Notify::new());
         let applier = log.take_over().await;
-        let machine = Machine::new(log.clone(), applier, begun.clone(), alarm);
-        let bound = bound(&log, me);
+        let machine = Machine::new(log.clone(), applier, term_applied.clone(), damage_reporter);
+        let bound = vote_blocked(&log, me);
         let promised = Duration::from_millis(if bound { timing.election_max_ms } else { 0 });
-        let bound_until = Instant::now() + promised;
+        let vote_blocked_until = Instant::now() + promised;
         let raft = Raft::new(me, raft_config(timing, !bound)?, network, store, machine).await?;
-        let receiving = Receiving::default();
+        let receiving = IncomingCheckpoint::default();
         Ok(Arc::new(Self {
             shard,
             raft,
@@ -141,20 +142,20 @@ impl Replica {
             proposals,
             timing,
             lease,
-            behind,
+            lagging,
             votes,
-            begun,
-            standing: Standing::new(timing),
+            term_applied,
+            membership_check: MembershipCheck::new(timing),
             receiving,
-            giving: Giving::default(),
-            bound_until,
+            repair_source: RepairSource::default(),
+            vote_blocked_until,
             lease_limit,
         }))
     }
 
-    /// See [`bound`].
-    pub(crate) fn is_bound(&self) -> bool {
-        Instant::now() < self.bound_until
+    /// See [`vote_blocked`].
+    pub(crate) fn is_vote_blocked(&self) -> bool {
+        Instant::now() < self.vote_blocked_until
     }
 
     pub(crate) fn me(&self) -> Member {
@@ -165,10 +166,10 @@ impl Replica {
     pub(crate) fn status(&self) -> GroupStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let nobody = RaftMembership::default();
-        let outside = self.standing.is_outside();
+        let empty = RaftMembership::default();
+        let outside = self.membership_check.is_outside();
         // A removed replica's view of the membership is obsolete, so hide it.
-        let membership = if outside { &nobody } else { metrics.membership_config.membership() };
+        let membership = if outside { &empty } else { metrics.membership_config.membership() };
         let voters = members(membership.voter_ids());
         let mut status = GroupStatus::outside(self.shard);
         status.role = match metrics.state {
@@ -195,8 +196,8 @@ impl Replica {
         };
         status.replicated = replication.map(matched).collect::<BTreeMap<_, _>>();
         status.replicated.remove(&self.me());
-        status.copied = self.behind.copied();
-        status.forgetful = self.behind.forgetful();
+        status.copied = self.lagging.copied();
+        status.forgetful = self.lagging.forgetful();
         status.forgetful.retain(|member| membership.get_node(&member.to_u64()).is_some());
         status.problem = metrics.running_state.as_ref().err().map(ToString::to_string);
         status
@@ -206,18 +207,19 @@ impl Replica {
     /// last leader indefinitely, and keeps reporting itself even without a quorum.
     fn leader(&self, metrics: &RaftMetrics<Group>) -> Option<Member> {
         let leader = metrics.current_leader.map(Member::from_u64)?;
-        let heard = self.heard_of_quorum(metrics);
-        let silent = self.standing.is_silent() && heard.is_none_or(|at| self.standing.is_past(at));
-        (!silent && !self.standing.is_outside()).then_some(leader)
+        let acked_at = self.last_quorum_ack(metrics);
+        let silent = self.membership_check.is_silent()
+            && acked_at.is_none_or(|at| self.membership_check.is_expired(at));
+        (!silent && !self.membership_check.is_outside()).then_some(leader)
     }
 
     /// Returns when a quorum last acknowledged this replica, if it is the leader.
-    pub(crate) fn led_at(&self) -> Option<Instant> {
+    pub(crate) fn quorum_acked_at(&self) -> Option<Instant> {
         let metrics = self.raft.metrics();
-        self.heard_of_quorum(&metrics.borrow_watched())
+        self.last_quorum_ack(&metrics.borrow_watched())
     }
 
-    fn heard_of_quorum(&self, metrics: &RaftMetrics<Group>) -> Option<Instant> {
+    fn last_quorum_ack(&self, metrics: &RaftMetrics<Group>) -> Option<Instant> {
         let members = metrics.membership_config.membership();
         let leading = metrics.state == ServerState::Leader;
         leading.then(|| self.lease.seen_by_quorum(metrics.current_term, members)).flatten()
@@ -238,7 +240,7 @@ impl Replica {
         if metrics.running_state.is_err() {
             return Ownership::Other { leader: None };
         }
-        if let Some(leader) = self.standing.newer_leader(&metrics) {
+        if let Some(leader) = self.membership_check.newer_leader(&metrics) {
             return Ownership::Other { leader: Some(leader) };
         }
         if metrics.state != ServerState::Leader {
@@ -268,18 +270,19 @@ impl Replica {
         let members = metrics.membership_config.membership();
         if complete {
             let seen = self.lease.seen_by_quorum(metrics.current_term, members);
-            return self.lease.left(seen, self.lease_limit.get());
+            return self.lease.remaining(seen, self.lease_limit.get());
         }
         let me = self.me().to_u64();
         let votes = members.voter_ids().any(|voter| voter == me);
-        let heard = metrics.last_quorum_acked.filter(|_| votes && members.voter_ids().count() > 1);
+        let acked_at =
+            metrics.last_quorum_acked.filter(|_| votes && members.voter_ids().count() > 1);
         let lease = Duration::from_millis(self.timing.election_max_ms);
-        heard.map_or(Duration::ZERO, |at| lease.saturating_sub(at.elapsed()))
+        acked_at.map_or(Duration::ZERO, |at| lease.saturating_sub(at.elapsed()))
     }
 
     /// See [`Journal::barrier`](crate::Journal::barrier).
     pub(crate) async fn barrier(&self) -> Result<Position, JournalError> {
-        let doubts = self.lease.doubts();
+        let generation = self.lease.generation();
         let status = self.raft.server_metrics().borrow_watched().state;
         let (read, seen) = if status == ServerState::Leader {
             self.leader_read().await?
@@ -288,21 +291,21 @@ impl Replica {
             let leader = leader
                 .filter(|leader| *leader != self.me())
                 .ok_or_else(|| self.unavailable("no leader is known"))?;
-            let patience = Duration::from_millis(self.timing.election_max_ms);
+            let timeout = Duration::from_millis(self.timing.election_max_ms);
             let call = Call::ReadIndex;
-            match self.peers.call(leader, self.shard, &call, patience).await {
-                Ok(Answer::ReadIndex(Some(at))) => {
+            match self.peers.call(leader, self.shard, &call, timeout).await {
+                Ok(Response::ReadIndex(Some(at))) => {
                     (Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), None), None)
                 }
-                Ok(Answer::Refused(why)) => return Err(self.unavailable(&why)),
+                Ok(Response::Rejected(reason)) => return Err(self.unavailable(&reason)),
                 Ok(_) => return Err(self.unavailable("unexpected response type")),
                 Err(error) => return Err(self.unavailable(&error.to_string())),
             }
         };
-        let patience = Duration::from_secs(5);
-        match read.try_await_ready(&self.raft, Some(patience)).await {
+        let timeout = Duration::from_secs(5);
+        match read.try_await_ready(&self.raft, Some(timeout)).await {
             Ok(Ok(ready)) => {
-                self.lease.know(seen, doubts);
+                self.lease.cache(seen, generation);
                 Ok(position_of(ready.applied().map(|id| id.index)))
             }
             Ok(Err(_)) => Err(self.unavailable("this replica is lagging")),
@@ -312,7 +315,7 @@ impl Replica {
 
     /// See [`Journal::is_confirmed`](crate::Journal::is_confirmed).
     pub(crate) fn is_confirmed(&self, epoch: Term) -> bool {
-        self.lease.is_known(self.lease_limit.get())
+        self.lease.is_cached_lease_valid(self.lease_limit.get())
             && self.log.state().epoch == epoch
             && !buggify("lease_unused")
     }
@@ -336,8 +339,8 @@ impl Replica {
                 return Ok((read, seen));
             }
         }
-        let patience = Duration::from_millis(self.timing.election_max_ms * 2);
-        match tokio::time::timeout(patience, self.ask_quorum()).await {
+        let timeout = Duration::from_millis(self.timing.election_max_ms * 2);
+        match tokio::time::timeout(timeout, self.confirm_with_quorum()).await {
             Ok(Ok(read)) => Ok(read),
             Ok(Err(error)) => Err(self.unavailable(&error)),
             Err(_) => Err(self.unavailable("timed out waiting for a quorum")),
@@ -346,17 +349,17 @@ impl Replica {
 
     /// Returns the read index once a quorum has acknowledged requests that were sent after this
     /// call.
-    async fn ask_quorum(&self) -> Result<Read, String> {
+    async fn confirm_with_quorum(&self) -> Result<Read, String> {
         let since = Instant::now();
         let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         let read = asked.map_err(|error| error.to_string())?;
         loop {
-            let answered = self.lease.next_answer();
+            let acked = self.lease.next_ack();
             let seen = self.seen_by_quorum(&read).await;
             if seen >= Some(since) {
                 return Ok((read, seen));
             }
-            answered.await;
+            acked.await;
         }
     }
 
@@ -369,10 +372,10 @@ impl Replica {
     async fn seen_by_quorum(&self, read: &Linearizer<Group>) -> Option<Instant> {
         // A leader's read index is always in its own term.
         let (lease, term) = (self.lease.clone(), read.read_log_id().committed_leader_id().term);
-        let look = move |state: &openraft::RaftState<Group>| {
+        let check = move |state: &openraft::RaftState<Group>| {
             lease.seen_by_quorum(term, state.membership_state.effective().membership())
         };
-        self.raft.with_raft_state(look).await.ok().flatten()
+        self.raft.with_raft_state(check).await.ok().flatten()
     }
 
     fn unavailable(&self, reason: &str) -> JournalError {
@@ -387,7 +390,7 @@ impl Replica {
             let metrics = metrics.borrow_watched();
             metrics.replication.as_ref().is_some_and(|others| others.contains_key(&member))
         };
-        let upto = self.behind.reached(sent_to).map_or(upto, |at| upto.min(at)).max(must);
+        let upto = self.lagging.reached(sent_to).map_or(upto, |at| upto.min(at)).max(must);
         let covered = |replica: &Self| {
             let metrics = replica.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -408,7 +411,7 @@ impl Replica {
         let cut = self.raft.metrics().borrow_watched().snapshot;
         // An error means that the engine has stopped, so there is nothing to purge.
         let _ = self.raft.trigger().purge_log(upto).await;
-        self.behind.release(cut.map_or(0, |cut| must.min(cut.index)));
+        self.lagging.release(cut.map_or(0, |cut| must.min(cut.index)));
     }
 }
 
@@ -435,9 +438,9 @@ mod tests {
             let members = Membership::new(vec![voters], nodes).expect("valid");
             Some(StoredMembership::new(None, members))
         };
-        assert!(votes_alone(stored(&[1]), 1));
-        assert!(!votes_alone(stored(&[1]), 2));
-        assert!(!votes_alone(stored(&[1, 2]), 1));
-        assert!(!votes_alone(None, 1));
+        assert!(is_sole_voter(stored(&[1]), 1));
+        assert!(!is_sole_voter(stored(&[1]), 2));
+        assert!(!is_sole_voter(stored(&[1, 2]), 1));
+        assert!(!is_sole_voter(None, 1));
     }
 }

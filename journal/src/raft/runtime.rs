@@ -37,13 +37,15 @@ pub(crate) fn seed(seed: u64) {
 pub(crate) struct ThreadRng;
 
 fn draw<T>(draw: impl FnOnce(&mut SmallRng) -> T) -> T {
-    RNG.with_borrow_mut(|rng| draw(rng.get_or_insert_with(|| SmallRng::seed_from_u64(fresh()))))
+    RNG.with_borrow_mut(|rng| {
+        draw(rng.get_or_insert_with(|| SmallRng::seed_from_u64(random_seed())))
+    })
 }
 
 /// Returns a seed for an unseeded thread. This happens only in production, where runs are not
 /// replayed.
 #[allow(clippy::disallowed_types, reason = "never called in a simulation, which seeds its threads")]
-fn fresh() -> u64 {
+fn random_seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(std::thread::current().id())
 }
@@ -145,12 +147,12 @@ struct State<T> {
     next_wait: u64,
 }
 
-struct Shared<T> {
+struct WatchShared<T> {
     state: Mutex<State<T>>,
     senders: AtomicUsize,
 }
 
-impl<T> Shared<T> {
+impl<T> WatchShared<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,7 +166,7 @@ impl<T> Shared<T> {
 
 impl<T> State<T> {
     /// Returns the index of a waiter, or the index at which to insert it.
-    fn place(&self, number: u64) -> Result<usize, usize> {
+    fn find_waiter(&self, number: u64) -> Result<usize, usize> {
         self.waiting.binary_search_by_key(&number, |(number, _)| *number)
     }
 }
@@ -180,10 +182,10 @@ impl<T> Deref for Ref<'_, T> {
     }
 }
 
-pub(crate) struct Sender<T>(Arc<Shared<T>>);
+pub(crate) struct Sender<T>(Arc<WatchShared<T>>);
 
 pub(crate) struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<WatchShared<T>>,
     seen: u64,
 }
 
@@ -194,7 +196,8 @@ impl Watch for FairWatch {
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
         let state = State { value: init, version: 0, waiting: Vec::new(), next_wait: 0 };
-        let shared = Arc::new(Shared { state: Mutex::new(state), senders: AtomicUsize::new(1) });
+        let shared =
+            Arc::new(WatchShared { state: Mutex::new(state), senders: AtomicUsize::new(1) });
         (Sender(shared.clone()), Receiver { shared, seen: 0 })
     }
 }
@@ -209,7 +212,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
-            Shared::wake(self.0.lock());
+            WatchShared::wake(self.0.lock());
         }
     }
 }
@@ -236,7 +239,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
             return false;
         }
         state.version += 1;
-        Shared::wake(state);
+        WatchShared::wake(state);
         true
     }
 
@@ -257,16 +260,16 @@ impl<T> Clone for Receiver<T> {
 }
 
 /// A guard that unregisters a waiter when its wait is cancelled.
-struct Wait<'a, T> {
-    shared: &'a Shared<T>,
+struct WaitGuard<'a, T> {
+    shared: &'a WatchShared<T>,
     number: Option<u64>,
 }
 
-impl<T> Drop for Wait<'_, T> {
+impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
             let mut state = self.shared.lock();
-            if let Ok(at) = state.place(number) {
+            if let Ok(at) = state.find_waiter(number) {
                 state.waiting.remove(at);
             }
         }
@@ -275,7 +278,7 @@ impl<T> Drop for Wait<'_, T> {
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
-        let mut wait = Wait { shared: &self.shared, number: None };
+        let mut wait = WaitGuard { shared: &self.shared, number: None };
         // Capture by reference. A `move` closure would copy the fields, so the guard would not know
         // its number when it is dropped.
         let (wait, seen) = (&mut wait, &mut self.seen);
@@ -292,7 +295,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
                 state.next_wait += 1;
                 state.next_wait
             });
-            match state.place(number) {
+            match state.find_waiter(number) {
                 Ok(at) => state.waiting[at].1.clone_from(cx.waker()),
                 Err(at) => state.waiting.insert(at, (number, cx.waker().clone())),
             }
@@ -319,9 +322,9 @@ mod tests {
     use super::*;
 
     /// A waker that records that it was woken.
-    struct Note(usize, Arc<Mutex<Vec<usize>>>);
+    struct RecordingWaker(usize, Arc<Mutex<Vec<usize>>>);
 
-    impl Wake for Note {
+    impl Wake for RecordingWaker {
         fn wake(self: Arc<Self>) {
             self.1.lock().expect("lock").push(self.0);
         }
@@ -338,7 +341,7 @@ mod tests {
         let woken = Arc::<Mutex<Vec<usize>>>::default();
         // A waiter that is polled again keeps its place.
         for n in [2, 0, 3, 1, 2] {
-            let waker = Waker::from(Arc::new(Note(n, woken.clone())));
+            let waker = Waker::from(Arc::new(RecordingWaker(n, woken.clone())));
             assert!(waits[n].as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         }
         // Cancel the last wait.

@@ -11,8 +11,8 @@ use openraft::{
 use tokio::sync::Notify;
 
 use super::{
-    checkpoint::Content,
-    log_store::{Alarm, to_io},
+    checkpoint::CheckpointData,
+    log_store::{DamageReporter, to_io},
     types::{
         Group, RaftLogId, SnapshotMeta, StoredMembership, from_entry, stored_membership, to_log_id,
     },
@@ -20,7 +20,7 @@ use super::{
 use crate::log::group_log::{Applier, GroupLog};
 
 /// Maximum number of entries applied at a time.
-const BATCH: usize = 64;
+const MAX_APPLY_BATCH: usize = 64;
 
 /// The state machine that applies a group's entries.
 pub(crate) struct Machine {
@@ -30,13 +30,18 @@ pub(crate) struct Machine {
     term: u64,
     /// Notified when the first entry of a term is applied, at which point its leader has applied
     /// all earlier entries.
-    begun: Arc<Notify>,
-    alarm: Alarm,
+    term_applied: Arc<Notify>,
+    damage_reporter: DamageReporter,
 }
 
 impl Machine {
-    pub(crate) fn new(log: GroupLog, applier: Applier, begun: Arc<Notify>, alarm: Alarm) -> Self {
-        Self { log, applier, term: 0, begun, alarm }
+    pub(crate) fn new(
+        log: GroupLog,
+        applier: Applier,
+        term_applied: Arc<Notify>,
+        damage_reporter: DamageReporter,
+    ) -> Self {
+        Self { log, applier, term: 0, term_applied, damage_reporter }
     }
 }
 
@@ -49,7 +54,7 @@ fn applied(log: &GroupLog) -> Result<(Option<RaftLogId>, StoredMembership), io::
 }
 
 impl RaftStateMachine<Group> for Machine {
-    type SnapshotData = Content;
+    type SnapshotData = CheckpointData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
@@ -60,7 +65,7 @@ impl RaftStateMachine<Group> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<Group>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut chunks = entries.ready_chunks(BATCH);
+        let mut chunks = entries.ready_chunks(MAX_APPLY_BATCH);
         while let Some(chunk) = chunks.next().await {
             let (mut batch, mut responders) = (Vec::new(), Vec::new());
             for item in chunk {
@@ -71,12 +76,12 @@ impl RaftStateMachine<Group> for Machine {
             let term = batch.last().map_or(self.term, |entry| entry.id.term);
             let turn = self.applier.turn().await.map_err(to_io)?;
             let outcomes = self.log.apply(&batch).await.map_err(|error| {
-                self.alarm.hear(self.log.shard(), &error);
+                self.damage_reporter.report(self.log.shard(), &error);
                 to_io(error)
             })?;
             drop(turn);
             if term > std::mem::replace(&mut self.term, term) {
-                self.begun.notify_one();
+                self.term_applied.notify_one();
             }
             for (responder, outcome) in responders.into_iter().zip(outcomes) {
                 if let Some(responder) = responder {
@@ -94,7 +99,7 @@ impl RaftStateMachine<Group> for Machine {
     async fn install_snapshot(
         &mut self,
         _: &SnapshotMeta,
-        content: Content,
+        content: CheckpointData,
     ) -> Result<(), io::Error> {
         let _turn = self.applier.turn().await.map_err(to_io)?;
         content.install(&self.log).await.map_err(to_io)
@@ -102,7 +107,7 @@ impl RaftStateMachine<Group> for Machine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<SnapshotOf<Group, Content>>, io::Error> {
+    ) -> Result<Option<SnapshotOf<Group, CheckpointData>>, io::Error> {
         snapshot(&self.log).map(|found| found.filter(|s| s.meta.last_log_id.is_some()))
     }
 }
@@ -110,19 +115,19 @@ impl RaftStateMachine<Group> for Machine {
 /// A builder of checkpoints. Each is cut at the last applied entry, and read only when it is sent.
 pub(crate) struct Builder(GroupLog);
 
-fn snapshot(log: &GroupLog) -> Result<Option<SnapshotOf<Group, Content>>, io::Error> {
-    let content = Content::now(log);
+fn snapshot(log: &GroupLog) -> Result<Option<SnapshotOf<Group, CheckpointData>>, io::Error> {
+    let content = CheckpointData::now(log);
     let (last_log_id, last_membership) = content.meta().ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, "the log contains a malformed membership")
     })?;
     let meta = SnapshotMeta { last_log_id, last_membership };
-    Ok(Some(SnapshotOf::<Group, Content> { meta, snapshot: content }))
+    Ok(Some(SnapshotOf::<Group, CheckpointData> { meta, snapshot: content }))
 }
 
 impl RaftSnapshotBuilder<Group> for Builder {
-    type SnapshotData = Content;
+    type SnapshotData = CheckpointData;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Group, Content>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Group, CheckpointData>, io::Error> {
         snapshot(&self.0)?.ok_or_else(|| io::Error::other("no entries have been applied yet"))
     }
 }

@@ -8,18 +8,18 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{
     actor::{ReplicaActor, ReplicaMessage},
-    log_store::Alarm,
+    log_store::DamageReporter,
     peers::Peers,
     propose::Proposals,
-    registry::Hub,
+    registry::ReplicaRegistry,
     repair,
-    replica::Parts,
+    replica::ReplicaParts,
     status::Timing,
 };
 use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog};
 
 /// Initial and maximum delay of the exponential backoff for restarting a replica.
-const RESTART: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
 /// A message to the supervisor.
 pub(crate) enum SupervisorMessage {
@@ -44,9 +44,9 @@ pub(crate) struct Common {
     pub(crate) log: Arc<NodeLog>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) proposals: Vec<Arc<Proposals>>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) registry: Arc<ReplicaRegistry>,
     pub(crate) timing: Timing,
-    pub(crate) alarm: Alarm,
+    pub(crate) damage_reporter: DamageReporter,
 }
 
 /// The supervisor actor; see the module documentation.
@@ -57,15 +57,15 @@ pub(crate) struct State {
     common: Arc<Common>,
     /// Used only for lookups, never iterated.
     running: HashMap<ActorId, ShardId>,
-    lives: Vec<Life>,
+    replicas: Vec<SupervisedReplica>,
     /// Running repairs, which are aborted when the supervisor stops.
     repairs: JoinSet<()>,
 }
 
 /// The supervision state of one shard's replica.
 #[derive(Default)]
-struct Life {
-    now: Now,
+struct SupervisedReplica {
+    phase: Phase,
     /// Number of failures so far.
     failures: u32,
     /// Callers that are waiting for its files to be replaced.
@@ -73,11 +73,11 @@ struct Life {
 }
 
 #[derive(Default)]
-enum Now {
+enum Phase {
     /// Not started, or waiting to be restarted.
     #[default]
     Down,
-    Runs(ActorRef<ReplicaMessage>),
+    Running(ActorRef<ReplicaMessage>),
     /// Its files are being replaced.
     Repaired,
 }
@@ -86,58 +86,60 @@ impl State {
     async fn start(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
         let n = usize::from(shard.0);
         let common = &self.common;
-        let (Some(life), Some(proposals)) = (self.lives.get_mut(n), common.proposals.get(n)) else {
+        let (Some(supervised), Some(proposals)) =
+            (self.replicas.get_mut(n), common.proposals.get(n))
+        else {
             return;
         };
-        let down = matches!(life.now, Now::Down);
-        if !down || common.hub.is_closing() || common.log.check_open().is_err() {
+        let down = matches!(supervised.phase, Phase::Down);
+        if !down || common.registry.is_closing() || common.log.check_open().is_err() {
             return;
         }
-        let parts = Parts {
+        let parts = ReplicaParts {
             log: common.log.group(shard),
             peers: common.peers.clone(),
             proposals: proposals.clone(),
-            lease_limit: common.hub.lease_limit.clone(),
+            lease_limit: common.registry.lease_limit.clone(),
             timing: common.timing,
-            alarm: common.alarm.clone(),
+            damage_reporter: common.damage_reporter.clone(),
         };
         match Actor::spawn_linked(
             None,
             ReplicaActor,
-            (parts, common.hub.clone()),
+            (parts, common.registry.clone()),
             myself.get_cell(),
         )
         .await
         {
             Ok((replica, _)) => {
                 self.running.insert(replica.get_id(), shard);
-                life.now = Now::Runs(replica);
+                supervised.phase = Phase::Running(replica);
             }
             Err(error) => {
                 tracing::error!(shard = shard.0, %error, "failed to start a replica");
-                common.hub.failed(shard, error.to_string());
-                self.later(myself, shard);
+                common.registry.failed(shard, error.to_string());
+                self.schedule_restart(myself, shard);
             }
         }
     }
 
     /// Schedules a restart after a failure, with exponential backoff.
-    fn later(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
-        let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
-        let delay = RESTART.0 * 2u32.pow(life.failures.min(7));
-        life.failures += 1;
-        myself.send_after(delay.min(RESTART.1), move || SupervisorMessage::Start(shard));
+    fn schedule_restart(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
+        let Some(supervised) = self.replicas.get_mut(usize::from(shard.0)) else { return };
+        let delay = RESTART_BACKOFF.0 * 2u32.pow(supervised.failures.min(7));
+        supervised.failures += 1;
+        myself.send_after(delay.min(RESTART_BACKOFF.1), move || SupervisorMessage::Start(shard));
     }
 
     /// Purges applied entries if no engine is running to do so. The replica may be down for hours.
     fn release(&self, shard: ShardId) {
-        let is_down = |life: &Life| match &life.now {
-            Now::Runs(_) => false,
+        let is_down = |supervised: &SupervisedReplica| match &supervised.phase {
+            Phase::Running(_) => false,
             // A replica that has never failed is about to start, and others may need its entries.
-            Now::Down => life.failures > 0,
-            Now::Repaired => true,
+            Phase::Down => supervised.failures > 0,
+            Phase::Repaired => true,
         };
-        if self.lives.get(usize::from(shard.0)).is_some_and(is_down) {
+        if self.replicas.get(usize::from(shard.0)).is_some_and(is_down) {
             let log = self.common.log.group(shard);
             if let Some(applied) = log.state().applied {
                 log.purge(applied);
@@ -147,12 +149,12 @@ impl State {
 
     /// Stops the replica if it is running, and starts the requested repair once it is down.
     fn repair(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
-        let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
-        match &life.now {
-            Now::Runs(replica) => replica.stop(Some("stopped to replace its files".into())),
-            Now::Repaired => {}
-            Now::Down => {
-                life.now = Now::Repaired;
+        let Some(supervised) = self.replicas.get_mut(usize::from(shard.0)) else { return };
+        match &supervised.phase {
+            Phase::Running(replica) => replica.stop(Some("stopped to replace its files".into())),
+            Phase::Repaired => {}
+            Phase::Down => {
+                supervised.phase = Phase::Repaired;
                 let (log, peers) = (self.common.log.group(shard), self.common.peers.clone());
                 let myself = myself.clone();
                 self.repairs.spawn(async move {
@@ -170,16 +172,16 @@ impl State {
         shard: ShardId,
         repaired: Repaired,
     ) {
-        let Some(life) = self.lives.get_mut(usize::from(shard.0)) else { return };
-        life.now = Now::Down;
-        for waiting in life.waiting.drain(..) {
+        let Some(supervised) = self.replicas.get_mut(usize::from(shard.0)) else { return };
+        supervised.phase = Phase::Down;
+        for waiting in supervised.waiting.drain(..) {
             // The caller may have stopped waiting.
             let _ = waiting.send(repaired.clone());
         }
         match repaired {
             Ok(()) => self.start(myself, shard).await,
             // Back off, because the damage may make the replica fail immediately.
-            Err(_) => self.later(myself, shard),
+            Err(_) => self.schedule_restart(myself, shard),
         }
     }
 }
@@ -194,8 +196,8 @@ impl Actor for Supervisor {
         _: ActorRef<SupervisorMessage>,
         common: Arc<Common>,
     ) -> Result<State, ActorProcessingErr> {
-        let lives = common.proposals.iter().map(|_| Life::default()).collect();
-        Ok(State { common, running: HashMap::new(), lives, repairs: JoinSet::new() })
+        let replicas = common.proposals.iter().map(|_| SupervisedReplica::default()).collect();
+        Ok(State { common, running: HashMap::new(), replicas, repairs: JoinSet::new() })
     }
 
     async fn handle(
@@ -207,8 +209,8 @@ impl Actor for Supervisor {
         match message {
             SupervisorMessage::Start(shard) => state.start(&myself, shard).await,
             SupervisorMessage::Repair(shard, done) => {
-                if let Some(life) = state.lives.get_mut(usize::from(shard.0)) {
-                    life.waiting.push(done);
+                if let Some(supervised) = state.replicas.get_mut(usize::from(shard.0)) {
+                    supervised.waiting.push(done);
                 }
                 state.repair(&myself, shard);
             }
@@ -235,21 +237,21 @@ impl Actor for Supervisor {
             _ => return Ok(()),
         };
         let Some(shard) = state.running.remove(&actor) else { return Ok(()) };
-        let Some(life) = state.lives.get_mut(usize::from(shard.0)) else { return Ok(()) };
-        life.now = Now::Down;
-        state.common.hub.failed(shard, why.clone());
+        let Some(supervised) = state.replicas.get_mut(usize::from(shard.0)) else { return Ok(()) };
+        supervised.phase = Phase::Down;
+        state.common.registry.failed(shard, why.clone());
         let open = state.common.log.check_open();
-        if state.common.hub.is_closing() || open.is_err() {
+        if state.common.registry.is_closing() || open.is_err() {
             // Dropping the senders notifies the callers that there will be no repair.
-            life.waiting.clear();
+            supervised.waiting.clear();
         }
-        let awaited = !life.waiting.is_empty();
+        let awaited = !supervised.waiting.is_empty();
         match open {
-            _ if state.common.hub.is_closing() => {}
+            _ if state.common.registry.is_closing() => {}
             Ok(()) if awaited => state.repair(&myself, shard),
             Ok(()) => {
                 tracing::error!(shard = shard.0, why, "replica failed and will be restarted");
-                state.later(&myself, shard);
+                state.schedule_restart(&myself, shard);
             }
             Err(JournalError::Closed) => {}
             Err(error) => {

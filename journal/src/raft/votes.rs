@@ -23,7 +23,7 @@ use crate::{transport::Member, wait::until};
 pub(crate) struct Votes {
     /// The latest vote from each voter.
     given: Mutex<BTreeMap<Member, VoteResponse<Group>>>,
-    came: Notify,
+    granted: Notify,
 }
 
 impl Votes {
@@ -32,31 +32,31 @@ impl Votes {
     }
 
     /// Records a vote response, solicited or not.
-    pub(crate) fn note(&self, by: Member, answer: &VoteResponse<Group>) {
-        if answer.vote_granted {
-            self.lock().insert(by, answer.clone());
-            self.came.notify_waiters();
+    pub(crate) fn note(&self, by: Member, response: &VoteResponse<Group>) {
+        if response.vote_granted {
+            self.lock().insert(by, response.clone());
+            self.granted.notify_waiters();
         }
     }
 
     /// Waits until a voter has granted the vote that `request` asks for. The vote counts only if
     /// the candidate's log is at least as up to date as the voter's.
-    pub(crate) async fn unasked(
+    pub(crate) async fn wait_for_vote(
         &self,
         by: Member,
         request: &VoteRequest<Group>,
     ) -> VoteResponse<Group> {
-        let fits = |answer: &&VoteResponse<Group>| {
-            answer.vote == request.vote && answer.last_log_id <= request.last_log_id
+        let fits = |response: &&VoteResponse<Group>| {
+            response.vote == request.vote && response.last_log_id <= request.last_log_id
         };
-        until(&self.came, || self.lock().get(&by).filter(fits).cloned()).await
+        until(&self.granted, || self.lock().get(&by).filter(fits).cloned()).await
     }
 
     /// Returns the last entry that a voter had when it voted in `term`. That entry is durable on
     /// the voter.
     pub(crate) fn last(&self, by: Member, term: u64) -> Option<RaftLogId> {
         let given = self.lock();
-        given.get(&by).filter(|answer| answer.vote.leader_id.term == term)?.last_log_id
+        given.get(&by).filter(|response| response.vote.leader_id.term == term)?.last_log_id
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
         let last = |index| Some(to_log_id(LogId { term: 1, index }));
         let counts = |term, index| {
             let request = VoteRequest::<Group>::new(RaftVote::new(term, 7), last(index));
-            votes.unasked(by, &request).now_or_never().is_some()
+            votes.wait_for_vote(by, &request).now_or_never().is_some()
         };
         votes.note(by, &VoteResponse::new(RaftVote::new(2, 7), last(5), false));
         assert!(!counts(2, 5), "the vote was not granted");

@@ -24,7 +24,7 @@ use crate::{
         codec::{Reader, put_bytes, put_varint},
         entry::{LogId, Ops},
     },
-    transport::Class,
+    transport::Priority,
 };
 
 /// The protocol version. Nodes with other versions are rejected when a link is established; this
@@ -32,7 +32,7 @@ use crate::{
 pub(crate) const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 12;
 /// The `id` of an unsolicited response. Calls and streams never use it.
-pub(crate) const UNASKED: u64 = 0;
+pub(crate) const UNSOLICITED_ID: u64 = 0;
 
 /// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
     /// Any other request.
     Call = 3,
     /// The response to a call.
-    Answer = 4,
+    Response = 4,
 }
 
 /// The fixed-size header of a frame.
@@ -81,7 +81,7 @@ pub(crate) fn parse(frame: Bytes) -> Result<(Header, Bytes), Malformed> {
     if frame[0] != VERSION {
         return Err(Malformed::Version(frame[0]));
     }
-    let kind = [Kind::Append, Kind::Appended, Kind::Call, Kind::Answer]
+    let kind = [Kind::Append, Kind::Appended, Kind::Call, Kind::Response]
         .into_iter()
         .find(|kind| *kind as u8 == frame[1])
         .ok_or(Malformed::Frame)?;
@@ -275,12 +275,12 @@ impl Call {
 
     /// Returns the priority of the call and its response. The shard is unavailable during a
     /// leadership transfer, so those messages use the data lane, which has the lowest latency.
-    pub(crate) fn class(&self) -> Class {
+    pub(crate) fn class(&self) -> Priority {
         match self {
-            Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Class::Bulk,
-            Call::Transfer { .. } => Class::Data,
-            Call::Vote(request) if request.leadership_transfer => Class::Data,
-            _ => Class::Control,
+            Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Priority::Bulk,
+            Call::Transfer { .. } => Priority::Data,
+            Call::Vote(request) if request.leadership_transfer => Priority::Data,
+            _ => Priority::Control,
         }
     }
 
@@ -375,7 +375,7 @@ fn read_vote_request(reader: &mut Reader<'_>) -> Option<VoteRequest<Group>> {
 
 /// The response to a call.
 #[derive(Debug, Clone)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Vote(VoteResponse<Group>),
     /// The request was handled or noted.
     Done,
@@ -390,7 +390,7 @@ pub(crate) enum Answer {
     /// A chunk for a repair, or `None` at the end.
     Chunk(Option<Bytes>),
     /// The request was rejected, possibly temporarily, for the given reason.
-    Refused(String),
+    Rejected(String),
     /// The responder's commit point and the membership as of that entry.
     Members {
         committed: LogId,
@@ -398,44 +398,44 @@ pub(crate) enum Answer {
     },
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(32);
         match self {
-            Answer::Vote(response) => {
+            Response::Vote(response) => {
                 out.push(1);
                 put_vote(&mut out, &response.vote);
                 put_log_id(&mut out, response.last_log_id.as_ref().map(from_log_id));
                 out.push(u8::from(response.vote_granted));
             }
-            Answer::Done => out.push(2),
-            Answer::ReadIndex(at) => {
+            Response::Done => out.push(2),
+            Response::ReadIndex(at) => {
                 out.push(3);
                 put_log_id(&mut out, at.as_ref().map(from_log_id));
             }
-            Answer::Cursor(cursor) => {
+            Response::Cursor(cursor) => {
                 out.push(4);
                 put_bytes(&mut out, cursor);
             }
-            Answer::Installed(vote) => {
+            Response::Installed(vote) => {
                 out.push(5);
                 put_vote(&mut out, vote);
             }
-            Answer::Chunk(bytes) => {
+            Response::Chunk(bytes) => {
                 out.push(6);
                 out.push(u8::from(bytes.is_some()));
                 put_bytes(&mut out, bytes.as_deref().unwrap_or_default());
             }
-            Answer::Refused(why) => {
+            Response::Rejected(reason) => {
                 out.push(7);
-                put_bytes(&mut out, why.as_bytes());
+                put_bytes(&mut out, reason.as_bytes());
             }
-            Answer::Members { committed, members } => {
+            Response::Members { committed, members } => {
                 out.push(8);
                 put_log_id(&mut out, Some(*committed));
                 put_bytes(&mut out, members);
             }
-            Answer::Cut(cut) => {
+            Response::Cut(cut) => {
                 out.push(9);
                 put_cut(&mut out, cut);
             }
@@ -449,23 +449,23 @@ impl Answer {
             1 => {
                 let vote = read_vote(&mut reader)?;
                 let last = read_log_id(&mut reader)?.map(to_log_id);
-                Answer::Vote(VoteResponse::new(vote, last, reader.byte()? == 1))
+                Response::Vote(VoteResponse::new(vote, last, reader.byte()? == 1))
             }
-            2 => Answer::Done,
-            3 => Answer::ReadIndex(read_log_id(&mut reader)?.map(to_log_id)),
-            4 => Answer::Cursor(body.slice_ref(reader.bytes()?)),
-            5 => Answer::Installed(read_vote(&mut reader)?),
+            2 => Response::Done,
+            3 => Response::ReadIndex(read_log_id(&mut reader)?.map(to_log_id)),
+            4 => Response::Cursor(body.slice_ref(reader.bytes()?)),
+            5 => Response::Installed(read_vote(&mut reader)?),
             6 => {
                 let some = reader.byte()? == 1;
                 let bytes = body.slice_ref(reader.bytes()?);
-                Answer::Chunk(some.then_some(bytes))
+                Response::Chunk(some.then_some(bytes))
             }
-            7 => Answer::Refused(reader.text()?.to_owned()),
-            8 => Answer::Members {
+            7 => Response::Rejected(reader.text()?.to_owned()),
+            8 => Response::Members {
                 committed: read_log_id(&mut reader)??,
                 members: body.slice_ref(reader.bytes()?),
             },
-            9 => Answer::Cut(read_cut(&mut reader, body)?),
+            9 => Response::Cut(read_cut(&mut reader, body)?),
             _ => return None,
         })
     }
@@ -496,11 +496,12 @@ mod tests {
         assert!(Call::is_members(&[9]) && !Call::is_members(&Call::ReadIndex.encode()));
 
         let committed = LogId { term: 3, index: 300 };
-        let answer = Answer::Members { committed, members: Bytes::from_static(&[1, 1, 7, 1, 7]) };
+        let response =
+            Response::Members { committed, members: Bytes::from_static(&[1, 1, 7, 1, 7]) };
         let bytes = [8, 0xad, 2, 3, 5, 1, 1, 7, 1, 7];
-        assert_eq!(answer.encode(), bytes);
-        let Some(Answer::Members { committed: at, members }) =
-            Answer::decode(&Bytes::copy_from_slice(&bytes))
+        assert_eq!(response.encode(), bytes);
+        let Some(Response::Members { committed: at, members }) =
+            Response::decode(&Bytes::copy_from_slice(&bytes))
         else {
             panic!("the response did not round-trip");
         };

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::{Channel, Class, Event, Member, Receiver, SendError, Transport};
+use super::{Channel, Event, Member, Priority, Receiver, SendError, Transport};
 
 /// Maximum bytes in flight to a peer, per class. A single frame may exceed it.
 const WINDOW: usize = 4 << 20;
@@ -41,7 +41,7 @@ struct World {
     /// Nodes by address.
     nodes: BTreeMap<String, Arc<Node>>,
     /// Requested links: the requesting member and the target address.
-    wishes: BTreeSet<(Member, String)>,
+    requested_links: BTreeSet<(Member, String)>,
     /// Pairs of members whose link is cut.
     cut: BTreeSet<(Member, Member)>,
 }
@@ -59,8 +59,8 @@ struct Inbox {
     held: bool,
     receivers: BTreeMap<u8, Arc<dyn Receiver>>,
     sessions: BTreeMap<Member, Session>,
-    news: VecDeque<News>,
-    frames: [VecDeque<Arrived>; 3],
+    news: VecDeque<SessionChange>,
+    frames: [VecDeque<QueuedFrame>; 3],
 }
 
 struct Session {
@@ -69,24 +69,24 @@ struct Session {
     up: bool,
     peer: Weak<Node>,
     /// The address that this node requested, if it initiated the session.
-    wish: Option<String>,
+    requested_address: Option<String>,
     /// Bytes in flight to the peer, per class.
-    under_way: Arc<[AtomicU64; 3]>,
+    in_flight: Arc<[AtomicU64; 3]>,
 }
 
-enum News {
+enum SessionChange {
     Up(Member, u64),
     Down(Member, u64),
     /// An `Up` event for a newly registered receiver only.
     Announce(u8, Member, u64),
 }
 
-struct Arrived {
+struct QueuedFrame {
     from: Member,
     session: u64,
     channel: u8,
     frame: Bytes,
-    under_way: Arc<[AtomicU64; 3]>,
+    in_flight: Arc<[AtomicU64; 3]>,
 }
 
 impl MemoryNetwork {
@@ -101,7 +101,7 @@ impl MemoryNetwork {
     pub fn start(&self, me: Member, address: &str) -> Arc<MemoryTransport> {
         self.stop(address);
         let node = Arc::new(Node { me, inbox: Mutex::default(), arrived: Notify::new() });
-        tokio::spawn(hand_out(node.clone()));
+        tokio::spawn(deliver_events(node.clone()));
         lock(&self.0.world).nodes.insert(address.to_owned(), node.clone());
         self.0.connect_all();
         Arc::new(MemoryTransport { net: self.0.clone(), node })
@@ -111,7 +111,7 @@ impl MemoryNetwork {
     pub fn stop(&self, address: &str) {
         let mut world = lock(&self.0.world);
         let Some(node) = world.nodes.remove(address) else { return };
-        world.wishes.retain(|(member, _)| *member != node.me);
+        world.requested_links.retain(|(member, _)| *member != node.me);
         let peers: Vec<_> = lock(&node.inbox).sessions.keys().copied().collect();
         for peer in peers {
             node.end(peer);
@@ -126,7 +126,7 @@ impl MemoryNetwork {
         lock(&self.0.world).nodes.values().any(|node| node.me == member)
     }
 
-    /// Cuts the link between two nodes until [`mend`](Self::mend) is called.
+    /// Cuts the link between two nodes until [`restore_links`](Self::restore_links) is called.
     pub fn cut(&self, one: Member, other: Member) {
         let mut world = lock(&self.0.world);
         world.cut.extend([(one, other), (other, one)]);
@@ -136,7 +136,7 @@ impl MemoryNetwork {
     }
 
     /// Restores all cut links.
-    pub fn mend(&self) {
+    pub fn restore_links(&self) {
         lock(&self.0.world).cut.clear();
         self.0.connect_all();
     }
@@ -163,9 +163,9 @@ impl Net {
     /// Starts every requested session that does not exist yet.
     fn connect_all(&self) {
         let world = lock(&self.world);
-        for (member, address) in &world.wishes {
-            let wishing = world.nodes.values().find(|node| node.me == *member);
-            if let (Some(from), Some(to)) = (wishing, world.nodes.get(address))
+        for (member, address) in &world.requested_links {
+            let requester = world.nodes.values().find(|node| node.me == *member);
+            if let (Some(from), Some(to)) = (requester, world.nodes.get(address))
                 && from.me != to.me
                 && !world.cut.contains(&(from.me, to.me))
                 && !lock(&from.inbox).sessions.contains_key(&to.me)
@@ -179,12 +179,13 @@ impl Net {
 }
 
 impl Node {
-    fn begin(&self, number: u64, peer: &Arc<Node>, wish: Option<String>) {
+    fn begin(&self, number: u64, peer: &Arc<Node>, requested_address: Option<String>) {
         let mut inbox = lock(&self.inbox);
-        let under_way = Arc::default();
-        let session = Session { number, up: false, peer: Arc::downgrade(peer), wish, under_way };
+        let in_flight = Arc::default();
+        let session =
+            Session { number, up: false, peer: Arc::downgrade(peer), requested_address, in_flight };
         inbox.sessions.insert(peer.me, session);
-        inbox.news.push_back(News::Up(peer.me, number));
+        inbox.news.push_back(SessionChange::Up(peer.me, number));
         drop(inbox);
         self.arrived.notify_one();
     }
@@ -204,9 +205,11 @@ impl Node {
             frames.retain(|arrived| arrived.session != session.number);
         }
         if session.up {
-            inbox.news.push_back(News::Down(peer, session.number));
+            inbox.news.push_back(SessionChange::Down(peer, session.number));
         } else {
-            inbox.news.retain(|news| !matches!(news, News::Up(_, n) if *n == session.number));
+            inbox
+                .news
+                .retain(|news| !matches!(news, SessionChange::Up(_, n) if *n == session.number));
         }
         drop(inbox);
         self.arrived.notify_one();
@@ -214,14 +217,14 @@ impl Node {
     }
 
     /// Returns the next event to deliver and its receivers.
-    fn next(&self) -> Option<Due> {
+    fn next(&self) -> Option<Delivery> {
         let mut inbox = lock(&self.inbox);
         if let Some(news) = inbox.news.pop_front() {
             let all = || inbox.receivers.values().cloned().collect();
             let (to, event) = match news {
-                News::Up(peer, session) => (all(), Event::Up { peer, session }),
-                News::Down(peer, session) => (all(), Event::Down { peer, session }),
-                News::Announce(channel, peer, session) => (
+                SessionChange::Up(peer, session) => (all(), Event::Up { peer, session }),
+                SessionChange::Down(peer, session) => (all(), Event::Down { peer, session }),
+                SessionChange::Announce(channel, peer, session) => (
                     inbox.receivers.get(&channel).cloned().into_iter().collect(),
                     Event::Up { peer, session },
                 ),
@@ -238,31 +241,31 @@ impl Node {
             return None;
         }
         let class = inbox.frames.iter().position(|frames| !frames.is_empty())?;
-        let Arrived { from, session, channel, frame, under_way } =
+        let QueuedFrame { from, session, channel, frame, in_flight } =
             inbox.frames[class].pop_front()?;
-        let spent = Spent { under_way, class, bytes: frame.len() as u64 };
+        let spent = InFlightGuard { in_flight, class, bytes: frame.len() as u64 };
         let to = inbox.receivers.get(&channel).cloned().into_iter().collect();
         Some((to, Event::Frame { from, session, frame }, Some(spent)))
     }
 }
 
 /// An event's receivers, the event, and the guard for its in-flight bytes.
-type Due = (Vec<Arc<dyn Receiver>>, Event, Option<Spent>);
+type Delivery = (Vec<Arc<dyn Receiver>>, Event, Option<InFlightGuard>);
 
 /// A guard that counts bytes as in flight until it is dropped.
-struct Spent {
-    under_way: Arc<[AtomicU64; 3]>,
+struct InFlightGuard {
+    in_flight: Arc<[AtomicU64; 3]>,
     class: usize,
     bytes: u64,
 }
 
-impl Drop for Spent {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.under_way[self.class].fetch_sub(self.bytes, SeqCst);
+        self.in_flight[self.class].fetch_sub(self.bytes, SeqCst);
     }
 }
 
-async fn hand_out(node: Arc<Node>) {
+async fn deliver_events(node: Arc<Node>) {
     loop {
         let arrived = node.arrived.notified();
         while let Some((receivers, event, _spent)) = node.next() {
@@ -297,7 +300,7 @@ impl Transport for MemoryTransport {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         let bytes = frame.len();
@@ -308,9 +311,9 @@ impl Transport for MemoryTransport {
         let session = inbox.sessions.get(&to).filter(|session| session.up);
         let session = session.ok_or(SendError::NotConnected)?;
         let peer = session.peer.upgrade().ok_or(SendError::NotConnected)?;
-        let (number, under_way) = (session.number, session.under_way.clone());
+        let (number, in_flight) = (session.number, session.in_flight.clone());
         drop(inbox);
-        let used = under_way[class as usize].load(SeqCst) as usize;
+        let used = in_flight[class as usize].load(SeqCst) as usize;
         if used + bytes > WINDOW && used > WINDOW / 2 {
             return Err(SendError::Full);
         }
@@ -318,9 +321,9 @@ impl Transport for MemoryTransport {
         if theirs.sessions.get(&self.node.me).is_none_or(|session| session.number != number) {
             return Err(SendError::NotConnected);
         }
-        under_way[class as usize].fetch_add(bytes as u64, SeqCst);
+        in_flight[class as usize].fetch_add(bytes as u64, SeqCst);
         let (from, channel) = (self.node.me, channel as u8);
-        let arrived = Arrived { from, session: number, channel, frame, under_way };
+        let arrived = QueuedFrame { from, session: number, channel, frame, in_flight };
         theirs.frames[class as usize].push_back(arrived);
         drop(theirs);
         peer.arrived.notify_one();
@@ -334,7 +337,7 @@ impl Transport for MemoryTransport {
             .sessions
             .iter()
             .filter(|(_, session)| session.up)
-            .map(|(peer, session)| News::Announce(channel as u8, *peer, session.number))
+            .map(|(peer, session)| SessionChange::Announce(channel as u8, *peer, session.number))
             .collect();
         // Announce the sessions ahead of any pending event that ends one.
         for news in up.into_iter().rev() {
@@ -345,16 +348,17 @@ impl Transport for MemoryTransport {
     }
 
     fn reach(&self, address: &str) {
-        lock(&self.net.world).wishes.insert((self.node.me, address.to_owned()));
+        lock(&self.net.world).requested_links.insert((self.node.me, address.to_owned()));
         self.net.connect_all();
     }
 
     fn forget(&self, address: &str) {
         let mut world = lock(&self.net.world);
-        world.wishes.remove(&(self.node.me, address.to_owned()));
+        world.requested_links.remove(&(self.node.me, address.to_owned()));
         let inbox = lock(&self.node.inbox);
-        let wished = inbox.sessions.iter().find(|(_, s)| s.wish.as_deref() == Some(address));
-        let peer = wished.map(|(peer, _)| *peer);
+        let requested =
+            inbox.sessions.iter().find(|(_, s)| s.requested_address.as_deref() == Some(address));
+        let peer = requested.map(|(peer, _)| *peer);
         drop(inbox);
         drop(world);
         if let Some(peer) = peer {

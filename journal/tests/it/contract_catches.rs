@@ -12,8 +12,8 @@ use std::{
 };
 
 use duractor_journal::{
-    Ack, AllDone, AppendBatch, AppendDone, Appended, Deletions, EntityId, EventRecord, Head,
-    Journal, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange, Seq,
+    Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Deletions, EntityId, EventRecord,
+    Head, Journal, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange, Seq,
     ShardId, Term,
     contract::{Provider, cases},
 };
@@ -34,8 +34,8 @@ enum Bug {
     DeleteIgnoresEpoch,
     LosesLastEventOfBatch,
     ReplayLosesEventOfBatch,
-    WritesPartOfRefusedBatch,
-    SkipsRefusedInPipeline,
+    WritesPartOfRejectedBatch,
+    SkipsRejectedInPipeline,
     SplitsBatches,
     TailGivesTwice,
     TailIncludesItsStart,
@@ -177,7 +177,7 @@ impl Session {
             Bug::LosesLastEventOfBatch if batch.events.len() > 1 => {
                 batch.events.pop();
             }
-            Bug::WritesPartOfRefusedBatch => {
+            Bug::WritesPartOfRejectedBatch => {
                 if let Some(bad) = batch
                     .events
                     .iter()
@@ -370,7 +370,7 @@ impl Journal for Session {
                     store.journal.submit(batch, done);
                 });
             }
-            Bug::SkipsRefusedInPipeline => {
+            Bug::SkipsRejectedInPipeline => {
                 let head = self.head_now(&batch.entity);
                 if batch.expected_seq > head.last_seq.next() {
                     batch.expected_seq = head.last_seq;
@@ -381,7 +381,7 @@ impl Journal for Session {
         }
     }
 
-    fn submit_all(&self, mut batches: Vec<AppendBatch>, done: AllDone) {
+    fn submit_all(&self, mut batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         if self.is_closed() {
             return done(Err(JournalError::Closed));
         }
@@ -612,8 +612,8 @@ catches! {
     ignoring_the_epoch_of_deletes: DeleteIgnoresEpoch => a_stale_epoch_cannot_delete agrees_with_a_model;
     losing_the_last_event_of_a_batch: LosesLastEventOfBatch => events_are_numbered_without_gaps agrees_with_a_model;
     losing_an_event_in_replay: ReplayLosesEventOfBatch => ten_thousand_events_in_order agrees_with_a_model;
-    writing_part_of_a_refused_batch: WritesPartOfRefusedBatch => a_batch_is_written_whole_or_not_at_all;
-    going_on_after_a_refused_batch: SkipsRefusedInPipeline => a_refused_batch_takes_those_after_it_along;
+    writing_part_of_a_refused_batch: WritesPartOfRejectedBatch => a_batch_is_written_whole_or_not_at_all;
+    going_on_after_a_refused_batch: SkipsRejectedInPipeline => a_refused_batch_takes_those_after_it_along;
     splitting_batches: SplitsBatches => readers_never_see_part_of_a_batch;
     tail_giving_a_record_twice: TailGivesTwice => tail_gives_each_record_once_in_order agrees_with_a_model;
     tail_including_its_start: TailIncludesItsStart => tail_starts_after_any_position agrees_with_a_model;

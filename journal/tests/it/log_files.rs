@@ -35,11 +35,11 @@ impl Entropy for Counter {
 }
 
 /// The real file system, except that every third cached read reports a cache miss.
-struct Forgetful(StdDisk);
+struct CacheMissDisk(StdDisk);
 
-struct ForgetfulFile(Arc<dyn DiskFile>, AtomicU64);
+struct CacheMissFile(Arc<dyn DiskFile>, AtomicU64);
 
-impl Disk for Forgetful {
+impl Disk for CacheMissDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.0.create_dir_all(dir)
     }
@@ -49,11 +49,11 @@ impl Disk for Forgetful {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(ForgetfulFile(self.0.create(path)?, AtomicU64::new(0))))
+        Ok(Arc::new(CacheMissFile(self.0.create(path)?, AtomicU64::new(0))))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(ForgetfulFile(self.0.open(path)?, AtomicU64::new(0))))
+        Ok(Arc::new(CacheMissFile(self.0.open(path)?, AtomicU64::new(0))))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -73,7 +73,7 @@ impl Disk for Forgetful {
     }
 }
 
-impl DiskFile for ForgetfulFile {
+impl DiskFile for CacheMissFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.0.read_at(offset, buf)
     }
@@ -106,7 +106,7 @@ impl DiskFile for ForgetfulFile {
 #[tokio::test]
 async fn replay_continues_after_cache_miss() {
     let dir = tempfile::tempdir().expect("a directory");
-    let env = Env { disk: Arc::new(Forgetful(StdDisk)), ..env() };
+    let env = Env { disk: Arc::new(CacheMissDisk(StdDisk)), ..env() };
     let journal = LogJournal::open(config(dir.path()), env).await.expect("the log opens");
     claim_all(&journal).await;
     for seq in 0..300 {
@@ -196,8 +196,8 @@ async fn write_sample(dir: &Path) {
     for batch in [batch("a", 0, b"first"), batch("b", 0, b"other"), batch("a", 1, b"second")] {
         log.write(&batch).await.expect("an append");
     }
-    let refused = log.write(&batch("b", 0, b"refused")).await;
-    assert!(matches!(refused, Err(JournalError::WrongExpectedSeq { .. })), "{refused:?}");
+    let rejected = log.write(&batch("b", 0, b"refused")).await;
+    assert!(matches!(rejected, Err(JournalError::WrongExpectedSeq { .. })), "{rejected:?}");
     log.delete(&entity("a"), Seq(1), Term(1)).await.expect("a deletion");
     log.maintain().await.expect("maintenance");
     log.write(&batch("a", 2, b"third")).await.expect("an append");
@@ -422,8 +422,8 @@ async fn corruption_in_sealed_file_affects_only_its_entity() {
     let damaged = journal.verify().await.expect_err("damaged");
     assert!(matches!(damaged, JournalError::Corrupt(_)), "{damaged}");
     assert_eq!(replay(&journal, "a").await.expect("readable"), [b"first event of a"]);
-    let refused = replay(&journal, "b").await.expect_err("damaged");
-    assert!(matches!(refused, JournalError::Corrupt(_)), "{refused}");
+    let rejected = replay(&journal, "b").await.expect_err("damaged");
+    assert!(matches!(rejected, JournalError::Corrupt(_)), "{rejected}");
 }
 
 #[tokio::test]
@@ -437,8 +437,8 @@ async fn missing_file_is_detected() {
     journal.shutdown().await;
     let sealed = dir.path().join("0000000000000001-0000000000000001.g1.sealed");
     fs::rename(&sealed, dir.path().join("away")).expect("renamed");
-    let refused = try_open(dir.path()).await.err().expect("refused");
-    assert!(matches!(refused, JournalError::Corrupt(_)), "{refused}");
+    let rejected = try_open(dir.path()).await.err().expect("refused");
+    assert!(matches!(rejected, JournalError::Corrupt(_)), "{rejected}");
 }
 
 #[tokio::test]
@@ -447,10 +447,10 @@ async fn different_shard_count_is_rejected() {
     open(dir.path()).await.shutdown().await;
     let mut other = config(dir.path());
     other.shards = 3;
-    let refused = LogJournal::open(other, env()).await.err().expect("refused");
+    let rejected = LogJournal::open(other, env()).await.err().expect("refused");
     assert!(
-        refused.to_string().contains("created with 2 shards, but 3 are configured"),
-        "{refused}"
+        rejected.to_string().contains("created with 2 shards, but 3 are configured"),
+        "{rejected}"
     );
 }
 
@@ -465,8 +465,8 @@ async fn newer_format_is_rejected() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&place), &bytes[..60]);
     bytes[60..64].copy_from_slice(&crc.to_le_bytes());
     fs::write(&meta, bytes).expect("written");
-    let refused = try_open(dir.path()).await.err().expect("refused");
-    assert!(refused.to_string().contains("it has format version 9"), "{refused}");
+    let rejected = try_open(dir.path()).await.err().expect("refused");
+    assert!(rejected.to_string().contains("it has format version 9"), "{rejected}");
 }
 
 /// Cause: a frame of an unknown kind was treated as failing verification. Consequence: downgrading
@@ -483,8 +483,8 @@ async fn frame_from_later_release_is_not_a_torn_tail() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&place), &bytes[last.start + 4..last.end]);
     bytes[last.start..last.start + 4].copy_from_slice(&crc.to_le_bytes());
     fs::write(segment(dir.path(), 1), &bytes).expect("written");
-    let refused = try_open(dir.path()).await.err().expect("refused");
-    assert!(matches!(refused, JournalError::Incompatible { .. }), "{refused}");
+    let rejected = try_open(dir.path()).await.err().expect("refused");
+    assert!(matches!(rejected, JournalError::Incompatible { .. }), "{rejected}");
     assert_eq!(fs::read(segment(dir.path(), 1)).expect("the segment"), bytes, "untouched");
 }
 
@@ -493,8 +493,8 @@ async fn frame_from_later_release_is_not_a_torn_tail() {
 async fn a_second_process_is_told_that_the_log_is_in_use() {
     const DIR: &str = "DURACTOR_TEST_LOCKED_DIR";
     if let Some(dir) = std::env::var_os(DIR) {
-        let refused = try_open(Path::new(&dir)).await.err().expect("refused");
-        assert!(matches!(refused, JournalError::Locked { .. }), "{refused}");
+        let rejected = try_open(Path::new(&dir)).await.err().expect("refused");
+        assert!(matches!(rejected, JournalError::Locked { .. }), "{rejected}");
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");

@@ -100,12 +100,12 @@ async fn full_disk_signals_backpressure_and_rejects_appends() {
     journal.set_full(true);
     let short = journal.shortage(ShardId(0)).unwrap();
     assert!(matches!(short.error, JournalError::DiskFull { .. }), "{short:?}");
-    let refused = [
+    let rejected = [
         journal.append(batch("a", 1, 1)).await.map(drop),
         journal.append_all(vec![batch("a", 1, 1)]).await.map(drop),
     ];
-    for refused in refused {
-        assert!(matches!(refused, Err(JournalError::DiskFull { .. })), "{refused:?}");
+    for rejected in rejected {
+        assert!(matches!(rejected, Err(JournalError::DiskFull { .. })), "{rejected:?}");
     }
     assert_eq!(seqs(&journal, "a").await, [1], "reads should still succeed");
     journal.set_full(false);
@@ -125,19 +125,19 @@ async fn reads_fail_on_demand() {
 #[tokio::test]
 async fn callbacks_can_submit_and_stay_ordered() {
     let journal = journal().await;
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let completed = Arc::new(Mutex::new(Vec::new()));
     journal.hold();
     for n in 0..3u64 {
-        let (heard, again) = (heard.clone(), journal.clone());
+        let (completed, again) = (completed.clone(), journal.clone());
         journal.submit(
             batch("a", n, 1),
             Box::new(move |result| {
-                heard.lock().unwrap().push(result.unwrap().last_seq.0);
+                completed.lock().unwrap().push(result.unwrap().last_seq.0);
                 if n == 0 {
                     again.submit(
                         batch("a", 3, 1),
                         Box::new(move |result| {
-                            heard.lock().unwrap().push(result.unwrap().last_seq.0);
+                            completed.lock().unwrap().push(result.unwrap().last_seq.0);
                         }),
                     );
                 }
@@ -145,7 +145,7 @@ async fn callbacks_can_submit_and_stay_ordered() {
         );
     }
     journal.release();
-    assert_eq!(*heard.lock().unwrap(), [1, 2, 3, 4]);
+    assert_eq!(*completed.lock().unwrap(), [1, 2, 3, 4]);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
     transport::{
-        Channel, Class, Event, Receiver, SendError,
+        Channel, Event, Priority, Receiver, SendError,
         contract::{self, Provider, guard},
         memory::MemoryNetwork,
     },
@@ -31,7 +31,7 @@ enum Bug {
     FramesSwapped,
     FrameChanged,
     AnyChannel,
-    StrangersReached,
+    AcceptsUnknownPeer,
     AnyLength,
     NeverFull,
     ControlBehindBulk,
@@ -39,7 +39,7 @@ enum Bug {
     FrameAfterDown,
     FrameBeforeUp,
     OldSessionNumber,
-    NewReceiverNotTold,
+    NewReceiverNotNotified,
     ForgetsNothing,
 }
 
@@ -90,7 +90,7 @@ impl Transport for Broken {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         let send = |class, frame| self.inner.send(to, channel, class, frame);
@@ -100,7 +100,7 @@ impl Transport for Broken {
                 send(class, frame.clone()).and_then(|()| send(class, frame))
             }
             Bug::FrameLost if seventh => Ok(()),
-            Bug::FramesSwapped if class == Class::Data => {
+            Bug::FramesSwapped if class == Priority::Data => {
                 let mut held_back = self.held_back.lock().unwrap();
                 match held_back.take() {
                     None if seventh => *held_back = Some(frame),
@@ -118,7 +118,7 @@ impl Transport for Broken {
                 send(class, bytes.into())
             }
             Bug::AnyChannel => self.inner.send(to, Channel::Journal, class, frame),
-            Bug::StrangersReached => match send(class, frame) {
+            Bug::AcceptsUnknownPeer => match send(class, frame) {
                 Err(SendError::NotConnected) => Ok(()),
                 sent => sent,
             },
@@ -130,7 +130,7 @@ impl Transport for Broken {
                 Err(SendError::Full) => Ok(()),
                 sent => sent,
             },
-            Bug::ControlBehindBulk => send(Class::Bulk, frame),
+            Bug::ControlBehindBulk => send(Priority::Bulk, frame),
             _ => send(class, frame),
         }
     }
@@ -204,7 +204,7 @@ impl Receiver for Relay {
                 self.to.event(event);
                 return state.early.drain(..).for_each(|up| self.to.event(up));
             }
-            (Bug::NewReceiverNotTold, Event::Up { .. }) if self.newer => return,
+            (Bug::NewReceiverNotNotified, Event::Up { .. }) if self.newer => return,
             _ => {}
         }
         self.to.event(event);
@@ -232,7 +232,7 @@ catches! {
     frames_that_are_swapped: FramesSwapped by frames_come_once_each_in_order;
     a_frame_that_is_changed: FrameChanged by frames_come_once_each_in_order;
     frames_on_any_channel: AnyChannel by channels_are_apart;
-    strangers_that_are_reached: StrangersReached by an_unknown_peer_is_not_connected;
+    strangers_that_are_reached: AcceptsUnknownPeer by an_unknown_peer_is_not_connected;
     frames_of_any_length: AnyLength by the_longest_frames_fit_and_no_longer;
     a_link_that_is_never_full: NeverFull by a_peer_that_does_not_read_fills_the_link;
     control_behind_bulk: ControlBehindBulk by bulk_does_not_hold_up_control;
@@ -240,6 +240,6 @@ catches! {
     a_frame_after_the_end: FrameAfterDown by up_comes_before_frames_and_down_after;
     a_frame_before_the_beginning: FrameBeforeUp by up_comes_before_frames_and_down_after;
     sessions_with_the_same_number: OldSessionNumber by a_restarted_peer_gets_a_new_session;
-    a_new_receiver_that_is_not_told: NewReceiverNotTold by a_new_receiver_is_told_who_is_up;
+    a_new_receiver_that_is_not_told: NewReceiverNotNotified by a_new_receiver_is_told_who_is_up;
     an_address_that_is_not_forgotten: ForgetsNothing by forgetting_gives_up_the_link;
 }

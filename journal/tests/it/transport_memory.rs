@@ -50,7 +50,7 @@ async fn cut_link_can_be_restored() {
     first.reach("b:1");
     turns().await;
     assert!(first.peers().is_empty() && second.peers().is_empty());
-    network.mend();
+    network.restore_links();
     turns().await;
     first.forget("b:1");
     turns().await;

@@ -20,7 +20,7 @@ const KEYS: u64 = 40;
 const DEEP_KEYS: u64 = 2_000;
 
 /// Silences redb's panics on damaged files, which the store catches.
-fn quiet_redb() {
+fn silence_redb_panics() {
     let usual = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         if !info.location().is_some_and(|at| at.file().contains("redb")) {
@@ -72,11 +72,11 @@ enum Damage {
     Misdirected,
     Garbage,
     Zeros,
-    Cut,
+    Truncated,
 }
 
 /// Picks a byte to corrupt: anywhere half of the time, otherwise in a page that holds data.
-fn place(bytes: &[u8], random: &mut Random) -> usize {
+fn pick_offset(bytes: &[u8], random: &mut Random) -> usize {
     let anywhere = random.below(2) == 0;
     loop {
         let at = random.below(bytes.len() as u64) as usize;
@@ -88,20 +88,20 @@ fn place(bytes: &[u8], random: &mut Random) -> usize {
 }
 
 fn damage(bytes: &mut Vec<u8>, how: Damage, random: &mut Random) {
-    let at = place(bytes, random);
+    let at = pick_offset(bytes, random);
     let page = at / 4096 * 4096;
-    let from = place(bytes, random) / 4096 * 4096;
+    let from = pick_offset(bytes, random) / 4096 * 4096;
     match how {
         Damage::Flip => bytes[at] ^= 1 << random.below(8),
         Damage::Misdirected => bytes.copy_within(from..from + 4096, page),
         Damage::Garbage => bytes[page..page + 512].fill_with(|| random.next() as u8),
         Damage::Zeros => bytes[page..page + 4096].fill(0),
-        Damage::Cut => bytes.truncate(at),
+        Damage::Truncated => bytes.truncate(at),
     }
 }
 
 async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>) {
-    quiet_redb();
+    silence_redb_panics();
     let files = [stored(keys, true).await, stored(keys, false).await];
     for seed in seeds {
         let mut random = Random(seed);
@@ -136,7 +136,7 @@ async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>
 }
 
 const ALL_DAMAGE: [Damage; 5] =
-    [Damage::Flip, Damage::Misdirected, Damage::Garbage, Damage::Zeros, Damage::Cut];
+    [Damage::Flip, Damage::Misdirected, Damage::Garbage, Damage::Zeros, Damage::Truncated];
 
 #[tokio::test]
 async fn bit_flip_never_yields_wrong_state() {
@@ -160,7 +160,7 @@ async fn any_damage_never_yields_wrong_state_extended() {
 
 #[tokio::test]
 async fn invalid_file_is_set_aside_and_kept() {
-    quiet_redb();
+    silence_redb_panics();
     for junk in [Vec::new(), b"junk".to_vec(), vec![0; 1 << 16], vec![0xaa; 1 << 16]] {
         let disk = CrashDisk::default();
         for n in 1..=2 {
@@ -178,12 +178,12 @@ async fn invalid_file_is_set_aside_and_kept() {
 
 #[tokio::test]
 async fn damaged_file_is_rejected_if_configured() {
-    quiet_redb();
+    silence_redb_panics();
     let disk = CrashDisk::default();
     disk.put(&path(), vec![0xaa; 1 << 16]);
     let options = || SnapshotOptions { on_damage: OnDamage::Refuse, ..SnapshotOptions::default() };
-    let refused = open_with(&disk, options()).await.map(drop);
-    assert!(matches!(refused, Err(SnapshotError::Damaged { .. })), "{refused:?}");
+    let rejected = open_with(&disk, options()).await.map(drop);
+    assert!(matches!(rejected, Err(SnapshotError::Damaged { .. })), "{rejected:?}");
     assert_eq!(disk.read(&path()), vec![0xaa; 1 << 16], "the file is unchanged");
     assert_eq!(disk.names(), ["snapshots.redb"]);
 }
@@ -220,7 +220,7 @@ async fn damaged_value_falls_back_to_older_snapshot() {
 /// file.
 #[tokio::test]
 async fn valid_snapshots_are_salvaged_from_damaged_file() {
-    quiet_redb();
+    silence_redb_panics();
     let disk = CrashDisk::default();
     let store = open(&disk).await.expect("opens");
     for seq in [8, 15] {
@@ -258,7 +258,7 @@ async fn valid_snapshots_are_salvaged_from_damaged_file() {
 /// part that does not fit.
 #[tokio::test]
 async fn salvage_stops_immediately_on_full_disk() {
-    quiet_redb();
+    silence_redb_panics();
     let mut tried = Vec::new();
     for keys in [8, 24] {
         let options =
@@ -293,7 +293,7 @@ async fn salvage_stops_immediately_on_full_disk() {
 /// reopened.
 #[tokio::test]
 async fn failed_reads_return_errors_and_recover() {
-    quiet_redb();
+    silence_redb_panics();
     let disk = CrashDisk::default();
     for cache_bytes in [0, 64 << 20] {
         // After a repair, redb's cache is empty.

@@ -1,7 +1,7 @@
 //! Tests of crashes at every step, a full disk, failed writes and syncs, and concurrent opens.
 
 use duractor_journal::{
-    Effect, Env, Seq,
+    CommitStatus, Env, Seq,
     disk::crash::{CrashDisk, Fault},
 };
 use duractor_snapshot::{
@@ -181,7 +181,7 @@ async fn failed_sync_or_write_stops_saves_but_not_loads() {
         let error =
             store.save(vec![snap("1", 6)], Retention::All).await.expect_err("the save fails");
         assert!(matches!(error, SnapshotError::FailedUnderWay { .. }), "{error}");
-        assert_eq!(error.effect(), Effect::Unknown);
+        assert_eq!(error.commit_status(), CommitStatus::Unknown);
         // A successful sync after a failed one does not prove that no data was lost.
         disk.set_fault(Fault::None);
         let error = store
@@ -189,7 +189,7 @@ async fn failed_sync_or_write_stops_saves_but_not_loads() {
             .await
             .expect_err("the store has stopped");
         assert!(matches!(error, SnapshotError::Failed { .. }), "{error}");
-        assert_eq!(error.effect(), Effect::None);
+        assert_eq!(error.commit_status(), CommitStatus::None);
         assert_eq!(disk.operations(), 0, "no further writes");
         let older = store.load(&id("1"), Criteria::at(Seq(5))).await;
         assert_eq!(older, Ok(Some(snap("1", 5))));
@@ -266,14 +266,14 @@ async fn saves_beyond_queue_limit_are_rejected() {
     let store = support::open_with(&disk, options).await.expect("opens");
     let saves: Vec<_> =
         (0..10).map(|k| store.save(vec![snap(&k.to_string(), 6)], Retention::All)).collect();
-    let mut refused = 0;
+    let mut rejected = 0;
     for save in saves {
         match save.await {
             Ok(_) => {}
-            Err(SnapshotError::Busy { .. }) => refused += 1,
+            Err(SnapshotError::Busy { .. }) => rejected += 1,
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(refused > 0 && refused < 10, "{refused} rejected");
+    assert!(rejected > 0 && rejected < 10, "{rejected} rejected");
     store.save(vec![snap("11", 6)], Retention::All).await.expect("saves");
 }

@@ -15,9 +15,9 @@ use duractor_journal::EventRecord;
 use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
 
 use super::{
-    checks::{self, Check, Off},
-    observe::{Observer, Seen, decode_state},
-    result::{Happened, Ran},
+    checks::{self, Check, DisabledChecks},
+    observe::{ObservedState, Observer, decode_state},
+    result::{CommandResult, StepResult},
     stores::{Access, StoreHandle, Stores},
 };
 use crate::simulator::env::SimEnv;
@@ -37,11 +37,11 @@ pub(crate) fn registers<E: EventSourced>(entity: Arc<E>) -> Register {
 /// Failures of the reply check, collected from detached tasks.
 type Failures = Arc<Mutex<Vec<String>>>;
 
-pub(super) struct Bench<E: EventSourced> {
+pub(super) struct Harness<E: EventSourced> {
     pub(super) observer: Observer<E>,
     pub(super) sim: SimEnv,
     pub(super) kinds: Vec<Register>,
-    pub(super) off: Off,
+    pub(super) off: DisabledChecks,
     /// Whether every command runs on a freshly recovered entity.
     pub(super) recover_each_time: bool,
     pub(super) node: Node,
@@ -53,12 +53,12 @@ pub(super) struct Bench<E: EventSourced> {
     failures: Failures,
 }
 
-impl<E: EventSourced> Bench<E> {
+impl<E: EventSourced> Harness<E> {
     pub(super) async fn new(
         observer: Observer<E>,
         sim: SimEnv,
         kinds: Vec<Register>,
-        off: Off,
+        off: DisabledChecks,
         recover_each_time: bool,
     ) -> Result<Self, String> {
         let (node, entity) = start(&observer, &sim, &kinds).await?;
@@ -91,7 +91,7 @@ impl<E: EventSourced> Bench<E> {
             self.node.kill().await;
         } else {
             self.node.shutdown().await;
-            let ledger = self.node.ledger();
+            let ledger = self.node.command_stats();
             if ledger.open() > 0 {
                 return Err(format!("commands were lost during node shutdown: {ledger:?}"));
             }
@@ -106,7 +106,7 @@ impl<E: EventSourced> Bench<E> {
         key: Option<&str>,
         command: C,
         adjust: impl FnOnce(Ask<F, C>) -> Ask<F, C>,
-    ) -> Result<Ran<E, C>, String>
+    ) -> Result<CommandResult<E, C>, String>
     where
         F: Handle<C>,
         C: Command,
@@ -128,11 +128,11 @@ impl<E: EventSourced> Bench<E> {
             () = sleep(SETTLE) => tokio::select! {
                 biased;
                 _ = &mut task => {}
-                _ = self.observer.look(&self.entity) => {}
+                _ = self.observer.observe(&self.entity) => {}
             }
         }
         let happened = self.step().await?;
-        Ok(Ran { happened, coming: RefCell::new(coming), answer: OnceCell::new() })
+        Ok(CommandResult { happened, reply_rx: RefCell::new(coming), answer: OnceCell::new() })
     }
 
     fn send<F, C>(
@@ -143,7 +143,7 @@ impl<E: EventSourced> Bench<E> {
         F: Handle<C>,
         C: Command,
     {
-        let (answered, coming) = oneshot::channel();
+        let (reply_tx, coming) = oneshot::channel();
         let (check, failures) = (self.off.is_on(Check::Replies), self.failures.clone());
         let answer = ask.into_future();
         let task = tokio::spawn(async move {
@@ -155,13 +155,13 @@ impl<E: EventSourced> Bench<E> {
                 answer => answer,
             };
             // The test may have dropped the result of `run`.
-            let _ = answered.send(answer);
+            let _ = reply_tx.send(answer);
         });
         (task, coming)
     }
 
     /// Finishes a step: runs all ready work, performs the checks and returns the result.
-    pub(super) async fn step(&mut self) -> Result<Happened<E>, String> {
+    pub(super) async fn step(&mut self) -> Result<StepResult<E>, String> {
         sleep(SETTLE).await;
         if let Some(failure) = self.failures.lock().unwrap_or_else(PoisonError::into_inner).pop() {
             return Err(failure);
@@ -180,7 +180,7 @@ impl<E: EventSourced> Bench<E> {
         let decode = |bytes: &Result<Vec<u8>, String>| decode_state(bytes.as_ref()?);
         let (before, after) = (decode(&self.state), decode(&bytes));
         self.state = bytes;
-        Ok(Happened {
+        Ok(StepResult {
             events: events.into_iter().flatten().collect(),
             records,
             before,
@@ -192,8 +192,8 @@ impl<E: EventSourced> Bench<E> {
 
     /// Returns the in-memory state, or the state that recovery would produce if the entity is not
     /// in memory. This neither starts the entity nor consumes a fault scheduled for it.
-    async fn look(&self, active: bool) -> Result<Seen, String> {
-        if active && let Ok(seen) = self.observer.look(&self.entity).await {
+    async fn look(&self, active: bool) -> Result<ObservedState, String> {
+        if active && let Ok(seen) = self.observer.observe(&self.entity).await {
             return Ok(seen);
         }
         self.observer.recover(true).await
@@ -202,7 +202,7 @@ impl<E: EventSourced> Bench<E> {
     async fn check(
         &self,
         records: &[EventRecord],
-        seen: &Result<Seen, String>,
+        seen: &Result<ObservedState, String>,
     ) -> Result<(), String> {
         // The test notices a missing state when it asks for the state or a reply.
         let Ok(seen) = seen else { return Ok(()) };
@@ -218,7 +218,7 @@ impl<E: EventSourced> Bench<E> {
         Ok(())
     }
 
-    async fn check_replay(&self, seen: &Seen) -> Result<(), String> {
+    async fn check_replay(&self, seen: &ObservedState) -> Result<(), String> {
         let head = self.stores().journal.head(&self.observer.id).await;
         let complete = head.is_ok_and(|head| head.deleted_to == Seq::ZERO);
         if !complete {

@@ -11,10 +11,10 @@ use duractor_snapshot::{Retention, Snapshot};
 use tokio::runtime::Handle;
 
 use super::{
-    bench::{Bench, Register, registers},
-    checks::{Check, Off},
+    bench::{Harness, Register, registers},
+    checks::{Check, DisabledChecks},
     kit::EntityTestKit,
-    observe::{Observer, Same},
+    observe::{Observer, StateEq},
     stores::Stores,
 };
 use crate::{
@@ -37,9 +37,9 @@ pub struct EntityTestKitBuilder<E: EventSourced> {
     seed: u64,
     kinds: Vec<Register>,
     given: Vec<Given>,
-    off: Off,
+    off: DisabledChecks,
     recover_each_time: bool,
-    same: Option<Same<E::State>>,
+    same: Option<StateEq<E::State>>,
 }
 
 /// Data stored before the test starts.
@@ -58,7 +58,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             seed: 0,
             kinds: vec![register],
             given: Vec::new(),
-            off: Off::default(),
+            off: DisabledChecks::default(),
             recover_each_time: false,
             same: None,
         }
@@ -168,7 +168,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
 
     /// Disables all checks.
     pub fn without_checks(self) -> Self {
-        Off::ALL.into_iter().fold(self, Self::without)
+        DisabledChecks::ALL.into_iter().fold(self, Self::without)
     }
 
     /// Crashes and recovers the entity before every command, so that every handler runs on a
@@ -211,13 +211,13 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         }
     }
 
-    async fn begin(self) -> Result<Bench<E>, String> {
+    async fn begin(self) -> Result<Harness<E>, String> {
         let id = EntityId::new(E::KIND, &self.key).map_err(|error| error.to_string())?;
         let sim = SimEnv::new(self.seed);
         let (stores, env) = (Stores::new(), sim.env());
         let observer = Observer { entity: self.entity, id, stores, env, same: self.same };
         Writer::store(&observer, self.given).await?;
-        Bench::new(observer, sim, self.kinds, self.off, self.recover_each_time).await
+        Harness::new(observer, sim, self.kinds, self.off, self.recover_each_time).await
     }
 }
 

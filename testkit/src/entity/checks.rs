@@ -11,7 +11,7 @@ use duractor::{
 use duractor_journal::EventRecord;
 
 use super::{
-    observe::Seen,
+    observe::ObservedState,
     tree::{Tree, difference},
 };
 
@@ -37,9 +37,9 @@ pub enum Check {
 
 /// The disabled checks.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Off(Vec<Check>);
+pub(super) struct DisabledChecks(Vec<Check>);
 
-impl Off {
+impl DisabledChecks {
     pub(super) const ALL: [Check; 5] =
         [Check::Events, Check::Snapshot, Check::Replay, Check::Commands, Check::Replies];
 
@@ -52,10 +52,10 @@ impl Off {
     }
 }
 
-const LOST: &str = "A field is lost or changed during encoding: look for `#[serde(skip)]`, \
+const LOST_FIELD_HINT: &str = "A field is lost or changed during encoding: look for `#[serde(skip)]`, \
                     `skip_serializing_if`, `flatten`, `untagged`, `with = ...` and hand-written \
                     `Serialize` or `Deserialize` in the field types.";
-pub(crate) const ORDER: &str = "If it contains a `HashMap` or `HashSet`, the order of its bytes \
+pub(crate) const HASH_ORDER_HINT: &str = "If it contains a `HashMap` or `HashSet`, the order of its bytes \
                                 varies between encodings: use a `BTreeMap` or `BTreeSet`.";
 
 /// Decodes a record. Upcasting an older version can yield several events, or none.
@@ -67,8 +67,8 @@ pub(super) fn decode<V: Event>(record: &EventRecord) -> Result<Vec<V>, String> {
     V::decode(&event.name, event.schema_version, &event.payload).map_err(|error| {
         format!(
             "{} was written but cannot be decoded: {error}.\nThe entity would be quarantined. \
-             {LOST}",
-            described(record)
+             {LOST_FIELD_HINT}",
+            describe(record)
         )
     })
 }
@@ -92,7 +92,7 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
             "{} has the newest version, but decodes to {} event(s) with a different name or \
              version.\nThe newest version must decode to itself: only older versions go through \
              `Upcast`.",
-            described(record),
+            describe(record),
             events.len()
         ));
     }
@@ -101,20 +101,20 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
         if current && bytes != written.payload {
             return Err(format!(
                 "{} does not decode to itself: it was stored as \"{}\", but the decoded event \
-                 encodes to \"{}\".\n{LOST} {ORDER}",
-                described(record),
+                 encodes to \"{}\".\n{LOST_FIELD_HINT} {HASH_ORDER_HINT}",
+                describe(record),
                 to_hex(&written.payload),
                 to_hex(&bytes)
             ));
         }
         let again = V::decode(schema.name, schema.version, &bytes).map_err(|error| {
-            format!("{schema} cannot be decoded after encoding: {error}.\n{LOST}")
+            format!("{schema} cannot be decoded after encoding: {error}.\n{LOST_FIELD_HINT}")
         })?;
         let same = matches!(&again[..], [again] if encode(again)? == bytes);
         if !same {
             return Err(format!(
-                "{schema}, read from {}, changes in an encoding round trip.\n{LOST} {ORDER}",
-                described(record)
+                "{schema}, read from {}, changes in an encoding round trip.\n{LOST_FIELD_HINT} {HASH_ORDER_HINT}",
+                describe(record)
             ));
         }
     }
@@ -125,7 +125,7 @@ fn encode<V: Event>(event: &V) -> Result<Vec<u8>, String> {
     event.encode().map(|bytes| bytes.to_vec()).map_err(|error| error.to_string())
 }
 
-fn described(record: &EventRecord) -> String {
+fn describe(record: &EventRecord) -> String {
     let event = &record.event;
     format!("event {} ({:?} version {})", record.seq, event.name, event.schema_version)
 }
@@ -133,7 +133,7 @@ fn described(record: &EventRecord) -> String {
 /// Runs [`Check::Commands`] and returns the command as another node would receive it.
 pub(super) fn command<C: Command>(command: &C) -> Result<C, String> {
     let failed = |what: &str, error: &dyn std::fmt::Display| {
-        format!("the command {} does not {what}: {error}.\n{LOST}", C::schema())
+        format!("the command {} does not {what}: {error}.\n{LOST_FIELD_HINT}", C::schema())
     };
     let bytes = command.encode().map_err(|error| failed("encode", &error))?;
     let decoded = C::decode(C::VERSION, &bytes).map_err(|error| failed("decode", &error))?;
@@ -143,7 +143,7 @@ pub(super) fn command<C: Command>(command: &C) -> Result<C, String> {
     }
     Err(format!(
         "the command {} does not survive its encoding: it is sent as \"{}\", but the received \
-         command encodes to \"{}\".\n{LOST} {ORDER}",
+         command encodes to \"{}\".\n{LOST_FIELD_HINT} {HASH_ORDER_HINT}",
         C::schema(),
         to_hex(&bytes),
         to_hex(&again)
@@ -155,7 +155,7 @@ pub(super) fn reply<C: Command>(reply: &C::Reply) -> Result<C::Reply, String> {
     let failed = |error: &dyn std::fmt::Display| {
         format!(
             "the reply to {} does not survive its encoding: {error}.\nNeither a retry with a \
-             request id nor a caller on another node would receive this reply. {LOST}",
+             request id nor a caller on another node would receive this reply. {LOST_FIELD_HINT}",
             C::schema()
         )
     };
@@ -165,23 +165,26 @@ pub(super) fn reply<C: Command>(reply: &C::Reply) -> Result<C::Reply, String> {
     let (before, after) = (before.map_err(|e| failed(&e))?, after.map_err(|e| failed(&e))?);
     match difference(["replied", "decoded"], &before, &after) {
         None => Ok(decoded),
-        Some(where_) => Err(failed(&where_)),
+        Some(diff) => Err(failed(&diff)),
     }
 }
 
 /// Runs [`Check::Snapshot`].
-pub(super) fn snapshot(seen: &Seen) -> Result<(), String> {
+pub(super) fn snapshot(seen: &ObservedState) -> Result<(), String> {
     seen.codec.clone().map_err(|reason| {
         format!(
             "the state at revision {} does not survive its encoding: {reason}.\nAn entity that \
-             recovers from a snapshot would have a different state, or none. {LOST}",
+             recovers from a snapshot would have a different state, or none. {LOST_FIELD_HINT}",
             seen.revision
         )
     })
 }
 
 /// Runs [`Check::Replay`] against a replay of all events.
-pub(super) fn replayed(live: &Seen, replayed: Result<Seen, String>) -> Result<(), String> {
+pub(super) fn replayed(
+    live: &ObservedState,
+    replayed: Result<ObservedState, String>,
+) -> Result<(), String> {
     const ADVICE: &str = "`apply` must depend only on its two arguments: no clock, random \
                           numbers, statics or data left behind by a handler. Everything it needs \
                           must be stored in the event (a field that the encoding drops is not \
@@ -189,31 +192,34 @@ pub(super) fn replayed(live: &Seen, replayed: Result<Seen, String>) -> Result<()
     let replayed = replayed.map_err(|error| {
         format!("the entity cannot be recovered from its events: {error}.\n{ADVICE}")
     })?;
-    compare(["in memory", "replayed"], live, &replayed).map_err(|where_| {
+    compare(["in memory", "replayed"], live, &replayed).map_err(|diff| {
         format!(
             "replaying the stored events does not reproduce the in-memory \
-             state.\n{where_}\nAfter a restart the entity would have a different state. {ADVICE}"
+             state.\n{diff}\nAfter a restart the entity would have a different state. {ADVICE}"
         )
     })
 }
 
 /// Runs [`Check::Replay`] from the newest snapshot, comparing it with a replay of all events.
-pub(super) fn agreed(events: &Seen, snapshot: Result<Seen, String>) -> Result<(), String> {
+pub(super) fn agreed(
+    events: &ObservedState,
+    snapshot: Result<ObservedState, String>,
+) -> Result<(), String> {
     const ADVICE: &str = "Either the snapshot omits data (`#[serde(skip)]` in the state), \
                           `upgrade_state` misreads an old snapshot, or an `Upcast` gives old \
                           events a different meaning than they had when the snapshot was taken.";
     let snapshot = snapshot.map_err(|error| {
         format!("the entity cannot be recovered from its snapshot: {error}.\n{ADVICE}")
     })?;
-    compare(["from all events", "from the snapshot"], events, &snapshot).map_err(|where_| {
+    compare(["from all events", "from the snapshot"], events, &snapshot).map_err(|diff| {
         format!(
             "recovering from the newest snapshot gives a different state than replaying all \
-             events.\n{where_}\n{ADVICE}"
+             events.\n{diff}\n{ADVICE}"
         )
     })
 }
 
-fn compare(names: [&str; 2], one: &Seen, other: &Seen) -> Result<(), String> {
+fn compare(names: [&str; 2], one: &ObservedState, other: &ObservedState) -> Result<(), String> {
     if one.revision != other.revision {
         let ([a, b], x, y) = (names, one.revision, other.revision);
         return Err(format!("the revision: {a} {x}, {b} {y}"));

@@ -8,10 +8,10 @@ use duractor_journal::{EntityId, EventRecord};
 use tokio::{runtime::Runtime, time::sleep};
 
 use super::{
-    bench::{Bench, SETTLE},
+    bench::{Harness, SETTLE},
     checks,
     observe::decode_state,
-    result::{Happened, Ran},
+    result::{CommandResult, StepResult},
     stores::Fail,
 };
 use crate::simulator::watchdog::watch;
@@ -21,7 +21,7 @@ use crate::simulator::watchdog::watch;
 ///
 /// Every step panics if a [check](super::Check) fails, with a message that explains the fix.
 pub struct EntityTestKit<E: EventSourced> {
-    bench: Bench<E>,
+    bench: Harness<E>,
     // Must be dropped last, because the node's actors run on it.
     runtime: Runtime,
 }
@@ -38,7 +38,7 @@ macro_rules! step {
 }
 
 impl<E: EventSourced> EntityTestKit<E> {
-    pub(super) fn new_on(runtime: Runtime, bench: Bench<E>) -> Self {
+    pub(super) fn new_on(runtime: Runtime, bench: Harness<E>) -> Self {
         Self { bench, runtime }
     }
 
@@ -50,7 +50,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     ///
     /// Panics if a check fails.
     #[track_caller]
-    pub fn run<C: Command>(&mut self, command: C) -> Ran<E, C>
+    pub fn run<C: Command>(&mut self, command: C) -> CommandResult<E, C>
     where
         E: Handle<C>,
     {
@@ -68,7 +68,7 @@ impl<E: EventSourced> EntityTestKit<E> {
         &mut self,
         command: C,
         ask: impl FnOnce(Ask<E, C>) -> Ask<E, C>,
-    ) -> Ran<E, C>
+    ) -> CommandResult<E, C>
     where
         E: Handle<C>,
     {
@@ -83,7 +83,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     ///
     /// Panics if a check fails or the kind is not registered.
     #[track_caller]
-    pub fn run_on<F, C>(&mut self, key: &str, command: C) -> Ran<E, C>
+    pub fn run_on<F, C>(&mut self, key: &str, command: C) -> CommandResult<E, C>
     where
         F: Handle<C>,
         C: Command,
@@ -98,7 +98,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     ///
     /// Panics if a check fails.
     #[track_caller]
-    pub fn advance(&mut self, time: Duration) -> Happened<E> {
+    pub fn advance(&mut self, time: Duration) -> StepResult<E> {
         // Finishing the step takes the remaining time.
         let bench = &mut self.bench;
         step!(self, async {
@@ -114,7 +114,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     ///
     /// Panics if a check fails or a command was lost.
     #[track_caller]
-    pub fn restart(&mut self) -> Happened<E> {
+    pub fn restart(&mut self) -> StepResult<E> {
         let bench = &mut self.bench;
         step!(self, async {
             bench.restart(false).await?;
@@ -129,7 +129,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     ///
     /// Panics if a check fails.
     #[track_caller]
-    pub fn crash(&mut self) -> Happened<E> {
+    pub fn crash(&mut self) -> StepResult<E> {
         let bench = &mut self.bench;
         step!(self, async {
             bench.restart(true).await?;
@@ -143,7 +143,7 @@ impl<E: EventSourced> EntityTestKit<E> {
         self.bench.observer.stores.fail_next(n, fail);
     }
 
-    /// Returns the current state. See [`Happened::state`].
+    /// Returns the current state. See [`StepResult::state`].
     ///
     /// # Panics
     ///
@@ -206,7 +206,7 @@ impl<E: EventSourced> EntityTestKit<E> {
         })
     }
 
-    /// Returns whether the entity is in memory. See [`Happened::is_active`].
+    /// Returns whether the entity is in memory. See [`StepResult::is_active`].
     ///
     /// # Panics
     ///

@@ -57,8 +57,8 @@
 //! | [`advance`](EntityTestKit::advance) | advances virtual time |
 //! | [`restart`](EntityTestKit::restart), [`crash`](EntityTestKit::crash) | stops the node, gracefully or abruptly, and restarts it from the stored data |
 //!
-//! A step returns a [`Happened`] with the events written, the state before and after, and whether
-//! the entity is still in memory. [`Ran`] adds the reply. All of these are decoded from the stored
+//! A step returns a [`StepResult`] with the events written, the state before and after, and whether
+//! the entity is still in memory. [`CommandResult`] adds the reply. All of these are decoded from the stored
 //! or transmitted bytes, so a test sees what a recovery, a retry or another node would see.
 //!
 //! # Checks
@@ -81,7 +81,7 @@
 //! ```
 //! use duractor::{
 //!     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist, RequestId,
-//!     TookEffect, golden,
+//!     CommitStatus, golden,
 //! };
 //! use duractor_testkit::entity::{EntityTestKit, Fail};
 //! use serde::{Deserialize, Serialize};
@@ -197,7 +197,7 @@
 //!     // The first attempt stores its event, but the acknowledgement is lost.
 //!     kit.fail_next(1, Fail::LostAck);
 //!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id.clone()));
-//!     assert_eq!(result.error().effect(), TookEffect::Unknown);
+//!     assert_eq!(result.error().effect(), CommitStatus::Unknown);
 //!     kit.restart();
 //!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id));
 //!     assert_eq!(result.reply(), &Ok(300));
@@ -232,8 +232,8 @@
 //!
 //! # Stashed commands, other entities and durable state
 //!
-//! A stashed command has no reply yet when `run` returns; see [`is_waiting`](Ran::is_waiting). Keep
-//! the value that `run` returned: once a later step unstashes the command, [`reply`](Ran::reply)
+//! A stashed command has no reply yet when `run` returns; see [`is_waiting`](CommandResult::is_waiting). Keep
+//! the value that `run` returned: once a later step unstashes the command, [`reply`](CommandResult::reply)
 //! returns its reply.
 //!
 //! Entities with [durable state](duractor::DurableState) are tested the same way. Set the initial
@@ -246,9 +246,9 @@
 //!
 //! # Deliveries and reminders
 //!
-//! [`Happened`] lists the commands that an effect [delivers](duractor::Effect::deliver) in
-//! [`deliveries`](Happened::deliveries), and the reminders that it sets in
-//! [`reminders`](Happened::reminders). Both are also executed: a delivery to a kind registered with
+//! [`StepResult`] lists the commands that an effect [delivers](duractor::Effect::deliver) in
+//! [`deliveries`](StepResult::deliveries), and the reminders that it sets in
+//! [`reminders`](StepResult::reminders). Both are also executed: a delivery to a kind registered with
 //! [`with`](EntityTestKitBuilder::with) changes the target entity, and
 //! [`advance`](EntityTestKit::advance) fires reminders.
 //!
@@ -346,7 +346,7 @@ pub(crate) use bench::{Register, registers};
 pub use builder::EntityTestKitBuilder;
 pub(crate) use builder::stored;
 pub use checks::Check;
-pub(crate) use checks::ORDER;
+pub(crate) use checks::HASH_ORDER_HINT;
 pub use kit::EntityTestKit;
-pub use result::{Happened, Ran};
+pub use result::{CommandResult, StepResult};
 pub use stores::Fail;

@@ -15,13 +15,13 @@ use super::{
 };
 
 /// Timeout for inspecting an entity's state. It exceeds any reasonable restart delay.
-const PATIENCE: Duration = Duration::from_secs(600);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Equality function for states, if the user's type has one.
-pub(super) type Same<S> = fn(&S, &S) -> bool;
+pub(super) type StateEq<S> = fn(&S, &S) -> bool;
 
 /// An observed state.
-pub(super) struct Seen {
+pub(super) struct ObservedState {
     pub(super) revision: Seq,
     pub(super) tree: Result<Tree, String>,
     /// The state in the snapshot encoding.
@@ -36,20 +36,21 @@ pub(super) struct Observer<E: EventSourced> {
     pub(super) id: EntityId,
     pub(super) stores: Arc<Stores>,
     pub(super) env: Env,
-    pub(super) same: Option<Same<E::State>>,
+    pub(super) same: Option<StateEq<E::State>>,
 }
 
 impl<E: EventSourced> Observer<E> {
     /// Returns the state of a running entity.
-    pub(super) async fn look(&self, entity: &EntityRef<E>) -> Result<Seen, AskError> {
+    pub(super) async fn observe(&self, entity: &EntityRef<E>) -> Result<ObservedState, AskError> {
         let same = self.same;
-        let seen = inspect(entity, move |state: &E::State, revision| see(state, revision, same));
+        let seen =
+            inspect(entity, move |state: &E::State, revision| observe_state(state, revision, same));
         let late = |_| Err(AskError::Timeout { entity: self.id.clone() });
-        timeout(PATIENCE, seen).await.unwrap_or_else(late)
+        timeout(INSPECT_TIMEOUT, seen).await.unwrap_or_else(late)
     }
 
     /// Returns the state that a separate node recovers, with or without snapshots.
-    pub(super) async fn recover(&self, snapshots: bool) -> Result<Seen, String> {
+    pub(super) async fn recover(&self, snapshots: bool) -> Result<ObservedState, String> {
         let access = Access::ReadOnly { snapshots };
         let view = || Arc::new(StoreHandle { stores: self.stores.clone(), access });
         let builder =
@@ -57,29 +58,33 @@ impl<E: EventSourced> Observer<E> {
         let started = register_shared(builder, self.entity.clone()).start().await;
         let node = started.map_err(|error| error.to_string())?;
         let entity = node.entity::<E>(self.id.key()).map_err(|error| error.to_string())?;
-        let seen = self.look(&entity).await.map_err(|error| error.to_string());
+        let seen = self.observe(&entity).await.map_err(|error| error.to_string());
         node.kill().await;
         seen
     }
 }
 
-fn see<S: Serialize + DeserializeOwned>(state: &S, revision: Seq, same: Option<Same<S>>) -> Seen {
+fn observe_state<S: Serialize + DeserializeOwned>(
+    state: &S,
+    revision: Seq,
+    same: Option<StateEq<S>>,
+) -> ObservedState {
     let tree = Tree::of(state);
     let bytes = postcard::to_stdvec(state).map_err(|error| error.to_string());
     let codec = survives(state, tree.as_ref(), bytes.as_deref(), same);
-    Seen { revision, tree, bytes, codec }
+    ObservedState { revision, tree, bytes, codec }
 }
 
 fn survives<S: Serialize + DeserializeOwned>(
     state: &S,
     tree: Result<&Tree, &String>,
     bytes: Result<&[u8], &String>,
-    same: Option<Same<S>>,
+    same: Option<StateEq<S>>,
 ) -> Result<(), String> {
     let (tree, bytes) = (tree.map_err(Clone::clone)?, bytes.map_err(Clone::clone)?);
     let decoded: S = decode_state(bytes)?;
-    if let Some(where_) = difference(["before", "after"], tree, &Tree::of(&decoded)?) {
-        return Err(where_);
+    if let Some(diff) = difference(["before", "after"], tree, &Tree::of(&decoded)?) {
+        return Err(diff);
     }
     match same {
         Some(same) if !same(state, &decoded) => {

@@ -13,7 +13,7 @@ use duractor_journal::EventRecord;
 use tokio::sync::oneshot;
 
 /// What happened to the entity during one step, such as running a command or advancing time.
-pub struct Happened<E: EventSourced> {
+pub struct StepResult<E: EventSourced> {
     pub(super) events: Vec<E::Event>,
     pub(super) records: Vec<EventRecord>,
     pub(super) before: Result<E::State, String>,
@@ -22,7 +22,7 @@ pub struct Happened<E: EventSourced> {
     pub(super) active: bool,
 }
 
-impl<E: EventSourced> Happened<E> {
+impl<E: EventSourced> StepResult<E> {
     /// Returns the events written, decoded from the journal.
     #[must_use]
     pub fn events(&self) -> &[E::Event] {
@@ -135,27 +135,27 @@ fn decoded<C: Command>((_, version, payload): &Kept) -> C {
     }
 }
 
-/// The result of running a command: its reply, and everything in [`Happened`].
-pub struct Ran<E: EventSourced, C: Command> {
-    pub(super) happened: Happened<E>,
-    pub(super) coming: RefCell<oneshot::Receiver<Result<C::Reply, AskError>>>,
+/// The result of running a command: its reply, and everything in [`StepResult`].
+pub struct CommandResult<E: EventSourced, C: Command> {
+    pub(super) happened: StepResult<E>,
+    pub(super) reply_rx: RefCell<oneshot::Receiver<Result<C::Reply, AskError>>>,
     pub(super) answer: OnceCell<Result<C::Reply, AskError>>,
 }
 
-impl<E: EventSourced, C: Command> Deref for Ran<E, C> {
-    type Target = Happened<E>;
+impl<E: EventSourced, C: Command> Deref for CommandResult<E, C> {
+    type Target = StepResult<E>;
 
-    fn deref(&self) -> &Happened<E> {
+    fn deref(&self) -> &StepResult<E> {
         &self.happened
     }
 }
 
-impl<E: EventSourced, C: Command> Ran<E, C> {
+impl<E: EventSourced, C: Command> CommandResult<E, C> {
     /// Returns the command's reply or error, or `None` if it is still pending. A stashed command
     /// completes in a later step.
     pub fn answer(&self) -> Option<Result<&C::Reply, &AskError>> {
         if self.answer.get().is_none() {
-            let answer = match self.coming.borrow_mut().try_recv() {
+            let answer = match self.reply_rx.borrow_mut().try_recv() {
                 Ok(answer) => answer,
                 Err(_) => return None,
             };
@@ -185,7 +185,7 @@ impl<E: EventSourced, C: Command> Ran<E, C> {
                 "{} failed instead of replying: {error}.\nIf the test expects that, use `error`.",
                 C::schema()
             ),
-            None => panic!("{}", unanswered::<C>()),
+            None => panic!("{}", pending_message::<C>()),
         }
     }
 
@@ -204,12 +204,12 @@ impl<E: EventSourced, C: Command> Ran<E, C> {
                  also a reply: use `reply`.",
                 C::schema()
             ),
-            None => panic!("{}", unanswered::<C>()),
+            None => panic!("{}", pending_message::<C>()),
         }
     }
 }
 
-fn unanswered<C: Command>() -> String {
+fn pending_message<C: Command>() -> String {
     format!(
         "{} has no reply yet: the entity has stashed it.\nKeep the result of `run`, run a \
          command that unstashes it, and read the result again; or check `is_waiting`.",

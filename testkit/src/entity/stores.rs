@@ -13,8 +13,9 @@ use std::{
 
 use duractor::{EntityId, Journal, Seq, SnapshotStore};
 use duractor_journal::{
-    Ack, AllDone, AppendBatch, AppendDone, Appended, Corruption, Deletions, EventRecord, Head,
-    JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange, ShardId, Term,
+    Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Corruption, Deletions,
+    EventRecord, Head, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange,
+    ShardId, Term,
 };
 use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
 use futures_util::{
@@ -33,7 +34,7 @@ pub enum Fail {
     Refused,
     /// The journal fails during the write and the events are **not** written, but the node cannot
     /// know that. The caller receives an error with an [unknown
-    /// outcome](duractor::TookEffect::Unknown), and the node stops.
+    /// outcome](duractor::CommitStatus::Unknown), and the node stops.
     /// [Restart](super::EntityTestKit::restart) it to continue.
     Lost,
     /// Like [`Lost`](Fail::Lost), but the events **are** written, so a retry without a request id
@@ -86,15 +87,15 @@ impl Stores {
     pub(super) fn fail_next(&self, n: usize, fail: Fail) {
         let mut faults = self.faults();
         let planted = || "injected by the test".to_owned();
-        let under_way = || JournalError::FailedUnderWay { cause: planted() };
+        let in_flight = || JournalError::FailedUnderWay { cause: planted() };
         let file = || Path::new("(simulated)").to_owned();
         let read = || JournalError::Read { path: file(), message: planted() };
         match fail {
             Fail::Refused => {
                 self.journal.fail_appends(n, JournalError::DiskFull { message: planted() });
             }
-            Fail::Lost => self.journal.fail_appends(n, under_way()),
-            Fail::LostAck => self.journal.lose_acks(n, under_way()),
+            Fail::Lost => self.journal.fail_appends(n, in_flight()),
+            Fail::LostAck => self.journal.lose_acks(n, in_flight()),
             Fail::Append(error) => self.journal.fail_appends(n, error),
             Fail::Replay => faults.replays.extend((0..n).map(|_| read())),
             Fail::Head => faults.heads.extend((0..n).map(|_| read())),
@@ -213,7 +214,7 @@ impl Journal for StoreHandle {
         self.stores.journal.submit(batch, Box::new(kept));
     }
 
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         if self.is_read_only() {
             return done(Err(JournalError::Closed));
         }

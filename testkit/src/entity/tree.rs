@@ -11,7 +11,7 @@ use std::fmt::{self, Write};
 use serde::ser::{self, Serialize};
 
 /// Maximum length of a value in a message, in characters.
-const SHOWN: usize = 120;
+const MAX_VALUE_CHARS: usize = 120;
 
 /// A serialized value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ pub(crate) enum Tree {
 impl Tree {
     /// Builds the tree of a value, or returns the serialization error.
     pub(crate) fn of<T: Serialize + ?Sized>(value: &T) -> Result<Tree, String> {
-        value.serialize(Grow).map_err(|Failed(reason)| reason)
+        value.serialize(TreeSerializer).map_err(|Failed(reason)| reason)
     }
 }
 
@@ -126,20 +126,21 @@ fn same_elements(a: &Tree, b: &Tree) -> bool {
 
 /// Formats a value for a one-line message.
 pub(crate) fn text<T: Serialize + ?Sized>(value: &T) -> String {
-    Tree::of(value).map_or_else(|why| format!("failed to serialize: {why}"), |tree| short(&tree))
+    Tree::of(value)
+        .map_or_else(|reason| format!("failed to serialize: {reason}"), |tree| short(&tree))
 }
 
 /// Formats a changed value for a one-line message. For a long value, shows only the difference.
 pub(crate) fn changed(before: &Tree, now: &Tree) -> String {
     match now.to_string() {
-        text if text.len() <= SHOWN => text,
+        text if text.len() <= MAX_VALUE_CHARS => text,
         _ => difference(["before", "now"], before, now).unwrap_or_else(|| short(now)),
     }
 }
 
 fn short(tree: &Tree) -> String {
     let text = tree.to_string();
-    match text.char_indices().nth(SHOWN) {
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
         Some((at, _)) => format!("{}...", &text[..at]),
         None => text,
     }
@@ -164,10 +165,10 @@ impl ser::Error for Failed {
 }
 
 /// A serializer that builds a [`Tree`].
-struct Grow;
+struct TreeSerializer;
 
 /// A compound value under construction.
-struct Parts {
+struct Compound {
     variant: Option<&'static str>,
     items: Vec<Tree>,
     fields: Vec<(&'static str, Tree)>,
@@ -175,11 +176,11 @@ struct Parts {
     key: Option<Tree>,
 }
 
-fn parts(variant: Option<&'static str>) -> Result<Parts, Failed> {
-    Ok(Parts { variant, items: vec![], fields: vec![], entries: vec![], key: None })
+fn parts(variant: Option<&'static str>) -> Result<Compound, Failed> {
+    Ok(Compound { variant, items: vec![], fields: vec![], entries: vec![], key: None })
 }
 
-impl Parts {
+impl Compound {
     fn wrap(variant: Option<&'static str>, tree: Tree) -> Tree {
         match variant {
             Some(variant) => Tree::Named(variant, Box::new(tree)),
@@ -204,16 +205,16 @@ macro_rules! leaves {
     };
 }
 
-impl ser::Serializer for Grow {
+impl ser::Serializer for TreeSerializer {
     type Ok = Tree;
     type Error = Failed;
-    type SerializeSeq = Parts;
-    type SerializeTuple = Parts;
-    type SerializeTupleStruct = Parts;
-    type SerializeTupleVariant = Parts;
-    type SerializeMap = Parts;
-    type SerializeStruct = Parts;
-    type SerializeStructVariant = Parts;
+    type SerializeSeq = Compound;
+    type SerializeTuple = Compound;
+    type SerializeTupleStruct = Compound;
+    type SerializeTupleVariant = Compound;
+    type SerializeMap = Compound;
+    type SerializeStruct = Compound;
+    type SerializeStructVariant = Compound;
 
     leaves! {
         serialize_bool: bool, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
@@ -227,7 +228,7 @@ impl ser::Serializer for Grow {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Tree, Failed> {
-        Ok(Tree::Named("Some", Box::new(value.serialize(Grow)?)))
+        Ok(Tree::Named("Some", Box::new(value.serialize(TreeSerializer)?)))
     }
 
     fn serialize_unit(self) -> Result<Tree, Failed> {
@@ -252,7 +253,7 @@ impl ser::Serializer for Grow {
         _: &'static str,
         value: &T,
     ) -> Result<Tree, Failed> {
-        value.serialize(Grow)
+        value.serialize(TreeSerializer)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -262,18 +263,18 @@ impl ser::Serializer for Grow {
         variant: &'static str,
         value: &T,
     ) -> Result<Tree, Failed> {
-        Ok(Tree::Named(variant, Box::new(value.serialize(Grow)?)))
+        Ok(Tree::Named(variant, Box::new(value.serialize(TreeSerializer)?)))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Failed> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Compound, Failed> {
         parts(None)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts, Failed> {
+    fn serialize_tuple(self, _: usize) -> Result<Compound, Failed> {
         parts(None)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts, Failed> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound, Failed> {
         parts(None)
     }
 
@@ -283,15 +284,15 @@ impl ser::Serializer for Grow {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts, Failed> {
+    ) -> Result<Compound, Failed> {
         parts(Some(variant))
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts, Failed> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Compound, Failed> {
         parts(None)
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts, Failed> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound, Failed> {
         parts(None)
     }
 
@@ -301,7 +302,7 @@ impl ser::Serializer for Grow {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts, Failed> {
+    ) -> Result<Compound, Failed> {
         parts(Some(variant))
     }
 
@@ -313,12 +314,12 @@ impl ser::Serializer for Grow {
 
 macro_rules! lists {
     ($($trait:ident.$method:ident),*) => {
-        $(impl ser::$trait for Parts {
+        $(impl ser::$trait for Compound {
             type Ok = Tree;
             type Error = Failed;
 
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-                self.items.push(value.serialize(Grow)?);
+                self.items.push(value.serialize(TreeSerializer)?);
                 Ok(())
             }
 
@@ -338,7 +339,7 @@ lists!(
 
 macro_rules! structs {
     ($($trait:ident),*) => {
-        $(impl ser::$trait for Parts {
+        $(impl ser::$trait for Compound {
             type Ok = Tree;
             type Error = Failed;
 
@@ -347,7 +348,7 @@ macro_rules! structs {
                 name: &'static str,
                 value: &T,
             ) -> Result<(), Failed> {
-                self.fields.push((name, value.serialize(Grow)?));
+                self.fields.push((name, value.serialize(TreeSerializer)?));
                 Ok(())
             }
 
@@ -360,18 +361,18 @@ macro_rules! structs {
 
 structs!(SerializeStruct, SerializeStructVariant);
 
-impl ser::SerializeMap for Parts {
+impl ser::SerializeMap for Compound {
     type Ok = Tree;
     type Error = Failed;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
-        self.key = Some(key.serialize(Grow)?);
+        self.key = Some(key.serialize(TreeSerializer)?);
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
         let key = self.key.take().ok_or_else(|| Failed("map value without a key".to_owned()))?;
-        self.entries.push((key, value.serialize(Grow)?));
+        self.entries.push((key, value.serialize(TreeSerializer)?));
         Ok(())
     }
 

@@ -40,13 +40,13 @@ fn config() -> LogConfig {
 }
 
 /// Awaits `work` with a timeout longer than any wait in the log.
-async fn soon<T>(work: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(60), work).await;
     done.expect("the log operation timed out")
 }
 
 async fn open(env: Env) -> Result<Probe, JournalError> {
-    soon(Probe::open(config(), env)).await
+    with_timeout(Probe::open(config(), env)).await
 }
 
 /// The contents of a shard.
@@ -60,7 +60,7 @@ struct Shard {
 }
 
 /// Applies pending entries and reads everything.
-async fn look(log: &Probe) -> Result<Vec<Shard>, JournalError> {
+async fn read_all(log: &Probe) -> Result<Vec<Shard>, JournalError> {
     let mut shards = Vec::new();
     for shard in (0..SHARDS).map(ShardId) {
         log.apply_all(shard).await?;
@@ -88,18 +88,18 @@ async fn recover(sim: &SimEnv, files: Files) -> bool {
     let env = sim.env();
     write(&env, files).expect("the disk has no faults");
     let Ok(log) = open(env).await else { return false };
-    let found = soon(look(&log)).await;
-    soon(log.shutdown()).await;
+    let found = with_timeout(read_all(&log)).await;
+    with_timeout(log.shutdown()).await;
     let Ok(found) = found else { return false };
-    reopened(sim, &found).await;
+    check_reopen(sim, &found).await;
     true
 }
 
-async fn reopened(sim: &SimEnv, found: &[Shard]) {
+async fn check_reopen(sim: &SimEnv, found: &[Shard]) {
     let log = open(sim.env()).await.expect("the log opened successfully before");
-    let again = soon(look(&log)).await.expect("the log was read successfully before");
+    let again = with_timeout(read_all(&log)).await.expect("the log was read successfully before");
     assert_eq!(again, found);
-    soon(log.shutdown()).await;
+    with_timeout(log.shutdown()).await;
 }
 
 fn write(env: &Env, files: Files) -> std::io::Result<()> {
@@ -120,12 +120,12 @@ async fn install(sim: &SimEnv, chunk: &[u8], shard: ShardId, cut: ProbeCut) -> b
         return false;
     }
     let staged = intake.finish(Bytes::from_static(&[1, 1, 7, 1, 7]));
-    let installed = soon(log.install(staged.expect("the checkpoint is complete"))).await;
+    let installed = with_timeout(log.install(staged.expect("the checkpoint is complete"))).await;
     installed.expect("an accepted checkpoint can be installed");
-    let found = soon(look(&log)).await;
-    soon(log.shutdown()).await;
+    let found = with_timeout(read_all(&log)).await;
+    with_timeout(log.shutdown()).await;
     let Ok(found) = found else { return false };
-    reopened(sim, &found).await;
+    check_reopen(sim, &found).await;
     true
 }
 

@@ -8,16 +8,16 @@ pub(super) enum Entry {
 }
 
 /// A position in the list. Position 0 precedes the first entry.
-pub(super) type Place = usize;
+pub(super) type Index = usize;
 
 /// A doubly linked list of entries. Removed calls must be restored in reverse order.
 pub(super) struct List {
     entries: Vec<Entry>,
-    next: Vec<Place>,
-    before: Vec<Place>,
+    next: Vec<Index>,
+    before: Vec<Index>,
     /// Position of each call's start, and of its end if it has one.
-    begins: Vec<Place>,
-    ends: Vec<Option<Place>>,
+    begins: Vec<Index>,
+    ends: Vec<Option<Index>>,
     /// Number of ends still in the list.
     open: usize,
 }
@@ -52,15 +52,15 @@ impl List {
         list
     }
 
-    pub(super) fn first(&self) -> Option<Place> {
+    pub(super) fn first(&self) -> Option<Index> {
         self.after(0)
     }
 
-    pub(super) fn after(&self, place: Place) -> Option<Place> {
+    pub(super) fn after(&self, place: Index) -> Option<Index> {
         Some(self.next[place]).filter(|place| *place != 0)
     }
 
-    pub(super) fn entry(&self, place: Place) -> Entry {
+    pub(super) fn entry(&self, place: Index) -> Entry {
         self.entries[place - 1]
     }
 
@@ -78,7 +78,7 @@ impl List {
     }
 
     /// Restores the most recently removed call and returns the position of its start.
-    pub(super) fn put_back(&mut self, call: usize) -> Place {
+    pub(super) fn put_back(&mut self, call: usize) -> Index {
         if let Some(end) = self.ends[call] {
             self.link(end);
             self.open += 1;
@@ -87,13 +87,13 @@ impl List {
         self.begins[call]
     }
 
-    fn unlink(&mut self, place: Place) {
+    fn unlink(&mut self, place: Index) {
         let (before, next) = (self.before[place], self.next[place]);
         self.next[before] = next;
         self.before[next] = before;
     }
 
-    fn link(&mut self, place: Place) {
+    fn link(&mut self, place: Index) {
         let (before, next) = (self.before[place], self.next[place]);
         self.next[before] = place;
         self.before[next] = place;

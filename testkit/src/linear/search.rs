@@ -24,7 +24,7 @@ pub(super) fn search<S: Clone + Eq + Hash>(
     (max_steps, max_tried): (u64, usize),
 ) -> Found {
     let mut list = List::new(spans);
-    let mut done = Done::new(spans);
+    let mut done = OrderedSet::new(spans);
     let mut tried: HashSet<(Vec<u64>, S)> = HashSet::new();
     let mut is_new = |reached: (Vec<u64>, S)| match tried.len() < max_tried {
         true => tried.insert(reached),
@@ -82,13 +82,13 @@ pub(super) fn search<S: Clone + Eq + Hash>(
 
 /// Bit set of the calls already ordered. Bits are sorted by start time, so nearly all bits before
 /// some call are set and nearly none after it.
-struct Done {
+struct OrderedSet {
     /// The bit index of each call.
     bits: Vec<usize>,
     words: Vec<u64>,
 }
 
-impl Done {
+impl OrderedSet {
     fn new(spans: &[(u64, Option<u64>)]) -> Self {
         let mut calls: Vec<usize> = (0..spans.len()).collect();
         calls.sort_by_key(|call| spans[*call].0);

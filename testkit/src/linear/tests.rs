@@ -54,23 +54,23 @@ struct Counters {
     history: History,
     /// Each client's in-flight call: its index in the history, and its reply once it has taken
     /// effect.
-    under_way: Vec<Option<(usize, Option<u64>)>>,
+    in_flight: Vec<Option<(usize, Option<u64>)>>,
     unknown: f64,
 }
 
 impl Counters {
     fn new(seed: u64, clients: usize, keys: usize, unknown: f64) -> Self {
-        let (totals, under_way) = (vec![0; keys], vec![None; clients]);
-        Self { rng: Rng::new(seed), now: 0, totals, history: Vec::new(), under_way, unknown }
+        let (totals, in_flight) = (vec![0; keys], vec![None; clients]);
+        Self { rng: Rng::new(seed), now: 0, totals, history: Vec::new(), in_flight, unknown }
     }
 
     /// Generates a history of `calls` calls, injecting the fault in the second half if possible.
     fn run(mut self, calls: usize, mut fault: Option<Fault>) -> (History, bool) {
         let faulty = fault.is_some();
-        while self.history.len() < calls || self.under_way.iter().any(Option::is_some) {
+        while self.history.len() < calls || self.in_flight.iter().any(Option::is_some) {
             self.now += 1;
-            let client = self.rng.index(self.under_way.len());
-            match self.under_way[client] {
+            let client = self.rng.index(self.in_flight.len());
+            match self.in_flight[client] {
                 None if self.history.len() < calls => self.begin(client),
                 None => {}
                 Some((call, None)) => {
@@ -79,11 +79,11 @@ impl Counters {
                     if done.1 {
                         fault = None;
                     }
-                    self.under_way[client] = Some((call, Some(done.0)));
+                    self.in_flight[client] = Some((call, Some(done.0)));
                 }
                 Some((call, Some(reply))) => {
                     self.end(call, reply);
-                    self.under_way[client] = None;
+                    self.in_flight[client] = None;
                 }
             }
         }
@@ -99,7 +99,7 @@ impl Counters {
         let key = self.rng.index(self.totals.len()) as u8;
         // Large random amounts make all sums distinct.
         let op = if self.rng.chance(0.6) { Op::Add(1 + self.rng.below(1 << 40)) } else { Op::Get };
-        self.under_way[client] = Some((self.history.len(), None));
+        self.in_flight[client] = Some((self.history.len(), None));
         self.history.push(Call { key, op, began: self.now, outcome: Outcome::Unknown });
     }
 
@@ -143,7 +143,7 @@ fn amount(op: Op) -> u64 {
 
 /// Checks a history by brute force, over every order and every subset of the calls with unknown
 /// outcome.
-fn by_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
+fn brute_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
     let ended = left.iter().filter_map(|at| history[*at].ended()).min();
     if ended.is_none() {
         return true;
@@ -156,7 +156,7 @@ fn by_force(history: &History, state: u64, left: &mut Vec<usize>) -> bool {
         }
         let Some(next) = step(&state, &call.op, call.reply()) else { continue };
         let at = left.remove(n);
-        let found = by_force(history, next, left);
+        let found = brute_force(history, next, left);
         left.insert(n, at);
         if found {
             return true;
@@ -183,7 +183,7 @@ fn agrees_with_brute_force() {
             }
         }
         let mut all: Vec<usize> = (0..history.len()).collect();
-        let expected = by_force(&history, 0, &mut all);
+        let expected = brute_force(&history, 0, &mut all);
         assert_eq!(verdict(&history).is_ok(), expected, "seed {seed}: {history:?}");
         if expected { good += 1 } else { bad += 1 }
     }
@@ -192,29 +192,29 @@ fn agrees_with_brute_force() {
 
 #[test]
 fn accepts_valid_histories_and_detects_each_fault() {
-    let mut struck = 0;
+    let mut injected_count = 0;
     for seed in 0..1_500 {
         let keys = 1 + seed as usize % 3;
         let (good, _) = Counters::new(seed, 4, keys, 0.02).run(100, None);
         assert_eq!(verdict(&good), Ok(()), "seed {seed}");
         let fault = FAULTS[seed as usize % 4];
         // Every call gets a reply, because the loss of an unacknowledged call is undetectable.
-        let (bad, strikes) = Counters::new(seed, 4, keys, 0.0).run(100, Some(fault));
-        if strikes {
-            struck += 1;
+        let (bad, injected) = Counters::new(seed, 4, keys, 0.0).run(100, Some(fault));
+        if injected {
+            injected_count += 1;
             let found = matches!(verdict(&bad), Err(Verdict::NotLinearizable(_)));
             assert!(found, "seed {seed}: {fault:?} was not detected in {bad:?}");
         }
     }
-    assert!(struck > 1_000, "{struck} histories had a fault");
+    assert!(injected_count > 1_000, "{injected_count} histories had a fault");
 }
 
 #[test]
 fn eight_clients_with_a_thousand_calls_each() {
     let (good, _) = Counters::new(7, 8, 1, 0.001).run(8_000, None);
     assert_eq!(verdict(&good), Ok(()));
-    let (bad, strikes) = Counters::new(7, 8, 1, 0.0).run(8_000, Some(Fault::Lost));
-    assert!(strikes);
+    let (bad, injected) = Counters::new(7, 8, 1, 0.0).run(8_000, Some(Fault::Lost));
+    assert!(injected);
     let Err(Verdict::NotLinearizable(stuck)) = verdict(&bad) else {
         panic!("the fault was not detected")
     };

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Timeout for a node to open its data and links.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a node to close them.
 const STOP: Duration = Duration::from_secs(30);
 
@@ -96,8 +96,8 @@ impl Child {
         };
         let (control, hello) = tokio::select! {
             biased;
-            ready = timeout(START, ready) => {
-                ready.map_err(|_| format!("node {} is not ready after {START:?}", config.me))??
+            ready = timeout(START_TIMEOUT, ready) => {
+                ready.map_err(|_| format!("node {} is not ready after {START_TIMEOUT:?}", config.me))??
             }
             status = process.wait() => {
                 return Err(format!("node {} exited unexpectedly with {}", config.me, status?).into());

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// How long to wait for a response before trying another node.
-const PATIENCE: Duration = Duration::from_millis(400);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 /// Delay between attempts if no leader is known.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -75,14 +75,14 @@ impl Client {
                         None => return Ok(written.first_seqs.into_iter().flatten().collect()),
                         Some(trouble) => {
                             unfinished.trouble = trouble;
-                            self.went_wrong(shard, written.leader.map(|member| member.node.0))
+                            self.switch_node(shard, written.leader.map(|member| member.node.0))
                                 .await;
                         }
                     }
                 }
                 Err(error) => {
                     unfinished.trouble = format!("node {}: {error}", self.leader(shard));
-                    self.went_wrong(shard, None).await;
+                    self.switch_node(shard, None).await;
                 }
             }
             if give_up() {
@@ -106,7 +106,7 @@ impl Client {
         loop {
             let Err(error) = self.ask::<()>(shard, &request).await else { return Ok(()) };
             let trouble = format!("node {}: {error}", self.leader(shard));
-            self.went_wrong(shard, None).await;
+            self.switch_node(shard, None).await;
             if give_up() {
                 return Err(trouble);
             }
@@ -118,11 +118,11 @@ impl Client {
         shard: u16,
         request: &Request,
     ) -> Result<T, CallError> {
-        self.cluster.running(self.leader(shard))?.call(request, PATIENCE).await
+        self.cluster.running(self.leader(shard))?.call(request, ATTEMPT_TIMEOUT).await
     }
 
     /// Switches to the leader if it is known, or to the next node otherwise.
-    async fn went_wrong(&self, shard: u16, leader: Option<u32>) {
+    async fn switch_node(&self, shard: u16, leader: Option<u32>) {
         let nodes = self.cluster.setup().nodes;
         let asked = self.leader(shard);
         let next = match leader {

@@ -22,11 +22,11 @@ use super::{
 };
 
 /// Timeout for a status request, after which the node counts as unavailable.
-const STATUS: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a membership change, including catch-up, before it is requested again.
-const CHANGE: Duration = Duration::from_secs(120);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the groups to become ready.
-const FORMED: Duration = Duration::from_secs(30);
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Status polling interval.
 const TICK: Duration = Duration::from_millis(5);
 
@@ -66,8 +66,8 @@ impl Setup {
     /// Returns the replication factor of complete nodes, given enough nodes.
     fn replication(&self) -> usize {
         let settings = self.whole.iter().flatten();
-        let said = settings.rev().find(|(key, _)| key == "cluster.replication");
-        said.and_then(|(_, value)| value.parse().ok()).unwrap_or(3)
+        let configured = settings.rev().find(|(key, _)| key == "cluster.replication");
+        configured.and_then(|(_, value)| value.parse().ok()).unwrap_or(3)
     }
 
     /// Returns a setup for three nodes of the current program, with 12 shards and mutual TLS.
@@ -94,7 +94,7 @@ impl Setup {
 }
 
 /// A node, which may or may not be running.
-struct Slot {
+struct NodeEntry {
     member: Member,
     address: SocketAddr,
     child: Option<Arc<Child>>,
@@ -102,7 +102,7 @@ struct Slot {
     known: bool,
 }
 
-impl Slot {
+impl NodeEntry {
     fn new(number: u32, address: SocketAddr) -> Self {
         Self { member: Member::new(number, 1), address, child: None, known: false }
     }
@@ -113,7 +113,7 @@ pub struct Cluster {
     setup: Setup,
     ca: Option<DevCa>,
     proxy: Option<Proxy>,
-    slots: Vec<Mutex<Slot>>,
+    slots: Vec<Mutex<NodeEntry>>,
 }
 
 impl Cluster {
@@ -130,18 +130,19 @@ impl Cluster {
         // Nodes need each other's addresses before they start listening.
         let addresses = free_addresses(setup.nodes as usize)?;
         let slots = (1..).zip(addresses);
-        let slots = slots.map(|(node, address)| Mutex::new(Slot::new(node, address))).collect();
+        let slots =
+            slots.map(|(node, address)| Mutex::new(NodeEntry::new(node, address))).collect();
         let cluster = Arc::new(Self { setup, ca, proxy, slots });
         for node in 1..=cluster.setup.nodes - cluster.setup.spare {
             cluster.restart(node).await?;
         }
         let voters = cluster.members();
         if cluster.setup.whole.is_some() {
-            cluster.wait_whole(FORMED).await?;
+            cluster.wait_whole(FORM_TIMEOUT).await?;
             return Ok(cluster);
         }
-        cluster.running(1)?.call::<()>(&Request::Initialize { voters }, CHANGE).await?;
-        cluster.wait_led(FORMED).await?;
+        cluster.running(1)?.call::<()>(&Request::Initialize { voters }, CHANGE_TIMEOUT).await?;
+        cluster.wait_led(FORM_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -363,7 +364,7 @@ impl Cluster {
         end: Instant,
         done: impl Fn(&Group) -> bool,
     ) -> Result<(), Failure> {
-        let mut trouble = "the shard has no leader".to_owned();
+        let mut last_error = "the shard has no leader".to_owned();
         while Instant::now() < end {
             let Some((leader, group)) = self.leader(shard).await else {
                 sleep(TICK).await;
@@ -373,13 +374,13 @@ impl Cluster {
                 return Ok(());
             }
             let Some(child) = self.node(leader) else { continue };
-            let longest = CHANGE.min(end - Instant::now());
+            let longest = CHANGE_TIMEOUT.min(end - Instant::now());
             if let Err(error) = child.call::<()>(request, longest).await {
-                trouble = format!("node {leader}: {error}");
+                last_error = format!("node {leader}: {error}");
             }
             sleep(TICK).await;
         }
-        Err(format!("shard {shard}: {request:?} did not complete: {trouble}").into())
+        Err(format!("shard {shard}: {request:?} did not complete: {last_error}").into())
     }
 
     /// Returns the status of all groups as a node sees them.
@@ -388,7 +389,7 @@ impl Cluster {
     ///
     /// See [`CallError`].
     pub async fn status(&self, node: u32) -> Result<Vec<Group>, CallError> {
-        self.running(node)?.call(&Request::Status, STATUS).await
+        self.running(node)?.call(&Request::Status, STATUS_TIMEOUT).await
     }
 
     /// Returns the node that claims to lead a group, and its status of that group. If several do,
@@ -465,7 +466,7 @@ impl Cluster {
         stopped.await.into_iter().collect()
     }
 
-    fn slot<T>(&self, node: u32, see: impl FnOnce(&mut Slot) -> T) -> T {
+    fn slot<T>(&self, node: u32, see: impl FnOnce(&mut NodeEntry) -> T) -> T {
         let slot = &self.slots[node as usize - 1];
         see(&mut slot.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -494,8 +495,8 @@ impl Cluster {
             plant: self.setup.plant.clone(),
             whole: self.setup.whole.clone().map(|mut settings| {
                 // Complete nodes advertise their addresses to each other.
-                let told = self.proxy.as_ref().and_then(|proxy| proxy.open_address(node));
-                settings.extend(told.map(|at| ("net.advertise".to_owned(), at.to_string())));
+                let advertised = self.proxy.as_ref().and_then(|proxy| proxy.open_address(node));
+                settings.extend(advertised.map(|at| ("net.advertise".to_owned(), at.to_string())));
                 let bootstrap = node == 1 && !self.slot(node, |slot| slot.known);
                 Whole { bootstrap, settings }
             }),

@@ -58,15 +58,15 @@ impl Control {
     ///
     /// Fails if the connection breaks or the peer is not a node.
     pub async fn accept(stream: TcpStream) -> Result<(Self, Hello), CallError> {
-        let strange = |error: &dyn std::fmt::Display| CallError::Strange(error.to_string());
-        stream.set_nodelay(true).map_err(|error| strange(&error))?;
+        let unexpected = |error: &dyn std::fmt::Display| CallError::Strange(error.to_string());
+        stream.set_nodelay(true).map_err(|error| unexpected(&error))?;
         let (read, mut write) = stream.into_split();
-        let mut answers = BufReader::new(read).lines();
-        let first = answers.next_line().await.ok().flatten().ok_or(CallError::Gone)?;
-        let hello = serde_json::from_str(&first).map_err(|error| strange(&error))?;
+        let mut responses = BufReader::new(read).lines();
+        let first = responses.next_line().await.ok().flatten().ok_or(CallError::Gone)?;
+        let hello = serde_json::from_str(&first).map_err(|error| unexpected(&error))?;
         let (lines, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
         let waiting: Waiting = Arc::new(Mutex::new(Some(Table::default())));
-        let reading = tokio::spawn(read_answers(answers, waiting.clone()));
+        let reading = tokio::spawn(read_responses(responses, waiting.clone()));
         tokio::spawn(async move {
             while let Some(line) = queue.recv().await {
                 if write.write_all(&line).await.is_err() {
@@ -96,8 +96,8 @@ impl Control {
             table.calls.insert(id, tx);
             id
         };
-        let strange = |error: serde_json::Error| CallError::Strange(error.to_string());
-        let line = line(&Numbered { id, body: request }).map_err(strange)?;
+        let unexpected = |error: serde_json::Error| CallError::Strange(error.to_string());
+        let line = line(&Numbered { id, body: request }).map_err(unexpected)?;
         self.lines.send(line).map_err(|_| CallError::Gone)?;
         let answer = match timeout(longest, rx).await {
             Ok(answer) => answer.map_err(|_| CallError::Gone)?,
@@ -107,7 +107,7 @@ impl Control {
                 return Err(CallError::TimedOut);
             }
         };
-        serde_json::from_value(answer.map_err(CallError::Refused)?).map_err(strange)
+        serde_json::from_value(answer.map_err(CallError::Refused)?).map_err(unexpected)
     }
 }
 
@@ -117,8 +117,8 @@ impl Drop for Control {
     }
 }
 
-async fn read_answers(mut answers: Lines<BufReader<OwnedReadHalf>>, waiting: Waiting) {
-    while let Ok(Some(line)) = answers.next_line().await {
+async fn read_responses(mut responses: Lines<BufReader<OwnedReadHalf>>, waiting: Waiting) {
+    while let Ok(Some(line)) = responses.next_line().await {
         // A killed process may leave a partial line.
         let Ok(Numbered { id, body }) = serde_json::from_str::<Numbered<Answer>>(&line) else {
             break;

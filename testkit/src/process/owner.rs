@@ -39,10 +39,10 @@ struct Shard {
     entities: HashMap<EntityId, Entity>,
 }
 
-type Entity = Arc<tokio::sync::Mutex<Option<Known>>>;
+type Entity = Arc<tokio::sync::Mutex<Option<EntityCache>>>;
 
 /// Cached state of an entity.
-struct Known {
+struct EntityCache {
     last_seq: Seq,
     /// Recent requests, each with the sequence number of its first event.
     requests: BTreeMap<RequestId, Seq>,
@@ -94,7 +94,7 @@ impl Owner {
             Some(known) => known,
             None => self.recover(shard, entity).await?,
         };
-        let mut under_way = Vec::new();
+        let mut in_flight = Vec::new();
         for (index, (id, events)) in batches.into_iter().enumerate() {
             if let Some(first) = known.requests.get(&id) {
                 first_seqs[index] = Some(first.0);
@@ -112,10 +112,10 @@ impl Owner {
                 request: Some(Request { id: id.clone(), reply }),
                 events,
             });
-            under_way.push((index, id, first, appended));
+            in_flight.push((index, id, first, appended));
         }
         let mut failed = None;
-        for (index, id, first, appended) in under_way {
+        for (index, id, first, appended) in in_flight {
             match appended.await {
                 Ok(_) => {
                     first_seqs[index] = Some(first.0);
@@ -188,11 +188,15 @@ impl Owner {
         }
     }
 
-    async fn recover(&self, shard: ShardId, entity: &EntityId) -> Result<Known, JournalError> {
+    async fn recover(
+        &self,
+        shard: ShardId,
+        entity: &EntityId,
+    ) -> Result<EntityCache, JournalError> {
         self.journal.barrier(shard).await?;
         let head = self.journal.head(entity).await?;
         let from = Seq(head.last_seq.0.saturating_sub(WINDOW)).max(head.deleted_to).next();
-        let mut known = Known { last_seq: head.last_seq, requests: BTreeMap::new() };
+        let mut known = EntityCache { last_seq: head.last_seq, requests: BTreeMap::new() };
         let mut chunks = self.journal.replay(entity, ReplayRange::from(from));
         while let Some(chunk) = chunks.next().await {
             for record in chunk? {
@@ -207,7 +211,7 @@ impl Owner {
     }
 }
 
-impl Known {
+impl EntityCache {
     fn remember(&mut self, id: RequestId, first: Seq) {
         self.requests.insert(id, first);
         if self.requests.len() > 2 * WINDOW as usize {

@@ -52,14 +52,14 @@ struct State {
 }
 
 #[derive(Default)]
-struct Shared {
+struct ProxyContext {
     state: Mutex<State>,
     changed: Notify,
 }
 
 /// The proxy. Dropping it frees its ports.
 pub struct Proxy {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyContext>,
     addresses: BTreeMap<Direction, SocketAddr>,
     open: BTreeMap<u32, SocketAddr>,
     listening: Vec<JoinHandle<()>>,
@@ -72,7 +72,7 @@ impl Proxy {
     ///
     /// Fails if no port is free.
     pub async fn start(nodes: u32) -> io::Result<Self> {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(ProxyContext::default());
         let (mut addresses, mut open) = (BTreeMap::new(), BTreeMap::new());
         let mut listening = Vec::new();
         for to in 1..=nodes {
@@ -144,14 +144,14 @@ fn pair((a, b): Direction) -> Direction {
     (a.min(b), a.max(b))
 }
 
-impl Shared {
+impl ProxyContext {
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.notify_waiters();
     }
 
-    fn see<T>(&self, see: impl FnOnce(&State) -> T) -> T {
-        see(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_state<T>(&self, with_state: impl FnOnce(&State) -> T) -> T {
+        with_state(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits until the condition holds.
@@ -161,7 +161,7 @@ impl Shared {
             tokio::pin!(changed);
             // Register before checking, so that a change right after the check is not missed.
             changed.as_mut().enable();
-            if self.see(&mut holds) {
+            if self.with_state(&mut holds) {
                 return;
             }
             changed.await;
@@ -170,7 +170,7 @@ impl Shared {
 }
 
 /// Accepts connections for one direction. They are closed when this task ends.
-async fn listen(listener: TcpListener, direction: Direction, shared: Arc<Shared>) {
+async fn listen(listener: TcpListener, direction: Direction, shared: Arc<ProxyContext>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -182,7 +182,7 @@ async fn listen(listener: TcpListener, direction: Direction, shared: Arc<Shared>
                     0 => {
                         let Ok(here) = inbound.local_addr() else { continue };
                         let of = |state: &State| whose::connection((peer, here), &state.processes);
-                        shared.see(of).unwrap_or(0)
+                        shared.with_state(of).unwrap_or(0)
                     }
                     from => from,
                 };
@@ -193,15 +193,15 @@ async fn listen(listener: TcpListener, direction: Direction, shared: Arc<Shared>
 }
 
 /// Forwards one connection until either side closes it or it is reset.
-async fn connection(inbound: TcpStream, (from, to): Direction, shared: Arc<Shared>) {
+async fn connection(inbound: TcpStream, (from, to): Direction, shared: Arc<ProxyContext>) {
     let both = pair((from, to));
     let ended = |state: &State| state.ended.get(&both).copied().unwrap_or(0);
-    let (before, target, refused) = shared.see(|state| {
+    let (before, target, blocked) = shared.with_state(|state| {
         let reset = |direction| state.cuts.get(&direction) == Some(&Cut::Reset);
-        let refused = reset((from, to)) || reset((to, from));
-        (ended(state), state.targets.get(&to).copied(), refused)
+        let blocked = reset((from, to)) || reset((to, from));
+        (ended(state), state.targets.get(&to).copied(), blocked)
     });
-    let Some(target) = target.filter(|_| !refused) else { return };
+    let Some(target) = target.filter(|_| !blocked) else { return };
     let carry = async {
         // A cut also blocks connection setup.
         shared.until(|state| !state.cuts.contains_key(&(from, to))).await;
@@ -227,7 +227,7 @@ async fn pump(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
     direction: Direction,
-    shared: &Shared,
+    shared: &ProxyContext,
 ) {
     let mut chunk = vec![0; CHUNK];
     while let Ok(bytes @ 1..) = read.read(&mut chunk).await {

@@ -9,10 +9,10 @@ pub(super) fn connection(
     processes: &BTreeMap<u32, u32>,
 ) -> Option<u32> {
     // Retry, because sockets opened or closed while the kernel writes its table can hide an entry.
-    (0..3).find_map(|_| look(ends, processes))
+    (0..3).find_map(|_| lookup(ends, processes))
 }
 
-fn look((from, to): (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) -> Option<u32> {
+fn lookup((from, to): (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) -> Option<u32> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, &in_table(from)?, &in_table(to)?)?);
     let has = |pid: u32| {

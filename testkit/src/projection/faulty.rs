@@ -11,7 +11,7 @@ use std::{
 };
 
 use duractor::{
-    Chunk, Committed, Event, EventSourced, Position, Projection, Resume, ShardId, SideError,
+    BoxError, Chunk, Committed, Event, EventSourced, Position, Projection, Resume, ShardId,
     Singleton,
 };
 use tokio::time::sleep;
@@ -26,7 +26,7 @@ const SHOWN: usize = 40;
 /// What happens to the worker that receives a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    GoesOn,
+    Survives,
     /// The worker dies after the projection finishes the chunk.
     Dies,
     /// The worker is dropped once the projection has yielded this many times, or dies after the
@@ -34,29 +34,29 @@ enum Fate {
     Dropped(u64),
 }
 
-pub(super) struct Troubled<P> {
+pub(super) struct FaultInjector<P> {
     projection: Arc<P>,
-    notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<InjectorState>>,
 }
 
-struct Notes {
+struct InjectorState {
     /// `None` disables faults.
     rng: Option<Rng>,
     crashes: u32,
     /// Each shard's position, before which nothing is redelivered.
     at: BTreeMap<ShardId, Position>,
-    story: Vec<String>,
+    trace: Vec<String>,
 }
 
-impl<P> Clone for Troubled<P> {
+impl<P> Clone for FaultInjector<P> {
     fn clone(&self) -> Self {
         Self { projection: self.projection.clone(), notes: self.notes.clone() }
     }
 }
 
-impl<P> Troubled<P> {
+impl<P> FaultInjector<P> {
     pub(super) fn new(projection: P, rng: Option<Rng>) -> Self {
-        let notes = Notes { rng, crashes: 0, at: BTreeMap::new(), story: Vec::new() };
+        let notes = InjectorState { rng, crashes: 0, at: BTreeMap::new(), trace: Vec::new() };
         Self { projection: Arc::new(projection), notes: Arc::new(Mutex::new(notes)) }
     }
 
@@ -70,26 +70,26 @@ impl<P> Troubled<P> {
     }
 
     /// Returns the last lines of the trace.
-    pub(super) fn story(&self) -> String {
-        let story = &self.notes().story;
-        let left_out = story.len().saturating_sub(SHOWN);
+    pub(super) fn trace(&self) -> String {
+        let trace = &self.notes().trace;
+        let left_out = trace.len().saturating_sub(SHOWN);
         let dots = (left_out > 0).then_some("..");
-        let lines = dots.into_iter().chain(story[left_out..].iter().map(String::as_str));
+        let lines = dots.into_iter().chain(trace[left_out..].iter().map(String::as_str));
         lines.flat_map(|line| ["  ", line, "\n"]).collect()
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
+    fn notes(&self) -> MutexGuard<'_, InjectorState> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records why a shard's worker ends.
-    fn ends(&self, shard: ShardId, why: SideError) -> SideError {
-        self.notes().story.push(format!("shard {shard}: {why}"));
-        why
+    fn ends(&self, shard: ShardId, reason: BoxError) -> BoxError {
+        self.notes().trace.push(format!("shard {shard}: {reason}"));
+        reason
     }
 }
 
-impl Notes {
+impl InjectorState {
     fn chance(&mut self, probability: f64) -> bool {
         self.rng.as_mut().is_some_and(|rng| rng.chance(probability))
     }
@@ -116,24 +116,24 @@ impl Notes {
         chunks
     }
 
-    fn tell<V>(&mut self, what: &str, chunk: &Chunk<V>) {
+    fn record_chunk<V>(&mut self, what: &str, chunk: &Chunk<V>) {
         let events = chunk.events.iter().map(|one| format!("{} {}", one.key, one.seq));
         let events = events.collect::<Vec<_>>().join(", ");
-        self.story.push(format!("shard {}: {what} {events}", chunk.shard));
+        self.trace.push(format!("shard {}: {what} {events}", chunk.shard));
     }
 
     /// Records the delivery of a chunk and draws the worker's fate.
     fn give<V>(&mut self, chunk: &Chunk<V>) -> Fate {
-        self.tell("given", chunk);
+        self.record_chunk("given", chunk);
         if self.crashes == CRASHES || !self.chance(0.3) {
-            return Fate::GoesOn;
+            return Fate::Survives;
         }
         self.crashes += 1;
         if self.chance(0.5) { Fate::Dies } else { Fate::Dropped(self.below(3) + 1) }
     }
 }
 
-impl<P: Projection> Projection for Troubled<P> {
+impl<P: Projection> Projection for FaultInjector<P> {
     const NAME: &'static str = P::NAME;
     type Entity = P::Entity;
 
@@ -141,7 +141,7 @@ impl<P: Projection> Projection for Troubled<P> {
         &self,
         chunk: Chunk<<P::Entity as EventSourced>::Event>,
         worker: &Singleton,
-    ) -> Result<(), SideError> {
+    ) -> Result<(), BoxError> {
         let (shard, through) = (chunk.shard, chunk.through);
         let chunks = self.notes().cut(chunk);
         let mut deposed = Vec::new();
@@ -152,11 +152,11 @@ impl<P: Projection> Projection for Troubled<P> {
                 deposed.push(copy(&chunk)?);
             }
             let fate = self.notes().give(&chunk);
-            let met = meet(fate, self.projection.project(chunk, worker)).await;
-            met.map_err(|why| self.ends(shard, why))?;
+            let met = run_with_fate(fate, self.projection.project(chunk, worker)).await;
+            met.map_err(|reason| self.ends(shard, reason))?;
         }
         for chunk in deposed {
-            self.notes().tell("late delivery to a deposed worker:", &chunk);
+            self.notes().record_chunk("late delivery to a deposed worker:", &chunk);
             // Rejecting the chunk is correct, and would end only the deposed worker.
             let _ = self.projection.project(chunk, worker).await;
         }
@@ -164,7 +164,7 @@ impl<P: Projection> Projection for Troubled<P> {
         Ok(())
     }
 
-    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
         let shard = worker.shard();
         let resume = self.projection.resume(worker).await;
         let resume =
@@ -177,7 +177,7 @@ impl<P: Projection> Projection for Troubled<P> {
 }
 
 /// Copies a chunk by re-encoding it, because events need not be `Clone`.
-fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, SideError> {
+fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, BoxError> {
     let mut events = Vec::new();
     for Committed { key, seq, position, timestamp, tags, event } in &chunk.events {
         let (schema, seq, position, timestamp) = (event.schema(), *seq, *position, *timestamp);
@@ -190,10 +190,10 @@ fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, SideError> {
 }
 
 /// Runs the projection on a chunk, subject to `fate`. An error says why the worker ends.
-async fn meet(
+async fn run_with_fate(
     fate: Fate,
-    work: impl Future<Output = Result<(), SideError>>,
-) -> Result<(), SideError> {
+    work: impl Future<Output = Result<(), BoxError>>,
+) -> Result<(), BoxError> {
     let (mut work, mut waited) = (pin!(work), 0);
     let done = poll_fn(|context| {
         let polled = work.as_mut().poll(context);
@@ -206,7 +206,7 @@ async fn meet(
     match done.await {
         None => Err("the worker was dropped in the middle of the chunk".into()),
         Some(Err(error)) => Err(format!("`project`: {error}").into()),
-        Some(Ok(())) if fate == Fate::GoesOn => Ok(()),
+        Some(Ok(())) if fate == Fate::Survives => Ok(()),
         Some(Ok(())) => Err("the worker died before its position was saved".into()),
     }
 }

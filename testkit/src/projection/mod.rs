@@ -62,7 +62,7 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{
-    EntityId, Env, Event, EventSourced, Journal, Node, Position, Projection, ShardId, SideError,
+    BoxError, EntityId, Env, Event, EventSourced, Journal, Node, Position, Projection, ShardId,
     testing::register_shared,
 };
 use duractor_journal::{AppendBatch, Limits, MemoryJournal, NewEvent};
@@ -72,7 +72,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::faulty::Troubled;
+use self::faulty::FaultInjector;
 use crate::{
     entity::{Register, registers, stored},
     simulator::{env::run_sim, rng::Rng, watchdog::watch},
@@ -81,9 +81,9 @@ use crate::{
 /// Enough shards to spread the entities of a small test over several.
 const SHARDS: u16 = 4;
 /// Virtual time allowed for projecting the given events: about 30 attempts of a worker.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PROJECTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// Progress polling interval.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A test harness for a projection in a plain `#[test]`. See the [module documentation](self).
 #[must_use = "the test kit does nothing until `run` is called"]
@@ -179,39 +179,39 @@ impl<P: Projection> ProjectionTestKit<P> {
     /// Performs one run, with a seed's faults or with none. Returns the view and the trace.
     #[track_caller]
     fn once<V>(&self, seed: Option<u64>, view: &impl AsyncFn(&P, &Node) -> V) -> (V, String) {
-        let troubled = Troubled::new((self.make)(), seed.map(Rng::new));
+        let injector = FaultInjector::new((self.make)(), seed.map(Rng::new));
         let seen = run_sim(seed.unwrap_or(0), async |sim| {
-            let node = self.project(&troubled, sim.env()).await?;
-            let seen = view(troubled.projection(), &node).await;
+            let node = self.project(&injector, sim.env()).await?;
+            let seen = view(injector.projection(), &node).await;
             node.shutdown().await;
-            Ok::<V, SideError>(seen)
+            Ok::<V, BoxError>(seen)
         });
         match seen {
-            Ok(seen) => (seen, troubled.story()),
+            Ok(seen) => (seen, injector.trace()),
             Err(error) => {
-                panic!("projection {:?} did not complete: {error}\n{}", P::NAME, troubled.story())
+                panic!("projection {:?} did not complete: {error}\n{}", P::NAME, injector.trace())
             }
         }
     }
 
     /// Starts a node and waits until the projection has processed the given events.
-    async fn project(&self, troubled: &Troubled<P>, env: Env) -> Result<Node, SideError> {
+    async fn project(&self, injector: &FaultInjector<P>, env: Env) -> Result<Node, BoxError> {
         let journal = MemoryJournal::new(SHARDS, Limits::default());
         let ends = self.store(journal.as_ref(), &env).await?;
         let node = Node::builder("not used").env(env).journal(journal);
-        let node = node.snapshots(Arc::new(MemorySnapshots::new())).projection(troubled.clone());
+        let node = node.snapshots(Arc::new(MemorySnapshots::new())).projection(injector.clone());
         let node = register_shared(node, self.entity.clone());
         let node = self.others.iter().fold(node, |node, register| register(node)).start().await?;
-        let until = Instant::now() + PATIENCE;
-        while let Some((shard, end)) = ends.iter().find(|(shard, end)| troubled.at(**shard) < **end)
+        let until = Instant::now() + PROJECTION_TIMEOUT;
+        while let Some((shard, end)) = ends.iter().find(|(shard, end)| injector.at(**shard) < **end)
         {
             if Instant::now() >= until {
                 return Err(format!(
-                    "after {PATIENCE:?} it has not reached {end} of shard {shard}"
+                    "after {PROJECTION_TIMEOUT:?} it has not reached {end} of shard {shard}"
                 )
                 .into());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(node)
     }
@@ -221,7 +221,7 @@ impl<P: Projection> ProjectionTestKit<P> {
         &self,
         journal: &dyn Journal,
         env: &Env,
-    ) -> Result<BTreeMap<ShardId, Position>, SideError> {
+    ) -> Result<BTreeMap<ShardId, Position>, BoxError> {
         let mut ends = BTreeMap::new();
         for (key, event) in &self.given {
             let entity = EntityId::new(<P::Entity>::KIND, key)?;

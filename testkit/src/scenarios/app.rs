@@ -22,7 +22,7 @@ const NODES: u32 = 3;
 const CLIENTS: usize = 3;
 const SECONDS: u64 = 5;
 /// A reply slower than this was delayed by a fault.
-const HELD_UP: Duration = Duration::from_millis(500);
+const DELAYED: Duration = Duration::from_millis(500);
 
 /// Runs one seed. If `trace` is set, prints every step to standard error.
 #[must_use]
@@ -62,7 +62,7 @@ async fn test(world: World) {
             let shifted = world.ask::<Purse, _>(purse, shift).await;
             sometimes!(matches!(shifted, Ok(Err(_))), "a purse had not enough");
         }
-        sometimes!(world.elapsed() - asked > HELD_UP, "a command was held up");
+        sometimes!(world.elapsed() - asked > DELAYED, "a command was held up");
     });
     let mut rng = world.rng();
     let alone = 1 + rng.below(u64::from(NODES)) as u32;

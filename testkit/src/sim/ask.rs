@@ -4,13 +4,13 @@ use std::{future::IntoFuture, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{
-    AskError, Command, EventSourced, Handle, Node, RequestId, TookEffect,
+    AskError, Command, CommitStatus, EventSourced, Handle, Node, RequestId,
     testing::{encode_reply, settings},
 };
 use duractor_journal::{EntityId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{history::Settled, subject::Of, world::World};
+use super::{history::CommandOutcome, subject::TypedSubject, world::World};
 use crate::{
     entity::tree::text,
     simulator::{
@@ -20,11 +20,11 @@ use crate::{
 };
 
 /// Default time for which a command is retried.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one attempt.
-pub(super) const TRY: Duration = Duration::from_secs(2);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Grace period beyond an attempt's timeout for the result to reach the caller.
-pub(super) const LATER: Duration = Duration::from_secs(5);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// A reference to an entity in a simulated cluster, returned by [`World::entity`]. Cheap to clone.
 pub struct SimEntity<E: EventSourced> {
@@ -46,7 +46,7 @@ impl<E: EventSourced> Clone for SimEntity<E> {
 impl<E: EventSourced> SimEntity<E> {
     pub(super) fn new(world: &World, key: String) -> Self {
         let _kind = std::marker::PhantomData;
-        Self { world: world.clone(), key, node: None, patience: PATIENCE, _kind }
+        Self { world: world.clone(), key, node: None, patience: RETRY_TIMEOUT, _kind }
     }
 
     /// Sends commands only through this node. By default, any running node is used.
@@ -58,7 +58,7 @@ impl<E: EventSourced> SimEntity<E> {
 
     /// Sets how long a command is retried, in virtual time. Defaults to 20 s.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
+    pub fn retry_timeout(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
@@ -82,7 +82,7 @@ impl<E: EventSourced> SimEntity<E> {
     ///
     /// # Errors
     ///
-    /// Returns the last attempt's error. Its [`AskError::effect`] does not reflect earlier attempts
+    /// Returns the last attempt's error. Its [`AskError::commit_status`] does not reflect earlier attempts
     /// that may have taken effect, but the final checks account for them.
     ///
     /// A command that can never be executed is also reported as a violation: an unknown kind, an
@@ -91,9 +91,9 @@ impl<E: EventSourced> SimEntity<E> {
     where
         E: Handle<C>,
     {
-        let result = self.carry_out(command).await;
+        let result = self.execute(command).await;
         if let Err(error) = &result
-            && is_mistaken(error)
+            && is_usage_error(error)
         {
             // Otherwise a test that ignores its results would check nothing.
             let (kind, key, name) = (E::KIND, &self.key, C::NAME);
@@ -102,7 +102,7 @@ impl<E: EventSourced> SimEntity<E> {
         result
     }
 
-    async fn carry_out<C: Command>(&self, command: C) -> Result<C::Reply, AskError>
+    async fn execute<C: Command>(&self, command: C) -> Result<C::Reply, AskError>
     where
         E: Handle<C>,
     {
@@ -114,8 +114,8 @@ impl<E: EventSourced> SimEntity<E> {
         let began = inner.notes.tick();
         let (number, request) = subject.begin::<C>(began, payload.clone());
         let rng = inner.notes.fork_rng();
-        let (asked, forgets) = (None, false);
-        let mut way = Way { entity: self, rng, request, payload, number, asked, forgets };
+        let (asked, no_dedup) = (None, false);
+        let mut way = RetryState { entity: self, rng, request, payload, number, asked, no_dedup };
         let (settled, result) = way.go::<C>(&subject).await;
         subject.end(number, settled);
         result
@@ -123,7 +123,7 @@ impl<E: EventSourced> SimEntity<E> {
 }
 
 /// Returns whether the error indicates a mistake in the test or application, not a fault.
-pub(super) fn is_mistaken(error: &AskError) -> bool {
+pub(super) fn is_usage_error(error: &AskError) -> bool {
     use AskError as E;
     matches!(
         error,
@@ -139,7 +139,7 @@ pub(super) fn is_mistaken(error: &AskError) -> bool {
 }
 
 /// Retry state of a command in flight.
-struct Way<'a, E: EventSourced> {
+struct RetryState<'a, E: EventSourced> {
     entity: &'a SimEntity<E>,
     rng: Rng,
     request: RequestId,
@@ -148,20 +148,20 @@ struct Way<'a, E: EventSourced> {
     /// The node that received the latest attempt.
     asked: Option<NodeId>,
     /// Whether the entity has deduplication disabled.
-    forgets: bool,
+    no_dedup: bool,
 }
 
-impl<E: EventSourced> Way<'_, E> {
+impl<E: EventSourced> RetryState<'_, E> {
     async fn go<C: Command>(
         &mut self,
-        subject: &Arc<Of<E>>,
-    ) -> (Settled, Result<C::Reply, AskError>)
+        subject: &Arc<TypedSubject<E>>,
+    ) -> (CommandOutcome, Result<C::Reply, AskError>)
     where
         E: Handle<C>,
     {
         let (world, id) = (&self.entity.world, subject.id());
         let end = Instant::now() + self.entity.patience;
-        let mut settled = Settled::Nothing;
+        let mut settled = CommandOutcome::Nothing;
         loop {
             let result = self.once::<C>(id).await;
             self.note::<C>(id, &result);
@@ -171,19 +171,19 @@ impl<E: EventSourced> Way<'_, E> {
                     let at = world.inner.notes.tick();
                     return match encoded {
                         Ok(bytes) => {
-                            let again = settled == Settled::Unknown;
-                            (Settled::Replied { at, reply: bytes, again }, Ok(reply))
+                            let again = settled == CommandOutcome::Unknown;
+                            (CommandOutcome::Replied { at, reply: bytes, again }, Ok(reply))
                         }
-                        Err(error) => (Settled::Unknown, Err(AskError::Codec(error))),
+                        Err(error) => (CommandOutcome::Unknown, Err(AskError::Codec(error))),
                     };
                 }
                 Err(error) => error,
             };
-            if error.effect() == TookEffect::Unknown {
-                settled = Settled::Unknown;
+            if error.commit_status() == CommitStatus::Unknown {
+                settled = CommandOutcome::Unknown;
             }
-            let is_last = self.forgets && settled == Settled::Unknown;
-            if is_last || Instant::now() > end || !error.may_pass() {
+            let is_last = self.no_dedup && settled == CommandOutcome::Unknown;
+            if is_last || Instant::now() > end || !error.is_transient() {
                 return (settled, Err(error));
             }
             sleep(Duration::from_millis(1 + self.rng.below(40))).await;
@@ -213,9 +213,13 @@ impl<E: EventSourced> Way<'_, E> {
         let Some((process, node)) = found else { return Err(AskError::ShuttingDown) };
         let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
         let entity = node.entity::<E>(&self.entity.key)?;
-        self.forgets = settings(&entity).dedup_count == 0;
-        let ask = entity.ask(command).request_id(self.request.clone()).timeout(TRY).into_future();
-        match inner.call(&process, TRY + LATER, ask).await {
+        self.no_dedup = settings(&entity).dedup_count == 0;
+        let ask = entity
+            .ask(command)
+            .request_id(self.request.clone())
+            .timeout(ATTEMPT_TIMEOUT)
+            .into_future();
+        match inner.call(&process, ATTEMPT_TIMEOUT + GRACE_PERIOD, ask).await {
             Some(result) => result,
             None if process.is_dead() => Err(AskError::Lost { entity: id.clone() }),
             None => {

@@ -8,14 +8,14 @@ use tokio::time::{Instant, sleep};
 use super::world::{Inner, World};
 use crate::simulator::{
     disk::Rule,
-    machines::{Site, all_whole},
+    machines::{Site, is_fully_replicated},
     network::Stop,
 };
 
 /// How long to wait for an injected sync failure to occur.
-const SOON: Duration = Duration::from_millis(300);
+const SYNC_FAILURE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Polling interval while waiting for it.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Inner {
     /// Fills a node's disk for a while.
@@ -25,12 +25,12 @@ impl Inner {
         let inner = self.clone();
         tokio::spawn(async move {
             sleep(time).await;
-            inner.make_room(id);
+            inner.unfill(id);
         });
     }
 
     /// Lifts a disk's capacity limit, unless the test itself filled the disk.
-    pub(super) fn make_room(&self, id: NodeId) {
+    pub(super) fn unfill(&self, id: NodeId) {
         if !self.broken().full.contains(&id) {
             self.place(id).sim().disk().set_capacity(None);
         }
@@ -44,11 +44,11 @@ impl Inner {
         disk.inject(rule.clone());
         self.broken().failing.insert(id);
         World { inner: self.clone() }.spawn(async move {
-            let end = Instant::now() + SOON;
+            let end = Instant::now() + SYNC_FAILURE_TIMEOUT;
             while disk.failed_syncs() == before && !inner.is_ending() && Instant::now() < end {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
-            disk.withdraw(&rule);
+            disk.remove_rule(&rule);
             inner.broken().failing.remove(&id);
             if disk.failed_syncs() > before {
                 inner.stop(id, Stop::Killed);
@@ -62,6 +62,6 @@ impl Inner {
         let clusters = self.processes().into_iter().filter_map(|process| process.up().cluster);
         let copies = clusters.map(|cluster| u32::from(cluster.status().replication)).min();
         copies.is_some_and(|copies| copies.min(self.setup.nodes) >= 3)
-            && all_whole(self, self.setup.shards)
+            && is_fully_replicated(self, self.setup.shards)
     }
 }

@@ -51,7 +51,7 @@ impl Fault {
     ];
 
     /// Faults that are drawn separately, so that they do not change the other choices of a seed.
-    pub(super) const LATER: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
+    pub(super) const DRAWN_LAST: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
 
     /// Returns whether the fault makes a node unavailable for a while.
     pub(super) fn takes_down(self) -> bool {
@@ -79,7 +79,7 @@ impl Fault {
 
 /// A fault that was injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Struck {
+pub struct InjectedFault {
     /// The fault's number within the run.
     pub number: usize,
     /// Virtual time since the start of the run.
@@ -88,7 +88,7 @@ pub struct Struck {
     pub what: String,
 }
 
-impl fmt::Display for Struck {
+impl fmt::Display for InjectedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>8.3} s  {}", self.at.as_secs_f64(), self.what)
     }

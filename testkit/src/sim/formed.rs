@@ -17,20 +17,20 @@ use super::{
 };
 use crate::simulator::{
     env::paused_runtime,
-    machines::{Left, Site},
+    machines::{SavedMachines, Site},
     network::{NetConfig, Stop},
     report::watched,
 };
 
 /// The cache key of a formed cluster: nodes, shards and configuration.
 type Shape = (u32, u16, Vec<(&'static str, String)>);
-type Formed = Arc<OnceLock<Option<Arc<Left>>>>;
+type Formed = Arc<OnceLock<Option<Arc<SavedMachines>>>>;
 
 static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
 
 /// Returns the disks of a cluster that has formed but has not run an application. Returns `None` if
 /// it fails to form; a run that starts from empty disks then reports why.
-pub(super) fn formed(setup: &Setup) -> Option<Arc<Left>> {
+pub(super) fn formed(setup: &Setup) -> Option<Arc<SavedMachines>> {
     let shape = (setup.nodes, setup.shards, setup.config.clone());
     let formed = {
         let mut all = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,7 +39,7 @@ pub(super) fn formed(setup: &Setup) -> Option<Arc<Left>> {
     formed.get_or_init(|| form(setup)).clone()
 }
 
-fn form(setup: &Setup) -> Option<Arc<Left>> {
+fn form(setup: &Setup) -> Option<Arc<SavedMachines>> {
     let app = Arc::new(|node, _: &_| node);
     let setup = Setup { app, net: NetConfig::default(), ..setup.clone() };
     let mut left = None;
@@ -50,10 +50,10 @@ fn form(setup: &Setup) -> Option<Arc<Left>> {
     left.filter(|_| report.violation.is_none()).map(Arc::new)
 }
 
-async fn leave(setup: Setup) -> Option<Left> {
+async fn leave(setup: Setup) -> Option<SavedMachines> {
     let inner = Inner::new(setup, None, 0, None, false);
     inner.machines().nodes.keys().for_each(|id| inner.start(*id, *id == NodeId(1)));
-    settle::whole(&inner).await;
+    settle::await_replicated(&inner).await;
     inner.machines().nodes.keys().for_each(|id| inner.stop(*id, Stop::Killed));
     let left = inner.machines().leave(inner.notes.elapsed());
     inner.close().await;

@@ -10,12 +10,12 @@ use duractor::{
 use duractor_journal::{EntityId, EventRecord, NewEvent, Seq, Timestamp};
 
 use super::{
-    notes::aside,
-    sweep::{Misfit, Told, sweep},
+    notes::isolated,
+    sweep::{Mismatch, ObservedCommand, sweep},
 };
 use crate::{
     entity::{
-        ORDER,
+        HASH_ORDER_HINT,
         tree::{Tree, changed, difference},
     },
     simulator::watchdog::alive,
@@ -26,7 +26,7 @@ const SHOWN: usize = 16;
 
 /// The outcome of a command as its caller saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Settled {
+pub(super) enum CommandOutcome {
     /// The command got `reply` at time `at`. `again` is set if an earlier attempt may have taken
     /// effect.
     Replied { at: u64, reply: Bytes, again: bool },
@@ -36,18 +36,18 @@ pub(super) enum Settled {
     Nothing,
 }
 
-type Judge<E> = dyn Fn(&E, &<E as EventSourced>::State, About<'_>) -> Result<Decided<E>, CodecError>
+type Judge<E> = dyn Fn(&E, &<E as EventSourced>::State, HandlerContext<'_>) -> Result<Decided<E>, CodecError>
     + Send
     + Sync;
 
 /// A handler's context besides the state and command: revision, time and request id.
-pub(super) type About<'a> = (Seq, Timestamp, &'a RequestId);
+pub(super) type HandlerContext<'a> = (Seq, Timestamp, &'a RequestId);
 
-pub(super) struct Asked<E: EventSourced> {
+pub(super) struct SentCommand<E: EventSourced> {
     pub(super) name: &'static str,
     pub(super) request: RequestId,
     pub(super) began: u64,
-    pub(super) settled: Settled,
+    pub(super) settled: CommandOutcome,
     /// The revision and time of each handler invocation. Filled in at the end of the run.
     pub(super) seen: Vec<(Seq, Timestamp)>,
     /// Re-runs the handler for this command on a given state.
@@ -56,7 +56,7 @@ pub(super) struct Asked<E: EventSourced> {
     pub(super) reply: fn(&Bytes) -> Option<Tree>,
 }
 
-impl<E: EventSourced> Asked<E> {
+impl<E: EventSourced> SentCommand<E> {
     /// Returns whether two replies are equal, ignoring the order of map entries.
     fn same(&self, one: &Bytes, other: &Bytes) -> bool {
         one == other || (self.reply)(one).is_some_and(|one| Some(one) == (self.reply)(other))
@@ -74,13 +74,13 @@ impl<E: EventSourced> Asked<E> {
 }
 
 /// A violation in an entity: the invariant, a description, and the nearby journal event.
-pub(super) struct Wrong {
+pub(super) struct EntityViolation {
     pub(super) letter: &'static str,
     pub(super) what: String,
     pub(super) at: Option<usize>,
 }
 
-impl Wrong {
+impl EntityViolation {
     fn at(at: usize, letter: &'static str, what: String) -> Self {
         Self { letter, what, at: Some(at) }
     }
@@ -100,11 +100,11 @@ enum Fits {
 }
 
 /// Hint for a command that got its reply after an attempt with an unknown outcome.
-const LATE: &str = ". An earlier attempt with an unknown outcome may have arrived late: a \
+const LATE_ATTEMPT_HINT: &str = ". An earlier attempt with an unknown outcome may have arrived late: a \
                     command that is rejected without writing an event is not deduplicated";
 
 /// Hint for a handler that decides differently when it is re-run.
-const BESIDE: &str = "Re-running the handler on the same state produces different events. Does \
+const IMPURE_HANDLER_HINT: &str = "Re-running the handler on the same state produces different events. Does \
                       it read a clock (use `Context::now`), generate random numbers or ids (pass \
                       them in the command), or depend on anything other than the state, command \
                       and context?";
@@ -131,7 +131,7 @@ fn differing<E: EventSourced>(state: &[u8], made: &[u8]) -> Option<String> {
 }
 
 /// An entity's journal and the states that it produces.
-pub(super) struct Book<'a, E: EventSourced> {
+pub(super) struct JournalModel<'a, E: EventSourced> {
     settings: &'a EntitySettings,
     /// Number of events before `journal`. All were deleted except the last, whose state is known.
     before: usize,
@@ -141,7 +141,7 @@ pub(super) struct Book<'a, E: EventSourced> {
     _kind: PhantomData<fn() -> E>,
 }
 
-impl<'a, E: EventSourced> Book<'a, E> {
+impl<'a, E: EventSourced> JournalModel<'a, E> {
     pub(super) fn read(
         journal: &'a [EventRecord],
         settings: &'a EntitySettings,
@@ -167,33 +167,35 @@ impl<'a, E: EventSourced> Book<'a, E> {
     }
 
     /// Returns whether a command was handled within the retained part of the journal.
-    pub(super) fn has(&self, command: &Asked<E>) -> bool {
+    pub(super) fn has(&self, command: &SentCommand<E>) -> bool {
         command.seen.iter().all(|(revision, _)| revision.0 as usize >= self.before)
     }
 
     pub(super) fn check(
         &self,
         entity: &E,
-        commands: &[&Asked<E>],
+        commands: &[&SentCommand<E>],
         state: &[u8],
-    ) -> Result<u64, Wrong> {
+    ) -> Result<u64, EntityViolation> {
         if let Some(differs) = self.states.last().and_then(|last| differing::<E>(state, last)) {
             let what = format!(
                 "the in-memory state differs from the state replayed from the journal: {differs}"
             );
-            return Err(Wrong { letter: "C", what, at: None });
+            return Err(EntityViolation { letter: "C", what, at: None });
         }
-        let told = commands.iter().map(|command| self.find(entity, command));
-        let told = told.collect::<Result<Vec<_>, _>>()?;
+        let observed = commands.iter().map(|command| self.find(entity, command));
+        let observed = observed.collect::<Result<Vec<_>, _>>()?;
         let fits = |n: usize, place: usize| {
             alive();
             let (command, revision) = (commands[n], self.revision(place));
             let there = command.seen.iter().filter(|(seen, _)| *seen == revision);
             there.map(|(_, now)| *now).any(|now| self.answers(entity, command, place, now))
         };
-        match sweep(&told, self.journal.len(), fits) {
-            Ok(()) => Ok(told.iter().filter(|told| told.ended.is_some()).count() as u64),
-            Err(misfit) => Err(self.tell(commands, &told, entity, misfit)),
+        match sweep(&observed, self.journal.len(), fits) {
+            Ok(()) => {
+                Ok(observed.iter().filter(|observed| observed.ended.is_some()).count() as u64)
+            }
+            Err(misfit) => Err(self.describe_mismatch(commands, &observed, entity, misfit)),
         }
     }
 
@@ -204,14 +206,18 @@ impl<'a, E: EventSourced> Book<'a, E> {
 
     /// Returns whether the handler, run after `after` records at time `now`, writes nothing and
     /// gives the observed reply.
-    fn answers(&self, entity: &E, command: &Asked<E>, after: usize, now: Timestamp) -> bool {
-        let Settled::Replied { reply, .. } = &command.settled else { return false };
+    fn answers(&self, entity: &E, command: &SentCommand<E>, after: usize, now: Timestamp) -> bool {
+        let CommandOutcome::Replied { reply, .. } = &command.settled else { return false };
         let Some(decided) = self.decide(entity, command, after, now) else { return false };
         !decided.writes && decided.reply.is_some_and(|decided| command.same(&decided, reply))
     }
 
     /// Locates a command in the journal, and checks that its records match the handler's decision.
-    fn find(&self, entity: &E, command: &Asked<E>) -> Result<Told, Wrong> {
+    fn find(
+        &self,
+        entity: &E,
+        command: &SentCommand<E>,
+    ) -> Result<ObservedCommand, EntityViolation> {
         // Reset the watchdog: no virtual time passes during this check, and there may be many
         // commands.
         alive();
@@ -221,30 +227,37 @@ impl<'a, E: EventSourced> Book<'a, E> {
         };
         let mut found = (0..self.journal.len()).filter(|at| has(&self.journal[*at]));
         let (first, second) = (found.next(), found.next());
-        let Asked { began, settled, .. } = command;
+        let SentCommand { began, settled, .. } = command;
         let ended = match settled {
-            Settled::Replied { at, .. } => Some(*at),
-            Settled::Unknown | Settled::Nothing => None,
+            CommandOutcome::Replied { at, .. } => Some(*at),
+            CommandOutcome::Unknown | CommandOutcome::Nothing => None,
         };
-        let Some(last) = first else { return Ok(Told { began: *began, ended, written: None }) };
+        let Some(last) = first else {
+            return Ok(ObservedCommand { began: *began, ended, written: None });
+        };
         if let Some(second) = second {
             if self.forgot(last, second) {
                 // The retry counted as a new command, and it is unknown which of the two replied.
-                return Ok(Told { began: *began, ended: None, written: None });
+                return Ok(ObservedCommand { began: *began, ended: None, written: None });
             }
-            return Err(Wrong::at(last, "A", format!("{}, is in the journal twice", text())));
+            return Err(EntityViolation::at(
+                last,
+                "A",
+                format!("{}, is in the journal twice", text()),
+            ));
         }
-        if *settled == Settled::Nothing {
+        if *settled == CommandOutcome::Nothing {
             let what = format!("{}, was rejected without effect, but is in the journal", text());
-            return Err(Wrong::at(last, "A", what));
+            return Err(EntityViolation::at(last, "A", what));
         }
-        let told = self.journal[last].request.as_ref().map(|request| &request.reply);
-        if let Settled::Replied { reply, again, .. } = settled
-            && !told.is_some_and(|told| command.same(reply, told))
+        let observed = self.journal[last].request.as_ref().map(|request| &request.reply);
+        if let CommandOutcome::Replied { reply, again, .. } = settled
+            && !observed.is_some_and(|observed| command.same(reply, observed))
         {
-            let why = if *again { LATE } else { "" };
-            let what = format!("{}, got a different reply than the journal records{why}", text());
-            return Err(Wrong::at(last, "L", what));
+            let detail = if *again { LATE_ATTEMPT_HINT } else { "" };
+            let what =
+                format!("{}, got a different reply than the journal records{detail}", text());
+            return Err(EntityViolation::at(last, "L", what));
         }
         // The batch starts at a revision that the handler saw. Some of those may belong to attempts
         // that had no effect.
@@ -256,24 +269,25 @@ impl<'a, E: EventSourced> Book<'a, E> {
         // Pick the newest of the best matches.
         match explained.reduce(|best, other| if other.1 > best.1 { other } else { best }) {
             Some((from, Fits::Events | Fits::Whole)) => {
-                Ok(Told { began: *began, ended, written: Some((from, last + 1)) })
+                Ok(ObservedCommand { began: *began, ended, written: Some((from, last + 1)) })
             }
             Some((from, _)) => {
                 let decided = self.decide(entity, command, from, self.journal[last].timestamp);
-                let differs = told.map_or_else(String::new, |told| command.differs(told, decided));
+                let differs = observed
+                    .map_or_else(String::new, |observed| command.differs(observed, decided));
                 let what = format!(
                     "{}, got a reply that differs from its handler's decision{differs}",
                     text()
                 );
-                Err(Wrong::at(last, "L", what))
+                Err(EntityViolation::at(last, "L", what))
             }
             None => {
                 // Events need not implement `Serialize`, so only their bytes can be compared.
                 let what = format!(
-                    "{}, wrote events that differ from its handler's decision.\n{BESIDE} {ORDER}",
+                    "{}, wrote events that differ from its handler's decision.\n{IMPURE_HANDLER_HINT} {HASH_ORDER_HINT}",
                     text()
                 );
-                Err(Wrong::at(last, "L", what))
+                Err(EntityViolation::at(last, "L", what))
             }
         }
     }
@@ -292,7 +306,7 @@ impl<'a, E: EventSourced> Book<'a, E> {
     }
 
     /// Compares these records with the handler's decision on the state before them.
-    fn explains(&self, entity: &E, command: &Asked<E>, from: usize, last: usize) -> Fits {
+    fn explains(&self, entity: &E, command: &SentCommand<E>, from: usize, last: usize) -> Fits {
         let written = self.journal[from..=last].iter().filter(|record| !testing::is_kept(record));
         let written: Vec<_> = written.map(|record| &record.event).collect();
         let now = self.journal[last].timestamp;
@@ -306,9 +320,9 @@ impl<'a, E: EventSourced> Book<'a, E> {
         if !events || !decided.events.iter().zip(&written).all(same) {
             return Fits::Not;
         }
-        let told = self.journal[last].request.as_ref().map(|request| &request.reply);
-        let answer = decided.reply.as_ref().zip(told);
-        if answer.is_some_and(|(decided, told)| !command.same(decided, told)) {
+        let observed = self.journal[last].request.as_ref().map(|request| &request.reply);
+        let answer = decided.reply.as_ref().zip(observed);
+        if answer.is_some_and(|(decided, observed)| !command.same(decided, observed)) {
             return Fits::Written;
         }
         // Deliveries and reminders are stored as framework events.
@@ -320,38 +334,44 @@ impl<'a, E: EventSourced> Book<'a, E> {
     fn decide(
         &self,
         entity: &E,
-        command: &Asked<E>,
+        command: &SentCommand<E>,
         after: usize,
         now: Timestamp,
     ) -> Option<Decided<E>> {
         let state = testing::decode_state::<E>(&self.states[after]).ok()?;
         let about = (self.revision(after), now, &command.request);
-        aside(|| (command.judge)(entity, &state, about))?.ok()
+        isolated(|| (command.judge)(entity, &state, about))?.ok()
     }
 
-    fn tell(&self, commands: &[&Asked<E>], told: &[Told], entity: &E, misfit: Misfit) -> Wrong {
+    fn describe_mismatch(
+        &self,
+        commands: &[&SentCommand<E>],
+        observed: &[ObservedCommand],
+        entity: &E,
+        misfit: Mismatch,
+    ) -> EntityViolation {
         let text = |n: usize| format!("{} {}", commands[n].name, commands[n].request.as_str());
         match misfit {
-            Misfit::Order { earlier, later } => {
-                let at = told[later].written.map_or(0, |(from, _)| from);
+            Mismatch::Order { earlier, later } => {
+                let at = observed[later].written.map_or(0, |(from, _)| from);
                 let (earlier, later) = (text(earlier), text(later));
                 let what = format!(
                     "{later}, started after {earlier} got its reply, but precedes it in the \
                      journal"
                 );
-                Wrong::at(at, "L", what)
+                EntityViolation::at(at, "L", what)
             }
-            Misfit::Answer { command, from, to } => {
-                let why = self.misfit(entity, commands[command], to);
+            Mismatch::Answer { command, from, to } => {
+                let detail = self.misfit(entity, commands[command], to);
                 let (first, last) = (self.revision(from), self.revision(to));
                 let when = format!("between event {first} and event {last}");
-                Wrong::at(to, "A/L", format!("{}, {when}: {why}", text(command)))
+                EntityViolation::at(to, "A/L", format!("{}, {when}: {detail}", text(command)))
             }
         }
     }
 
     /// Explains why a reply matches no state up to the one after `to` records.
-    fn misfit(&self, entity: &E, command: &Asked<E>, to: usize) -> String {
+    fn misfit(&self, entity: &E, command: &SentCommand<E>, to: usize) -> String {
         // Use the state that the handler saw.
         let decided = command.seen.last().and_then(|(seen, now)| {
             let after = (seen.0 as usize).saturating_sub(self.before).min(to);
@@ -361,8 +381,8 @@ impl<'a, E: EventSourced> Book<'a, E> {
             return "it was acknowledged, but its events are missing from the journal".to_owned();
         }
         let differs = match &command.settled {
-            Settled::Replied { reply, .. } => command.differs(reply, decided),
-            Settled::Unknown | Settled::Nothing => String::new(),
+            CommandOutcome::Replied { reply, .. } => command.differs(reply, decided),
+            CommandOutcome::Unknown | CommandOutcome::Nothing => String::new(),
         };
         format!("its reply matches no state that the entity had during the call{differs}")
     }

@@ -113,7 +113,7 @@ pub use duractor_testkit_derive::sim_test;
 pub use self::{
     ask::SimEntity,
     builder::{Passes, Sim},
-    fault::{Fault, Struck},
+    fault::{Fault, InjectedFault},
     nemesis::Nemesis,
     outside::{CallFailed, Endpoint, Unreliable},
     run::Outcome,

@@ -7,7 +7,7 @@ use duractor_journal::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    fault::{Fault, Struck},
+    fault::{Fault, InjectedFault},
     world::{Inner, World},
 };
 use crate::simulator::{
@@ -88,7 +88,7 @@ fn draw(nemesis: &Nemesis, rng: &mut Rng) -> (Vec<Fault>, u64) {
         return (nemesis.faults.clone(), rng.next_u64());
     }
     let all = nemesis.faults.iter().copied();
-    let (later, first): (Vec<_>, Vec<_>) = all.partition(|fault| Fault::LATER.contains(fault));
+    let (later, first): (Vec<_>, Vec<_>) = all.partition(|fault| Fault::DRAWN_LAST.contains(fault));
     let mut faults = first.clone();
     faults.retain(|_| rng.chance(0.4));
     if faults.is_empty() {
@@ -102,7 +102,7 @@ fn draw(nemesis: &Nemesis, rng: &mut Rng) -> (Vec<Fault>, u64) {
 }
 
 /// Injects faults until the run ends.
-pub(super) async fn strike(inner: Arc<Inner>, nemesis: Nemesis) {
+pub(super) async fn inject_faults(inner: Arc<Inner>, nemesis: Nemesis) {
     let mut rng = inner.notes.fork_rng();
     let ((faults, base), mut at) = (draw(&nemesis, &mut rng), Instant::now());
     for number in 0..nemesis.at_most {
@@ -133,12 +133,12 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
     let other = rng.pick(&others).copied();
     let most_ms = 1 << rng.below(12);
     let away_ms = 1 + rng.below(most_ms);
-    let (whole, reverse) = (rng.chance(0.6), rng.chance(0.5));
+    let (from_all, reverse) = (rng.chance(0.6), rng.chance(0.5));
     let amount = rng.next_u64();
     if fault.takes_down() && inner.down() >= most_down {
         return;
     }
-    let from_whom = if whole { others } else { other.into_iter().collect() };
+    let peers = if from_all { others } else { other.into_iter().collect() };
     let what = match fault {
         Fault::Crash | Fault::Kill => {
             let how = if fault == Fault::Crash { Stop::Crashed } else { Stop::Killed };
@@ -158,17 +158,17 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             format!("node {node} shuts down and restarts {away_ms} ms later")
         }
         Fault::Partition | Fault::OneWay => {
-            let lines = from_whom.iter().flat_map(|other| match (fault, reverse) {
+            let links = peers.iter().flat_map(|other| match (fault, reverse) {
                 (Fault::Partition, _) => vec![(node, *other), (*other, node)],
                 (_, false) => vec![(node, *other)],
                 (_, true) => vec![(*other, node)],
             });
-            let lines: Vec<_> = lines.collect();
-            if lines.is_empty() {
+            let links: Vec<_> = links.collect();
+            if links.is_empty() {
                 return;
             }
-            let text: Vec<_> = lines.iter().map(|(a, b)| format!("{a} to {b}")).collect();
-            inner.cut_for(lines, Duration::from_millis(away_ms));
+            let text: Vec<_> = links.iter().map(|(a, b)| format!("{a} to {b}")).collect();
+            inner.cut_for(links, Duration::from_millis(away_ms));
             format!("traffic from {} is blocked for {away_ms} ms", text.join(", "))
         }
         Fault::SlowLink => {
@@ -214,7 +214,7 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
     };
     inner.notes.fault(fault.name());
     inner.say(50 ^ (fault as u64) << 8, || format!("fault {number}: {what}"));
-    let struck = Struck { number, at: inner.notes.elapsed(), what };
+    let struck = InjectedFault { number, at: inner.notes.elapsed(), what };
     inner.struck().push(struck);
 }
 
@@ -222,6 +222,6 @@ impl World {
     /// Injects random faults from now until the test ends.
     pub fn nemesis(&self, nemesis: Nemesis) {
         let inner = self.inner.clone();
-        self.spawn(strike(inner, nemesis));
+        self.spawn(inject_faults(inner, nemesis));
     }
 }

@@ -113,9 +113,9 @@ impl Notes {
         self.lock().violation.is_some()
     }
 
-    pub(super) fn write_up(&self) -> Noted {
+    pub(super) fn summary(&self) -> RunSummary {
         let inner = self.lock();
-        Noted {
+        RunSummary {
             hash: inner.trace.hash,
             lines: inner.lines.iter().cloned().collect(),
             faults: inner.faults.clone(),
@@ -127,7 +127,7 @@ impl Notes {
 }
 
 /// A snapshot of a run's records.
-pub(super) struct Noted {
+pub(super) struct RunSummary {
     pub(super) hash: u64,
     pub(super) lines: Vec<String>,
     pub(super) faults: BTreeMap<&'static str, u64>,
@@ -148,7 +148,7 @@ pub(super) fn take_marks() -> BTreeMap<&'static str, u64> {
 
 /// Runs a closure without recording its marks or treating a panic as a violation. Returns `None` if
 /// it panics.
-pub(super) fn aside<T>(run: impl FnOnce() -> T) -> Option<T> {
+pub(super) fn isolated<T>(run: impl FnOnce() -> T) -> Option<T> {
     let marks = replace_marks(None);
     let ran = unwatched(run);
     replace_marks(marks);

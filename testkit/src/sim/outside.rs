@@ -61,7 +61,7 @@ impl World {
 }
 
 /// How long a caller waits for a lost response.
-const PATIENCE: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Failure rates of calls to an [`Endpoint`]. By default, no call fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -97,10 +97,10 @@ pub struct Unreliable {
 /// .passed();
 /// ```
 pub struct Endpoint<Q, A> {
-    inner: Arc<Other<Q, A>>,
+    inner: Arc<EndpointInner<Q, A>>,
 }
 
-struct Other<Q, A> {
+struct EndpointInner<Q, A> {
     faults: Unreliable,
     state: Mutex<State<Q>>,
     handle: Box<dyn Fn(&Q) -> A + Send + Sync>,
@@ -145,7 +145,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         faults: Unreliable,
         handle: impl Fn(&Q) -> A + Send + Sync + 'static,
     ) -> Self {
-        Self::drawing(world.rng(), faults, handle)
+        Self::with_rng(world.rng(), faults, handle)
     }
 
     /// Like [`new`](Self::new), but without a world. Use it with an
@@ -156,17 +156,21 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         faults: Unreliable,
         handle: impl Fn(&Q) -> A + Send + Sync + 'static,
     ) -> Self {
-        Self::drawing(Rng::new(seed), faults, handle)
+        Self::with_rng(Rng::new(seed), faults, handle)
     }
 
-    fn drawing(
+    fn with_rng(
         rng: Rng,
         faults: Unreliable,
         handle: impl Fn(&Q) -> A + Send + Sync + 'static,
     ) -> Self {
         let state = State { rng, received: Vec::new(), down: false };
         Self {
-            inner: Arc::new(Other { faults, state: Mutex::new(state), handle: Box::new(handle) }),
+            inner: Arc::new(EndpointInner {
+                faults,
+                state: Mutex::new(state),
+                handle: Box::new(handle),
+            }),
         }
     }
 
@@ -178,7 +182,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     /// - [`CallFailed::Refused`] at the configured rate, and while the system is
     ///   [down](Self::set_down).
     /// - [`CallFailed::TimedOut`] if the response is lost.
-    pub async fn call(&self, question: Q) -> Result<A, CallFailed> {
+    pub async fn call(&self, request: Q) -> Result<A, CallFailed> {
         let Unreliable { refused, lost, doubled, slow } = self.inner.faults;
         let (before, after, refused, lost, doubled) = {
             let State { rng, down, .. } = &mut *self.lock();
@@ -190,30 +194,30 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
             (times.0, times.1, refused, rng.chance(lost), rng.chance(doubled))
         };
         let other = self.clone();
-        let on_its_way = tokio::spawn(async move {
+        let in_flight = tokio::spawn(async move {
             sleep(Duration::from_millis(before)).await;
-            (!refused).then(|| other.carry_out(question, doubled))
+            (!refused).then(|| other.execute(request, doubled))
         });
         // A panic in the handler is recorded like any other panic.
-        let answer = on_its_way.await.map_err(|_| CallFailed::TimedOut)?;
-        let answer = answer.ok_or(CallFailed::Refused)?;
+        let response = in_flight.await.map_err(|_| CallFailed::TimedOut)?;
+        let response = response.ok_or(CallFailed::Refused)?;
         sleep(Duration::from_millis(after)).await;
         if lost {
-            sleep(PATIENCE).await;
+            sleep(RESPONSE_TIMEOUT).await;
             return Err(CallFailed::TimedOut);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn carry_out(&self, question: Q, doubled: bool) -> A {
-        let answer = (self.inner.handle)(&question);
+    fn execute(&self, request: Q, doubled: bool) -> A {
+        let response = (self.inner.handle)(&request);
         if doubled {
             // The duplicate's response is discarded.
-            (self.inner.handle)(&question);
-            self.lock().received.push(question.clone());
+            (self.inner.handle)(&request);
+            self.lock().received.push(request.clone());
         }
-        self.lock().received.push(question);
-        answer
+        self.lock().received.push(request);
+        response
     }
 
     /// Returns all requests received, in order. Duplicated requests appear twice.

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     builder::{Passes, Sim},
-    fault::Struck,
+    fault::InjectedFault,
     formed::formed,
     notes::{begin_marks, take_marks},
     settle,
@@ -21,9 +21,9 @@ use super::{
 };
 use crate::simulator::{
     env::paused_runtime,
-    machines::{Left, Site},
+    machines::{SavedMachines, Site},
     report::{Violation, watched},
-    watchdog::{LOOK, Watchdog, end},
+    watchdog::{CHECK_INTERVAL, Watchdog, end},
 };
 
 /// The result of a run.
@@ -46,7 +46,7 @@ pub struct Outcome {
     /// Other counters, by name.
     pub counts: BTreeMap<&'static str, u64>,
     /// The faults that the nemesis injected.
-    pub struck: Vec<Struck>,
+    pub struck: Vec<InjectedFault>,
     /// Each [`sometimes!`](crate::sometimes) condition that was evaluated, with the number of times
     /// it was true.
     pub marks: BTreeMap<&'static str, u64>,
@@ -95,13 +95,13 @@ pub(crate) fn run_one(scenario: &Scenario<'_>, test: &Script<'_>) -> Outcome {
     on_own_thread(scenario.seed, || run_here(scenario, left.as_deref(), test))
 }
 
-fn run_here(scenario: &Scenario<'_>, left: Option<&Left>, test: &Script<'_>) -> Outcome {
+fn run_here(scenario: &Scenario<'_>, left: Option<&SavedMachines>, test: &Script<'_>) -> Outcome {
     let mut outcome = Outcome { seed: scenario.seed, ..Outcome::default() };
     begin_marks();
     note_seen(true);
     let report = watched(|_| {
         let runtime = paused_runtime()?;
-        runtime.block_on(whole(scenario, left, test, &mut outcome));
+        runtime.block_on(run_scenario(scenario, left, test, &mut outcome));
         outcome.violation.clone().map_or(Ok(()), |what| Err(Violation(what)))
     });
     outcome.marks = take_marks();
@@ -110,9 +110,9 @@ fn run_here(scenario: &Scenario<'_>, left: Option<&Left>, test: &Script<'_>) -> 
 }
 
 /// Performs the whole run.
-async fn whole(
+async fn run_scenario(
     scenario: &Scenario<'_>,
-    left: Option<&Left>,
+    left: Option<&SavedMachines>,
     test: &Script<'_>,
     outcome: &mut Outcome,
 ) {
@@ -120,11 +120,11 @@ async fn whole(
     let inner = Inner::new(sim.setup.clone(), left, *seed, only.clone(), *keeps);
     let _watchdog = watch(&inner, *name);
     // Fills in the outcome on drop, so that a panic still reports what is known.
-    let write_up = WriteUp { inner: inner.clone(), outcome };
+    let write_up = OutcomeGuard { inner: inner.clone(), outcome };
     for id in inner.machines().nodes.keys() {
         inner.start(*id, left.is_none() && *id == NodeId(1));
     }
-    settle::whole(&inner).await;
+    settle::await_replicated(&inner).await;
     if !inner.notes.is_violated() {
         settle::always(&inner);
         script(&inner, test).await;
@@ -148,8 +148,8 @@ fn watch(inner: &Arc<Inner>, name: Option<&str>) -> Watchdog {
     let (seed, inner) = (inner.seed, Arc::downgrade(inner));
     let named = name.unwrap_or("a simulation").to_owned();
     let replay = name.map(|name| format!("replay: SIM_SEED={seed} cargo test {name}\n"));
-    Watchdog::new(LOOK, move || {
-        let noted = inner.upgrade().map(|inner| inner.notes.write_up());
+    Watchdog::new(CHECK_INTERVAL, move || {
+        let noted = inner.upgrade().map(|inner| inner.notes.summary());
         let mut text = noted.map(|noted| noted.lines.join("\n")).unwrap_or_default();
         text +=
             &format!("\n{named} hangs with seed {seed}: virtual time is not advancing. A task ");
@@ -174,14 +174,14 @@ async fn script(inner: &Arc<Inner>, test: &Script<'_>) {
     }
 }
 
-struct WriteUp<'a> {
+struct OutcomeGuard<'a> {
     inner: Arc<Inner>,
     outcome: &'a mut Outcome,
 }
 
-impl Drop for WriteUp<'_> {
+impl Drop for OutcomeGuard<'_> {
     fn drop(&mut self) {
-        let noted = self.inner.notes.write_up();
+        let noted = self.inner.notes.summary();
         let disks = self.inner.machines().nodes.values().map(|place| place.sim());
         let net = self.inner.machines().net.trace_hash();
         let outcome = &mut *self.outcome;

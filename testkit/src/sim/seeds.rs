@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     builder::{Passes, Sim},
-    fault::Struck,
+    fault::InjectedFault,
     logs,
     run::{Outcome, Scenario, Script, run_one},
     world::{Check, World},
@@ -42,7 +42,7 @@ const NO_FAULTS: &str = "none";
 const MARKS_FROM: u64 = 50;
 
 /// Run options after applying environment variables.
-struct Wanted {
+struct RunOptions {
     seeds: Range<u64>,
     /// Whether `SIM_SEED` selected a single seed.
     replay: bool,
@@ -59,7 +59,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Formats these faults as a `SIM_FAULTS` value.
-fn listed(faults: &[Struck]) -> String {
+fn listed(faults: &[InjectedFault]) -> String {
     match faults {
         [] => NO_FAULTS.to_owned(),
         faults => faults.iter().map(|it| it.number.to_string()).collect::<Vec<_>>().join(","),
@@ -80,21 +80,27 @@ fn faults() -> Option<Vec<usize>> {
     }))
 }
 
-fn wanted(sim: &Sim) -> Wanted {
+fn wanted(sim: &Sim) -> RunOptions {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = number("SIM_THREADS").map_or(sim.threads.unwrap_or(cores), |n| n as usize);
     let twice = number("SIM_TWICE").is_some_and(|twice| twice > 0);
     if let Some(seed) = number("SIM_SEED") {
-        return Wanted { seeds: seed..seed + 1, replay: true, faults: faults(), threads: 1, twice };
+        return RunOptions {
+            seeds: seed..seed + 1,
+            replay: true,
+            faults: faults(),
+            threads: 1,
+            twice,
+        };
     }
     let seeds =
         number("SIM_SEEDS").map_or(sim.seeds.clone(), |n| sim.seeds.start..sim.seeds.start + n);
-    Wanted { seeds, replay: false, faults: None, threads: threads.max(1), twice }
+    RunOptions { seeds, replay: false, faults: None, threads: threads.max(1), twice }
 }
 
 /// Aggregated results of all seeds.
 #[derive(Default)]
-struct Sum {
+struct Totals {
     runs: u64,
     checked: u64,
     /// Entities that were not checked in at least one seed.
@@ -108,7 +114,7 @@ struct Sum {
     failed: Option<Outcome>,
 }
 
-impl Sum {
+impl Totals {
     fn add(&mut self, outcome: Outcome) {
         self.runs += 1;
         self.checked += outcome.checked;
@@ -135,8 +141,8 @@ impl Sum {
         let (clients, commands) = (count("clients"), count("commands_asked"));
         let transactions = count("transactions_asked");
         if clients > 0 && count("client_calls") == 0 {
-            let why = "no time passed: call `world.advance(..)`";
-            return Some(format!("{clients} clients did nothing because {why}"));
+            let reason = "no time passed: call `world.advance(..)`";
+            return Some(format!("{clients} clients did nothing because {reason}"));
         }
         let undone = if commands > 0 && self.checked == 0 {
             format!("{commands} commands were sent, but no reply was received and checked")
@@ -151,7 +157,7 @@ impl Sum {
 }
 
 pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
-    let Wanted { seeds, replay, faults, threads, twice } = wanted(sim);
+    let RunOptions { seeds, replay, faults, threads, twice } = wanted(sim);
     assert!(
         !seeds.is_empty(),
         "{name}: the seed range {seeds:?} is empty, so nothing would be tested"
@@ -159,7 +165,7 @@ pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
     if replay {
         logs::show();
     }
-    let (next, sum) = (AtomicU64::new(seeds.start), Mutex::new(Sum::default()));
+    let (next, sum) = (AtomicU64::new(seeds.start), Mutex::new(Totals::default()));
     let work = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= seeds.end {
@@ -180,7 +186,7 @@ pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
     let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     match sum.failed.take() {
         Some(failed) if replay => panic!("{}", replayed(name, &failed)),
-        Some(failed) => panic!("{}", tell(sim, name, test, sum.runs, failed)),
+        Some(failed) => panic!("{}", failure_report(sim, name, test, sum.runs, failed)),
         None => println!(
             "{name}: {} seeds, {} commands checked, {} s of virtual time, faults {:?}, marks {:?}, \
              trace {:016x}",
@@ -230,7 +236,7 @@ fn replayed(name: &str, failed: &Outcome) -> String {
 }
 
 /// Formats the failure report for a seed, after minimizing its faults.
-fn tell(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: Outcome) -> String {
+fn failure_report(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: Outcome) -> String {
     let (seed, all) = (failed.seed, failed.struck.len());
     let differs = failed.violation.as_ref().is_some_and(|what| what.starts_with(TWO_DIFFER));
     // Nondeterminism is not caused by a fault, so do not minimize.
@@ -246,7 +252,7 @@ fn tell(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: Outcome) ->
             let _ = writeln!(text, "  {struck}");
         }
     }
-    let lines = telling(&small);
+    let lines = relevant_lines(&small);
     let _ = writeln!(text, "\n{} of the {} trace lines:", lines.len(), small.trace.len());
     for line in lines {
         let _ = writeln!(text, "  {line}");
@@ -262,7 +268,7 @@ fn tell(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: Outcome) ->
 
 /// Selects the most relevant trace lines: those about machines and the affected entity, up to
 /// shortly after the failing command. If the violation names no command, returns the last lines.
-fn telling(failed: &Outcome) -> Vec<&String> {
+fn relevant_lines(failed: &Outcome) -> Vec<&String> {
     let what = failed.violation.as_deref().unwrap_or_default();
     let mut parts = what.split(": ").skip(1);
     let (entity, rest) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -272,17 +278,18 @@ fn telling(failed: &Outcome) -> Vec<&String> {
     let Some(at) = trace.iter().rposition(|line| line.contains(&asked)) else {
         return trace[trace.len().saturating_sub(TRACE_LINES)..].iter().collect();
     };
-    let told =
-        |line: &&String| !line.contains(": ") || line.contains(entity) || is_of_machines(line);
-    let after = trace[at + 1..].iter().filter(told).take(TRACE_LINES / 4);
-    let mut lines: Vec<_> = trace[..=at].iter().rev().filter(told).take(TRACE_LINES).collect();
+    let is_relevant =
+        |line: &&String| !line.contains(": ") || line.contains(entity) || is_machine_line(line);
+    let after = trace[at + 1..].iter().filter(is_relevant).take(TRACE_LINES / 4);
+    let mut lines: Vec<_> =
+        trace[..=at].iter().rev().filter(is_relevant).take(TRACE_LINES).collect();
     lines.reverse();
     lines.extend(after);
     lines
 }
 
 /// Returns whether a trace line is about a node or fault rather than an entity.
-fn is_of_machines(line: &str) -> bool {
+fn is_machine_line(line: &str) -> bool {
     ["  node ", "  fault ", "  cut ", "  VIOLATION "].iter().any(|begin| line.contains(begin))
 }
 

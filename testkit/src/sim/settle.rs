@@ -13,12 +13,12 @@ use super::{
     world::{Check, Inner, Invariant, World},
 };
 use crate::simulator::{
-    machines::{Site, all_whole},
+    machines::{Site, is_fully_replicated},
     network::Stop,
 };
 
 /// Time limit for the cluster to become fully replicated.
-const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+const REPLICATED_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for an entity to reply.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
 /// How long to wait for an entity's in-flight commands to finish.
@@ -28,15 +28,15 @@ const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for an invariant to hold, because deliveries may still be in flight.
 const HOLDS_WITHIN: Duration = Duration::from_secs(30);
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval for invariants, which may send many commands.
-const LOOK_AT_ALL: Duration = Duration::from_millis(100);
+const INVARIANT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until all nodes are up and every shard has its replicas and a leader.
-pub(super) async fn whole(inner: &Arc<Inner>) {
-    let end = Instant::now() + WHOLE_WITHIN;
+pub(super) async fn await_replicated(inner: &Arc<Inner>) {
+    let end = Instant::now() + REPLICATED_WITHIN;
     let shards = inner.setup.shards;
-    while !all_whole(&**inner, shards) && !inner.notes.is_violated() {
+    while !is_fully_replicated(&**inner, shards) && !inner.notes.is_violated() {
         if Instant::now() > end {
             let processes = inner.processes().into_iter();
             let clusters = processes.filter_map(|process| process.up().cluster);
@@ -44,7 +44,7 @@ pub(super) async fn whole(inner: &Arc<Inner>) {
             return inner
                 .violated(format!("V: the cluster never became fully replicated: {problems:?}"));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn always(inner: &Arc<Inner>) {
                 tokio::select! {
                     biased;
                     () = inner.until_end() => {}
-                    () = sleep(LOOK_AT_ALL) => {}
+                    () = sleep(INVARIANT_POLL_INTERVAL) => {}
                 }
             }
         });
@@ -87,12 +87,12 @@ pub(super) async fn ended(inner: &Arc<Inner>) {
 
 /// Runs all final checks and returns the number of commands checked.
 pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
-    whole(inner).await;
+    await_replicated(inner).await;
     // Acknowledged data must survive a power loss of all nodes.
     if inner.notes.fork_rng().chance(0.5) {
         inner.machines().nodes.keys().for_each(|id| inner.stop(*id, Stop::Crashed));
         inner.machines().nodes.keys().for_each(|id| inner.start(*id, false));
-        whole(inner).await;
+        await_replicated(inner).await;
     }
     let mut checked = 0;
     for subject in inner.subjects.all() {
@@ -106,7 +106,7 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
     }
     for id in inner.machines().nodes.keys() {
         if inner.setup.checks(Check::Ledger)
-            && timeout(WHOLE_WITHIN, inner.shut_down(*id)).await.is_err()
+            && timeout(REPLICATED_WITHIN, inner.shut_down(*id)).await.is_err()
         {
             return Err(format!("V: node {id} never finished shutting down"));
         }
@@ -125,7 +125,7 @@ async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<
         if Instant::now() > end || inner.notes.is_violated() {
             return Err(format!("{name}: {what}"));
         }
-        sleep(LOOK_AT_ALL).await;
+        sleep(INVARIANT_POLL_INTERVAL).await;
     }
 }
 
@@ -185,7 +185,7 @@ async fn settled(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<(Held, Jou
             journals.values_mut().for_each(|journal| journal.retain(|record| record.seq <= last));
             return Ok((before, journals));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -236,7 +236,7 @@ async fn state(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Held, String
                 Err(error) => last = error.to_string(),
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(format!("V: {} does not reply on any node: {last}", subject.id()))
 }
@@ -250,7 +250,7 @@ async fn until<T, F: Future<Output = Result<T, AskError>>>(
 ) -> Result<T, String> {
     let end = Instant::now() + SERVES_WITHIN;
     loop {
-        let why = match inner.process(id) {
+        let reason = match inner.process(id) {
             None => "the node is not up".to_owned(),
             Some((_, node)) => match ask(node).await {
                 Ok(answer) => return Ok(answer),
@@ -258,8 +258,8 @@ async fn until<T, F: Future<Output = Result<T, AskError>>>(
             },
         };
         if Instant::now() > end {
-            return Err(format!("V: {entity} cannot be read at node {id}: {why}"));
+            return Err(format!("V: {entity} cannot be read at node {id}: {reason}"));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -16,7 +16,9 @@ use duractor::{
 use duractor_journal::{EntityId, EventRecord, Seq};
 use futures_util::future::BoxFuture;
 
-use super::history::{About, Asked, Book, Settled, Wrong, reply};
+use super::history::{
+    CommandOutcome, EntityViolation, HandlerContext, JournalModel, SentCommand, reply,
+};
 
 /// All entities that received commands, by kind and key.
 #[derive(Default)]
@@ -28,11 +30,11 @@ pub(super) struct Subjects {
 type Known = (Arc<dyn Subject>, Arc<dyn Any + Send + Sync>);
 
 impl Subjects {
-    pub(super) fn of<E: EventSourced>(&self, key: &str) -> Result<Arc<Of<E>>, AskError> {
+    pub(super) fn of<E: EventSourced>(&self, key: &str) -> Result<Arc<TypedSubject<E>>, AskError> {
         let id = EntityId::new(E::KIND, key)?;
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let of = all.entry(id.to_string()).or_insert_with(|| {
-            let of = Arc::new(Of::<E> { id: id.clone(), commands: Mutex::default() });
+            let of = Arc::new(TypedSubject::<E> { id: id.clone(), commands: Mutex::default() });
             (of.clone(), of)
         });
         // A node cannot have two entity types with the same kind name.
@@ -68,17 +70,17 @@ pub(super) trait Subject: Send + Sync {
 }
 
 /// One entity and the commands sent to it.
-pub(super) struct Of<E: EventSourced> {
+pub(super) struct TypedSubject<E: EventSourced> {
     id: EntityId,
-    commands: Mutex<Vec<Asked<E>>>,
+    commands: Mutex<Vec<SentCommand<E>>>,
 }
 
-impl<E: EventSourced> Of<E> {
+impl<E: EventSourced> TypedSubject<E> {
     pub(super) fn id(&self) -> &EntityId {
         &self.id
     }
 
-    fn commands(&self) -> MutexGuard<'_, Vec<Asked<E>>> {
+    fn commands(&self) -> MutexGuard<'_, Vec<SentCommand<E>>> {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -89,19 +91,20 @@ impl<E: EventSourced> Of<E> {
         E: Handle<C>,
     {
         let id = self.id.clone();
-        let judge = move |entity: &E, state: &E::State, (revision, now, request): About<'_>| {
-            let context = testing::context(id.clone(), revision, now, Some(request.clone()));
-            testing::decide(entity, state, C::decode(C::VERSION, &payload)?, &context)
-        };
+        let judge =
+            move |entity: &E, state: &E::State, (revision, now, request): HandlerContext<'_>| {
+                let context = testing::context(id.clone(), revision, now, Some(request.clone()));
+                testing::decide(entity, state, C::decode(C::VERSION, &payload)?, &context)
+            };
         let mut commands = self.commands();
         let number = commands.len() as u64;
         // This format is always a valid request id.
         let request = RequestId::new(&format!("sim-{number}")).expect("the request id is valid");
-        commands.push(Asked {
+        commands.push(SentCommand {
             name: C::NAME,
             request: request.clone(),
             began,
-            settled: Settled::Unknown,
+            settled: CommandOutcome::Unknown,
             seen: Vec::new(),
             judge: Arc::new(judge),
             reply: reply::<C>,
@@ -109,12 +112,12 @@ impl<E: EventSourced> Of<E> {
         (number, request)
     }
 
-    pub(super) fn end(&self, number: u64, settled: Settled) {
+    pub(super) fn end(&self, number: u64, settled: CommandOutcome) {
         self.commands()[number as usize].settled = settled;
     }
 }
 
-impl<E: EventSourced> Subject for Of<E> {
+impl<E: EventSourced> Subject for TypedSubject<E> {
     fn id(&self) -> &EntityId {
         &self.id
     }
@@ -140,21 +143,22 @@ impl<E: EventSourced> Subject for Of<E> {
     fn check(&self, node: &Node, journal: &[EventRecord], state: &[u8]) -> Result<u64, String> {
         let found = self.entity(node).map_err(|error| error.to_string())?;
         let (entity, settings) = (testing::shared(&found), testing::settings(&found));
-        let book = Book::<E>::read(journal, settings).map_err(|error| format!("S: {error}"))?;
+        let book =
+            JournalModel::<E>::read(journal, settings).map_err(|error| format!("S: {error}"))?;
         let mut commands = self.commands();
         for command in commands.iter_mut() {
             command.seen = testing::seen(&self.id, &command.request);
         }
         let commands: Vec<_> = commands.iter().filter(|command| book.has(command)).collect();
         let checked = book.check(&entity, &commands, state);
-        checked.map_err(|Wrong { letter, what, at }| {
+        checked.map_err(|EntityViolation { letter, what, at }| {
             let (id, journal) = (&self.id, book.print(&self.id, at));
             format!("{letter}: {id}: {what}\n{journal}")
         })
     }
 }
 
-impl<E: EventSourced> Of<E> {
+impl<E: EventSourced> TypedSubject<E> {
     fn entity(&self, node: &Node) -> Result<EntityRef<E>, AskError> {
         node.entity::<E>(self.id.key())
     }

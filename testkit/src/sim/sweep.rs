@@ -6,7 +6,7 @@
 
 /// A command as its caller saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct ObservedCommand {
     /// Start time, from the same clock as `ended`. All times are distinct.
     pub(super) began: u64,
     /// When the caller received a reply, if it did.
@@ -17,7 +17,7 @@ pub(super) struct Told {
 
 /// An inconsistency. Commands are identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Misfit {
+pub(super) enum Mismatch {
     /// `later` started after `earlier` got its reply, but precedes it in the journal.
     Order { earlier: usize, later: usize },
     /// The reply matches none of the states after `from` to `to` events, which the entity had
@@ -28,10 +28,10 @@ pub(super) enum Misfit {
 /// Checks commands against a journal of `events` events. `fits(command, n)` returns whether a
 /// read-only command's reply matches the state after `n` events.
 pub(super) fn sweep(
-    commands: &[Told],
+    commands: &[ObservedCommand],
     events: usize,
     fits: impl Fn(usize, usize) -> bool,
-) -> Result<(), Misfit> {
+) -> Result<(), Mismatch> {
     let mut by_end: Vec<usize> =
         (0..commands.len()).filter(|n| commands[*n].ended.is_some()).collect();
     by_end.sort_by_key(|n| commands[*n].ended);
@@ -39,18 +39,18 @@ pub(super) fn sweep(
     // decrease.
     let mut effects: Vec<(u64, usize, usize)> = Vec::new();
     for n in by_end {
-        let Told { began, ended, written } = commands[n];
+        let ObservedCommand { began, ended, written } = commands[n];
         let ended = ended.unwrap_or_default();
         let before = effects.partition_point(|(at, ..)| *at < began);
         let earliest = before.checked_sub(1).map(|n| (effects[n].1, effects[n].2));
         let (from, earlier) = earliest.unwrap_or((0, n));
         let place = match written {
-            Some((begin, _)) if begin < from => return Err(Misfit::Order { earlier, later: n }),
+            Some((begin, _)) if begin < from => return Err(Mismatch::Order { earlier, later: n }),
             Some((_, end)) => end,
             None => {
                 let to = latest(commands, ended, events);
                 let place = (from..=to).find(|place| fits(n, *place));
-                place.ok_or(Misfit::Answer { command: n, from, to })?
+                place.ok_or(Mismatch::Answer { command: n, from, to })?
             }
         };
         let far = effects.last().is_none_or(|(_, last, _)| *last < place);
@@ -66,7 +66,7 @@ pub(super) fn sweep(
         let before = effects.partition_point(|(at, ..)| *at < command.began);
         let earliest = before.checked_sub(1).map(|last| effects[last]);
         if let Some((_, _, earlier)) = earliest.filter(|(_, place, _)| begin < *place) {
-            return Err(Misfit::Order { earlier, later: n });
+            return Err(Mismatch::Order { earlier, later: n });
         }
     }
     Ok(())
@@ -74,7 +74,7 @@ pub(super) fn sweep(
 
 /// Returns the maximum number of events when a command ended, which excludes those of commands that
 /// started later.
-fn latest(commands: &[Told], ended: u64, events: usize) -> usize {
+fn latest(commands: &[ObservedCommand], ended: u64, events: usize) -> usize {
     let later = commands.iter().filter(|other| other.began > ended);
     later.filter_map(|other| other.written).map(|(begin, _)| begin).min().unwrap_or(events)
 }
@@ -87,12 +87,12 @@ mod tests {
         simulator::rng::Rng,
     };
 
-    fn wrote(began: u64, ended: u64, written: usize) -> Told {
-        Told { began, ended: Some(ended), written: Some((written - 1, written)) }
+    fn wrote(began: u64, ended: u64, written: usize) -> ObservedCommand {
+        ObservedCommand { began, ended: Some(ended), written: Some((written - 1, written)) }
     }
 
-    fn read(began: u64, ended: u64) -> Told {
-        Told { began, ended: Some(ended), written: None }
+    fn read(began: u64, ended: u64) -> ObservedCommand {
+        ObservedCommand { began, ended: Some(ended), written: None }
     }
 
     #[test]
@@ -101,7 +101,7 @@ mod tests {
         let at = |seen: usize| sweep(&commands, 3, |_, place| place == seen);
         assert_eq!(at(1), Ok(()));
         assert_eq!(at(2), Ok(()));
-        let misfit = Misfit::Answer { command: 2, from: 1, to: 2 };
+        let misfit = Mismatch::Answer { command: 2, from: 1, to: 2 };
         assert_eq!(at(0), Err(misfit.clone()), "the first write had ended");
         assert_eq!(at(3), Err(misfit), "the third write had not started");
     }
@@ -113,16 +113,16 @@ mod tests {
         assert_eq!(seen([0, 0]), Ok(()));
         assert_eq!(seen([0, 1]), Ok(()));
         assert_eq!(seen([1, 1]), Ok(()));
-        assert_eq!(seen([1, 0]), Err(Misfit::Answer { command: 2, from: 1, to: 1 }));
+        assert_eq!(seen([1, 0]), Err(Mismatch::Answer { command: 2, from: 1, to: 1 }));
     }
 
     #[test]
     fn writes_respect_real_time_order() {
-        let misfit = Err(Misfit::Order { earlier: 0, later: 1 });
+        let misfit = Err(Mismatch::Order { earlier: 0, later: 1 });
         assert_eq!(sweep(&[wrote(1, 2, 2), wrote(3, 4, 1)], 2, |_, _| true), misfit);
-        let unheard = Told { began: 3, ended: None, written: Some((0, 1)) };
-        assert_eq!(sweep(&[wrote(1, 2, 2), unheard.clone()], 2, |_, _| true), misfit);
-        assert_eq!(sweep(&[wrote(1, 4, 2), unheard], 2, |_, _| true), Ok(()));
+        let unacknowledged = ObservedCommand { began: 3, ended: None, written: Some((0, 1)) };
+        assert_eq!(sweep(&[wrote(1, 2, 2), unacknowledged.clone()], 2, |_, _| true), misfit);
+        assert_eq!(sweep(&[wrote(1, 4, 2), unacknowledged], 2, |_, _| true), Ok(()));
     }
 
     /// For a register whose writes are in the journal, the sweep and the general checker agree.
@@ -138,7 +138,7 @@ mod tests {
                 let (began, ended) = (2 * began * 16 + n, (2 * ended + 1) * 16 + n);
                 let writes = rng.chance(0.5);
                 written += usize::from(writes);
-                commands.push(Told {
+                commands.push(ObservedCommand {
                     began,
                     ended: Some(ended),
                     written: writes.then(|| (written - 1, written)),
@@ -146,9 +146,9 @@ mod tests {
                 seen.push(rng.index(written + 1));
             }
             let swept = sweep(&commands, written, |n, place| seen[n] == place);
-            let calls = commands.iter().zip(&seen).map(|(told, seen)| {
-                let outcome = Outcome::Replied { at: told.ended.unwrap_or(0), reply: *seen };
-                Call { key: (), op: told.written, began: told.began, outcome }
+            let calls = commands.iter().zip(&seen).map(|(observed, seen)| {
+                let outcome = Outcome::Replied { at: observed.ended.unwrap_or(0), reply: *seen };
+                Call { key: (), op: observed.written, began: observed.began, outcome }
             });
             let calls: Vec<_> = calls.collect();
             type Op = Option<(usize, usize)>;

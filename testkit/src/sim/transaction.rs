@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duractor::{
-    AskError, Command, Done, Handle, Node, RequestId, ShardId, Ticket, Transaction,
-    TransactionError, testing::settings,
+    AskError, Command, Handle, Node, ReplyKey, RequestId, ShardId, Transaction, TransactionError,
+    TransactionReplies, testing::settings,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{
-    ask::{LATER, PATIENCE, TRY, is_mistaken},
+    ask::{ATTEMPT_TIMEOUT, GRACE_PERIOD, RETRY_TIMEOUT, is_usage_error},
     world::World,
 };
 use crate::simulator::{machines::Site, rng::Rng};
@@ -22,7 +22,7 @@ pub struct SimTransaction {
     /// The shards of its entities.
     shards: BTreeSet<ShardId>,
     /// Whether all of its entities deduplicate requests.
-    remember: bool,
+    deduplicates: bool,
 }
 
 impl SimTransaction {
@@ -32,12 +32,12 @@ impl SimTransaction {
     /// # Panics
     ///
     /// Panics if the application has no such entity.
-    pub fn ask<E: Handle<C>, C: Command>(&mut self, key: &str, command: C) -> Ticket<C> {
+    pub fn ask<E: Handle<C>, C: Command>(&mut self, key: &str, command: C) -> ReplyKey<C> {
         self.world.entity::<E>(key).watch();
         match self.node.entity::<E>(key) {
             Ok(entity) => {
                 self.shards.insert(entity.id().shard(self.world.inner.setup.shards));
-                self.remember &= settings(&entity).dedup_count > 0;
+                self.deduplicates &= settings(&entity).dedup_count > 0;
                 self.transaction.ask(&entity, command)
             }
             Err(error) => panic!("the application has no such entity: {error}"),
@@ -91,12 +91,12 @@ impl World {
     ///
     /// # Errors
     ///
-    /// Returns the last attempt's error. Its [`TransactionError::effect`] does not reflect earlier
+    /// Returns the last attempt's error. Its [`TransactionError::commit_status`] does not reflect earlier
     /// attempts that may have taken effect. An invalid transaction is also reported as a violation.
     pub async fn transaction<T>(
         &self,
         parts: impl Fn(&mut SimTransaction) -> T,
-    ) -> Result<(Done, T), TransactionError> {
+    ) -> Result<(TransactionReplies, T), TransactionError> {
         let notes = &self.inner.notes;
         // Transactions run by invariants do not count as the test's.
         let counts = !self.inner.is_ending();
@@ -105,11 +105,11 @@ impl World {
         // This format is always a valid request id.
         let id =
             RequestId::new(&format!("sim-transaction-{number}")).expect("the request id is valid");
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + RETRY_TIMEOUT;
         loop {
             match once(self, &id, &parts, &mut rng).await {
                 (repeatable, Err(error))
-                    if Instant::now() <= end && may_pass(&error, repeatable) => {}
+                    if Instant::now() <= end && is_transient(&error, repeatable) => {}
                 (_, result) => {
                     let answered = matches!(result, Ok(_) | Err(TransactionError::Vetoed(_)));
                     notes.count("transactions_answered", u64::from(counts && answered));
@@ -127,34 +127,34 @@ async fn once<T>(
     id: &RequestId,
     parts: &impl Fn(&mut SimTransaction) -> T,
     rng: &mut Rng,
-) -> (bool, Result<(Done, T), TransactionError>) {
+) -> (bool, Result<(TransactionReplies, T), TransactionError>) {
     let inner = &world.inner;
-    let unheard = || TransactionError::OutcomeUnknown { error: AskError::ShuttingDown };
-    let Some((process, node)) = inner.any(rng) else { return (true, Err(unheard())) };
-    let (transaction, shards) = (node.transaction().timeout(TRY), BTreeSet::new());
+    let unknown_outcome = || TransactionError::OutcomeUnknown { error: AskError::ShuttingDown };
+    let Some((process, node)) = inner.any(rng) else { return (true, Err(unknown_outcome())) };
+    let (transaction, shards) = (node.transaction().timeout(ATTEMPT_TIMEOUT), BTreeSet::new());
     let mut wanted =
-        SimTransaction { world: world.clone(), node, transaction, shards, remember: true };
+        SimTransaction { world: world.clone(), node, transaction, shards, deduplicates: true };
     let tickets = parts(&mut wanted);
-    let SimTransaction { transaction, shards, remember, .. } = wanted;
+    let SimTransaction { transaction, shards, deduplicates, .. } = wanted;
     // On a single shard, only the entities themselves can deduplicate the request.
-    let repeatable = remember || shards.len() > 1;
+    let repeatable = deduplicates || shards.len() > 1;
     let transaction = match repeatable {
         true => transaction.request_id(id.clone()),
         // With a request id, errors would also cover earlier attempts, none of which had an effect.
         false => transaction,
     };
-    let ran = inner.call(&process, TRY + LATER, transaction.run()).await;
+    let ran = inner.call(&process, ATTEMPT_TIMEOUT + GRACE_PERIOD, transaction.run()).await;
     if ran.is_none() && !process.is_dead() {
         let node = process.node;
         inner.violated(format!("V: node {node} never responded to a transaction"));
     }
-    let result = ran.unwrap_or_else(|| Err(unheard()));
+    let result = ran.unwrap_or_else(|| Err(unknown_outcome()));
     inner.say(31, || {
         let came = result.as_ref().map_or_else(ToString::to_string, |_| "committed".to_owned());
         format!("{} at node {}: {came}", id.as_str(), process.node)
     });
     match &result {
-        Err(TransactionError::Failed { error, .. }) if !is_mistaken(error) => {}
+        Err(TransactionError::Failed { error, .. }) if !is_usage_error(error) => {}
         Err(error @ (TransactionError::Failed { .. } | TransactionError::Invalid { .. })) => {
             inner.violated(error.to_string());
         }
@@ -164,9 +164,9 @@ async fn once<T>(
 }
 
 /// Returns whether a retry may succeed or resolve the outcome.
-fn may_pass(error: &TransactionError, repeatable: bool) -> bool {
+fn is_transient(error: &TransactionError, repeatable: bool) -> bool {
     match error {
-        TransactionError::Failed { error, .. } => error.may_pass(),
+        TransactionError::Failed { error, .. } => error.is_transient(),
         TransactionError::Conflict { .. } | TransactionError::Aborted => true,
         TransactionError::OutcomeUnknown { .. } => repeatable,
         _ => false,

@@ -21,11 +21,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{fault::Struck, notes::Notes, subject::Subjects};
+use super::{fault::InjectedFault, notes::Notes, subject::Subjects};
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
-    machines::{Boot, Left, Machines, Process, Site},
+    machines::{Boot, Machines, Process, SavedMachines, Site},
     network::{NetConfig, SimNetwork, Stop},
     rng::Rng,
 };
@@ -33,7 +33,7 @@ use crate::simulator::{
 /// The violation reported if a task of the test panics.
 const PANICKED: &str = "a task of the test panicked";
 /// Polling interval for conditions.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A test's handle to a cluster of simulated nodes. Cheap to clone.
 ///
@@ -49,14 +49,14 @@ pub(super) struct Inner {
     pub(super) seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
-    struck: Mutex<Vec<Struck>>,
+    struck: Mutex<Vec<InjectedFault>>,
     pub(super) notes: Notes,
     pub(super) subjects: Subjects,
     /// Values shared between the application and the test, by name.
     shared: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
     machines: Machines,
     tasks: Mutex<JoinSet<()>>,
-    broken: Mutex<Broken>,
+    broken: Mutex<ManualFaults>,
     ending: AtomicBool,
     /// Notified when `ending` is set.
     ends: Notify,
@@ -66,7 +66,7 @@ pub(super) struct Inner {
 
 /// Faults that the test injected itself. They persist when the nemesis heals its own faults.
 #[derive(Default)]
-pub(super) struct Broken {
+pub(super) struct ManualFaults {
     down: BTreeSet<NodeId>,
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose disks are full.
@@ -82,7 +82,7 @@ impl Inner {
     /// Creates a run whose machines start from `left`, or with empty disks.
     pub(super) fn new(
         setup: Setup,
-        left: Option<&Left>,
+        left: Option<&SavedMachines>,
         seed: u64,
         only: Option<Vec<usize>>,
         keeps: bool,
@@ -136,7 +136,7 @@ impl Inner {
         self.ending.load(Ordering::Relaxed)
     }
 
-    pub(super) fn struck(&self) -> MutexGuard<'_, Vec<Struck>> {
+    pub(super) fn struck(&self) -> MutexGuard<'_, Vec<InjectedFault>> {
         self.struck.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -147,7 +147,7 @@ impl Inner {
         self.machines.nodes.values().filter(|place| place.is_frozen() || fails(place.id)).count()
     }
 
-    pub(super) fn broken(&self) -> MutexGuard<'_, Broken> {
+    pub(super) fn broken(&self) -> MutexGuard<'_, ManualFaults> {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -168,7 +168,7 @@ impl Inner {
                 let struck = broken.struck.entry(line).or_default();
                 *struck = struck.saturating_sub(1);
                 if *struck == 0 && !broken.cut.contains(&line) {
-                    inner.machines.net.mend(line.0, line.1);
+                    inner.machines.net.restore_link(line.0, line.1);
                 }
             }
         });
@@ -211,12 +211,12 @@ impl Site for Inner {
         self.over.notify_one();
     }
 
-    fn not_up(&self) {
+    fn start_failed(&self) {
         self.notes.count("starts_failed", 1);
     }
 
     /// Restarts the process if a disk fault explains the failure, as often as necessary.
-    fn unfit(self: &Arc<Self>, process: &Process, what: String) {
+    fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
         // An ended process's leftover tasks get disk errors, which must not stop its successor.
         if process.is_dead() {
             return;
@@ -227,13 +227,13 @@ impl Site for Inner {
         }
         self.say(10, || what);
         self.stop(process.node, Stop::Killed);
-        self.back_after(process.node, LOOK);
+        self.back_after(process.node, POLL_INTERVAL);
     }
 
     /// Frees the disk space of stopped nodes, as an operator would before restarting them.
     fn stopped(&self, _: Boot) {
         let ended = self.machines.nodes.values().filter(|place| !place.is_up());
-        ended.for_each(|place| self.make_room(place.id));
+        ended.for_each(|place| self.unfill(place.id));
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
@@ -396,9 +396,9 @@ impl World {
     /// Reminders and schedules that become due fire within a few seconds, and entries in the
     /// entities' deduplication windows age by the same amount. Timers, leases and timeouts are not
     /// affected.
-    pub fn pass(&self, time: Duration) {
+    pub fn advance_wall_clock(&self, time: Duration) {
         self.inner.say(61, || format!("all wall clocks advance by {time:?}"));
-        (1..=self.nodes()).for_each(|node| self.sim(node).pass(time));
+        (1..=self.nodes()).for_each(|node| self.sim(node).advance_wall_clock(time));
     }
 
     /// Waits until a condition is true. Reports a violation if that takes longer than `within`.
@@ -408,7 +408,7 @@ impl World {
             if Instant::now() > end {
                 return self.fail(format!("timed out after {within:?} waiting until {what}"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -418,7 +418,7 @@ impl World {
     }
 
     /// Adds a line to the trace.
-    pub fn say(&self, line: impl Into<String>) {
+    pub fn trace(&self, line: impl Into<String>) {
         let line = line.into();
         let mark =
             line.bytes().fold(100, |sum, byte| crate::simulator::rng::mix(sum ^ u64::from(byte)));
@@ -461,12 +461,12 @@ impl World {
         self.inner.notes.fault("partition");
         self.inner.say(53, || format!("{one:?} and {other:?} are partitioned"));
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
-            self.cut_line(a, b);
-            self.cut_line(b, a);
+            self.cut_link(a, b);
+            self.cut_link(b, a);
         }
     }
 
-    fn cut_line(&self, from: u32, to: u32) {
+    fn cut_link(&self, from: u32, to: u32) {
         let (from, to) = (self.id(from), self.id(to));
         self.inner.broken().cut.insert((from, to));
         self.inner.machines.net.cut(from, to);
@@ -476,7 +476,7 @@ impl World {
     pub fn cut(&self, from: u32, to: u32) {
         self.inner.notes.fault("cut");
         self.inner.say(53, || format!("cut from node {from} to {to}"));
-        self.cut_line(from, to);
+        self.cut_link(from, to);
     }
 
     /// Delays all further frames from one node to another by `delay`.
@@ -532,16 +532,16 @@ impl World {
     pub fn heal(&self) {
         let mut broken = self.inner.broken();
         let (down, healed) = (std::mem::take(&mut broken.down), broken.healed + 1);
-        *broken = Broken { down, healed, ..Broken::default() };
+        *broken = ManualFaults { down, healed, ..ManualFaults::default() };
         drop(broken);
-        self.inner.mend();
+        self.inner.clear_faults();
         self.inner.machines.net.restore(&self.inner.setup.net);
     }
 
     /// Returns how often each kind of fault has been injected so far.
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
-        self.inner.notes.write_up().faults
+        self.inner.notes.summary().faults
     }
 }
 

@@ -54,20 +54,20 @@ impl SimEnv {
     /// Creates an environment whose disk has the given faults.
     #[must_use]
     pub fn with_faults(seed: u64, faults: DiskFaults) -> Self {
-        Self::made(seed, SimClock::after(Duration::ZERO), |seed| SimDisk::new(seed, faults))
+        Self::from_parts(seed, SimClock::after(Duration::ZERO), |seed| SimDisk::new(seed, faults))
     }
 
     /// Creates the environment of a node that has already run for `time`, with a copy of `disk`.
     pub(crate) fn used(seed: u64, disk: &SimDisk, time: Duration) -> Self {
-        Self::made(seed, SimClock::after(time), |seed| disk.fork(seed))
+        Self::from_parts(seed, SimClock::after(time), |seed| disk.fork(seed))
     }
 
     /// Returns the same node's environment with an empty disk. The clock keeps running.
     pub(crate) fn emptied(&self, seed: u64) -> Self {
-        Self::made(seed, self.clock.clone(), |seed| self.disk.emptied(seed))
+        Self::from_parts(seed, self.clock.clone(), |seed| self.disk.empty_replacement(seed))
     }
 
-    fn made(seed: u64, clock: Arc<SimClock>, disk: impl FnOnce(u64) -> Arc<SimDisk>) -> Self {
+    fn from_parts(seed: u64, clock: Arc<SimClock>, disk: impl FnOnce(u64) -> Arc<SimDisk>) -> Self {
         let mut rng = Rng::new(seed);
         let disk = disk(rng.next_u64());
         let entropy = Arc::new(SimEntropy { state: AtomicU64::new(rng.next_u64()) });
@@ -110,7 +110,7 @@ impl SimEnv {
     }
 
     /// Advances the node's wall clock instantly. Timers are not affected.
-    pub fn pass(&self, time: Duration) {
+    pub fn advance_wall_clock(&self, time: Duration) {
         self.clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -171,7 +171,7 @@ pub fn run_sim<T>(seed: u64, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
 ///
 /// Panics in the same cases as [`run_sim`].
 pub fn run_sim_with<T>(seed: u64, faults: DiskFaults, test: impl AsyncFnOnce(SimEnv) -> T) -> T {
-    let _told = TellSeed(seed);
+    let _print_seed = PrintSeedOnPanic(seed);
     let runtime = paused_runtime().expect("failed to create the simulation runtime");
     runtime.block_on(async { test(SimEnv::with_faults(seed, faults)).await })
 }
@@ -182,9 +182,9 @@ pub(crate) fn paused_runtime() -> io::Result<runtime::Runtime> {
     builder.on_thread_park(alive).enable_time().start_paused(true).build()
 }
 
-struct TellSeed(u64);
+struct PrintSeedOnPanic(u64);
 
-impl Drop for TellSeed {
+impl Drop for PrintSeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("failed with seed {}: reproduce with run_sim({0}, ..)", self.0);
@@ -338,7 +338,7 @@ mod tests {
             assert_eq!(clock(&sim), 1_750);
             sim.set_skew_ms(-1_000);
             assert_eq!(clock(&sim), 500);
-            sim.pass(Duration::from_secs(60));
+            sim.advance_wall_clock(Duration::from_secs(60));
             assert_eq!((clock(&sim), sim.time().0 - SIM_START.0), (60_500, 61_500));
         });
         assert_eq!(clock(&SimEnv::new(1)), 0, "time should not advance without a runtime");

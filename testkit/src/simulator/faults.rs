@@ -83,21 +83,21 @@ pub(crate) fn leader<N: Nodes>(world: &Arc<N>, rng: &mut Rng) -> NodeId {
 
 /// Returns a random downtime, log-distributed so that a few milliseconds are as likely as a few
 /// hundred.
-pub(crate) fn away_ms(rng: &mut Rng) -> u64 {
+pub(crate) fn downtime_ms(rng: &mut Rng) -> u64 {
     let most = 1 << rng.below(11);
     1 + rng.below(most)
 }
 
 // ----- processes
 
-/// Stops a node's process and restarts it after `away_ms`.
-pub(crate) fn down<N: Nodes>(world: &Arc<N>, node: NodeId, how: Stop, away_ms: u64) {
+/// Stops a node's process and restarts it after `downtime_ms`.
+pub(crate) fn down<N: Nodes>(world: &Arc<N>, node: NodeId, how: Stop, downtime_ms: u64) {
     if world.is_up(node) {
         world.stop(node, how);
     }
     let world = world.clone();
     tokio::spawn(async move {
-        sleep(ms(away_ms)).await;
+        sleep(ms(downtime_ms)).await;
         world.start(node).await;
     });
 }
@@ -151,7 +151,7 @@ pub(crate) async fn two_votes<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     world.stop(voter, Stop::Crashed);
     sleep(ms(wait / 2 + rng.below(2 * wait))).await;
     let voted = Arc::new(Notify::new());
-    let (told, power) = (voted.clone(), Arc::downgrade(world));
+    let (notify, power) = (voted.clone(), Arc::downgrade(world));
     world.start(voter).await;
     if world.is_ending() {
         return;
@@ -160,7 +160,7 @@ pub(crate) async fn two_votes<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
         if let Some(world) = power.upgrade() {
             world.stop(voter, Stop::Crashed);
         }
-        told.notify_one();
+        notify.notify_one();
     });
     tokio::select! {
         biased;
@@ -189,25 +189,25 @@ pub(crate) fn cut<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let (one, other) = two(world, rng);
     let one = if rng.chance(0.4) { leader(world, rng) } else { one };
     let others = all(world).into_iter().filter(|id| *id != one);
-    let lines: Vec<(NodeId, NodeId)> = match rng.below(6) {
+    let links: Vec<(NodeId, NodeId)> = match rng.below(6) {
         0 => vec![(one, other)],
         1 => vec![(one, other), (other, one)],
         2 => others.map(|id| (one, id)).collect(),
         3 => others.map(|id| (id, one)).collect(),
         _ => others.flat_map(|id| [(one, id), (id, one)]).collect(),
     };
-    let lines: Vec<_> = lines.into_iter().filter(|(from, to)| from != to).collect();
-    cut_for(world, lines, 20 + away_ms(rng));
+    let links: Vec<_> = links.into_iter().filter(|(from, to)| from != to).collect();
+    cut_for(world, links, 20 + downtime_ms(rng));
 }
 
-fn cut_for<N: Nodes>(world: &Arc<N>, lines: Vec<(NodeId, NodeId)>, for_ms: u64) {
-    let text = || lines.iter().map(|(a, b)| format!("{a}>{b}")).collect::<Vec<_>>().join(" ");
+fn cut_for<N: Nodes>(world: &Arc<N>, links: Vec<(NodeId, NodeId)>, for_ms: u64) {
+    let text = || links.iter().map(|(a, b)| format!("{a}>{b}")).collect::<Vec<_>>().join(" ");
     world.say(53, || format!("cut for {for_ms} ms: {}", text()));
-    lines.iter().for_each(|(from, to)| world.net().cut(*from, *to));
+    links.iter().for_each(|(from, to)| world.net().cut(*from, *to));
     let world = world.clone();
     tokio::spawn(async move {
         sleep(ms(for_ms)).await;
-        lines.iter().for_each(|(from, to)| world.net().mend(*from, *to));
+        links.iter().for_each(|(from, to)| world.net().restore_link(*from, *to));
     });
 }
 
@@ -216,8 +216,8 @@ fn cut_for<N: Nodes>(world: &Arc<N>, lines: Vec<(NodeId, NodeId)>, for_ms: u64) 
 pub(crate) fn leader_alone<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let alone = leader(world, rng);
     let others: Vec<_> = all(world).into_iter().filter(|id| *id != alone).collect();
-    let lines = others.iter().flat_map(|id| [(alone, *id), (*id, alone)]).collect();
-    cut_for(world, lines, world.size().election_ms + away_ms(rng));
+    let links = others.iter().flat_map(|id| [(alone, *id), (*id, alone)]).collect();
+    cut_for(world, links, world.size().election_ms + downtime_ms(rng));
     for id in others {
         down(world, id, Stop::Crashed, 1 + rng.below(10));
     }
@@ -249,7 +249,7 @@ pub(crate) fn fail_sync<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) {
 ///
 /// Returns `false` if nothing is durable yet. Otherwise, the caller must replace the disk, whether
 /// or not the corruption was detected.
-pub(crate) async fn rot<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) -> bool {
+pub(crate) async fn corrupt_log<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) -> bool {
     let sim = world.sim(node);
     let Some((path, at)) = durable_byte(sim.disk(), rng) else { return false };
     world.say(63, || format!("node {node}: corrupting byte {at} of {}", path.display()));

@@ -22,9 +22,9 @@ pub(crate) struct End {
 }
 
 impl End {
-    pub(crate) fn is_beyond(&self, spoilt: &[(PathBuf, usize)]) -> bool {
+    pub(crate) fn looks_torn(&self, corrupted: &[(PathBuf, usize)]) -> bool {
         let within = |from: usize, to: usize| {
-            spoilt.iter().any(|(path, at)| *path == self.path && (from..to).contains(at))
+            corrupted.iter().any(|(path, at)| *path == self.path && (from..to).contains(at))
         };
         within(self.mark, self.mark + HEADER) && within(self.commit, self.mark)
     }

@@ -12,19 +12,19 @@ use std::{
 };
 
 /// Interval between checks, in real time.
-pub(crate) const LOOK: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a heartbeat after which a run is considered hung. Counting
 /// checks rather than time lets a process survive being suspended, for example by a debugger.
-const LOOKS: u32 = 60;
+const MAX_MISSED_CHECKS: u32 = 60;
 
 thread_local! {
-    static SIGNS: Arc<AtomicU64> = Arc::default();
+    static HEARTBEATS: Arc<AtomicU64> = Arc::default();
 }
 
 /// Records a heartbeat for this thread. Called when the thread parks, which it must do for virtual
 /// time to advance, or otherwise shows progress.
 pub(crate) fn alive() {
-    SIGNS.with(|signs| signs.fetch_add(1, Ordering::Relaxed));
+    HEARTBEATS.with(|heartbeats| heartbeats.fetch_add(1, Ordering::Relaxed));
 }
 
 /// Watches the thread that created it, until dropped.
@@ -35,17 +35,17 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Calls `hung` on a separate thread once too many checks have seen no heartbeat.
     #[allow(clippy::disallowed_methods, reason = "the watchdog runs outside the simulation")]
-    pub(crate) fn new(look: Duration, hung: impl FnOnce() + Send + 'static) -> Self {
+    pub(crate) fn new(interval: Duration, hung: impl FnOnce() + Send + 'static) -> Self {
         let (_watched, ends) = mpsc::channel::<()>();
-        let signs = SIGNS.with(Arc::clone);
+        let heartbeats = HEARTBEATS.with(Arc::clone);
         std::thread::spawn(move || {
-            let (mut seen, mut looks) = (signs.load(Ordering::Relaxed), 0);
+            let (mut seen, mut missed) = (heartbeats.load(Ordering::Relaxed), 0);
             // The loop ends when the sender is dropped.
-            while ends.recv_timeout(look) == Err(RecvTimeoutError::Timeout) {
-                let now = signs.load(Ordering::Relaxed);
-                looks = if now == seen { looks + 1 } else { 0 };
+            while ends.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                let now = heartbeats.load(Ordering::Relaxed);
+                missed = if now == seen { missed + 1 } else { 0 };
                 seen = now;
-                if looks == LOOKS {
+                if missed == MAX_MISSED_CHECKS {
                     return hung();
                 }
             }
@@ -58,7 +58,7 @@ impl Watchdog {
 /// cancelled.
 pub(crate) fn watch(kit: &'static str) -> Watchdog {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    Watchdog::new(LOOK, move || {
+    Watchdog::new(CHECK_INTERVAL, move || {
         let text = format!(
             "\n{test} hangs: a step of its `{kit}` cannot finish because virtual time has \
              stopped. A task never yields, such as entities that send each other commands \
@@ -81,7 +81,7 @@ pub(crate) fn watch_seed(
         "\nA seed hangs: virtual time has stopped because a task never yields.\nreplay: sim \
          --scenario {scenario} --seed {seed} --seeds 1{planted} --trace\n"
     );
-    (!trace).then(|| Watchdog::new(LOOK, move || end(&text)))
+    (!trace).then(|| Watchdog::new(CHECK_INTERVAL, move || end(&text)))
 }
 
 /// Prints `text` and exits the process of a hung test.
@@ -96,25 +96,25 @@ mod tests {
     use super::*;
 
     /// Returns a watchdog for this thread and a receiver that is notified when it fires.
-    fn watchdog(look: Duration) -> (Watchdog, mpsc::Receiver<()>) {
-        let (told, hears) = mpsc::channel();
+    fn watchdog(interval: Duration) -> (Watchdog, mpsc::Receiver<()>) {
+        let (sender, fired) = mpsc::channel();
         let hung = move || {
-            let _ = told.send(());
+            let _ = sender.send(());
         };
-        (Watchdog::new(look, hung), hears)
+        (Watchdog::new(interval, hung), fired)
     }
 
     #[test]
     fn fires_without_heartbeats() {
-        let (_watchdog, hears) = watchdog(Duration::from_millis(1));
-        assert_eq!(hears.recv(), Ok(()));
+        let (_watchdog, fired) = watchdog(Duration::from_millis(1));
+        assert_eq!(fired.recv(), Ok(()));
     }
 
     #[test]
     fn dropped_watchdog_does_not_fire() {
-        let (watchdog, hears) = watchdog(Duration::from_secs(3_600));
+        let (watchdog, fired) = watchdog(Duration::from_secs(3_600));
         drop(watchdog);
         // The callback was dropped without being called.
-        assert!(hears.recv().is_err());
+        assert!(fired.recv().is_err());
     }
 }

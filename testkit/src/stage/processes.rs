@@ -33,13 +33,13 @@ use crate::{
 };
 
 /// How long a command is retried.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one attempt.
-const TRY: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Time limit for the cluster to recover after a script ends.
-const END: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 type App = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
@@ -201,8 +201,9 @@ impl Processes {
             while tasks.join_next().await.transpose()?.is_some() {}
             Ok(())
         };
-        let ended: Result<(), tokio::task::JoinError> =
-            timeout(END, all).await.map_err(|_| "a task spawned by the test never finished")?;
+        let ended: Result<(), tokio::task::JoinError> = timeout(RECOVERY_TIMEOUT, all)
+            .await
+            .map_err(|_| "a task spawned by the test never finished")?;
         ended?;
         for node in cluster.nodes() {
             self.started(node).await;
@@ -213,7 +214,7 @@ impl Processes {
         if let Some(wrong) = wrong.into_iter().chain(fallen).next() {
             return Err(wrong.into());
         }
-        cluster.wait_whole(END).await?;
+        cluster.wait_whole(RECOVERY_TIMEOUT).await?;
         client.shutdown().await;
         cluster.shutdown().await
     }
@@ -227,7 +228,7 @@ impl Processes {
         }
     }
 
-    fn went_wrong(&self, what: String) {
+    fn record_failure(&self, what: String) {
         lock(&self.inner.wrong).push(what);
     }
 }
@@ -248,12 +249,12 @@ impl Stage for Processes {
         let request = RequestId::new(&format!("test-{number}"));
         let request = request.unwrap_or_else(|error| unreachable!("{error}"));
         let payload = command.encode().map_err(AskError::Codec)?;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + RETRY_TIMEOUT;
         loop {
             let command = C::decode(C::VERSION, &payload).map_err(AskError::Codec)?;
-            let ask = entity.ask(command).request_id(request.clone()).timeout(TRY);
+            let ask = entity.ask(command).request_id(request.clone()).timeout(ATTEMPT_TIMEOUT);
             match ask.into_future().await {
-                Err(error) if error.may_pass() && Instant::now() < end => sleep(PAUSE).await,
+                Err(error) if error.is_transient() && Instant::now() < end => sleep(PAUSE).await,
                 result => return result,
             }
         }
@@ -301,20 +302,20 @@ impl Stage for Processes {
         }
         let child = self.inner.cluster.node(node);
         if let Err(error) = self.inner.cluster.kill(&[node]).await {
-            self.went_wrong(format!("failed to kill node {node}: {error}"));
+            self.record_failure(format!("failed to kill node {node}: {error}"));
         }
         // Report a process that had already exited by itself.
         if let Some(child) = child
             && let Ok(Some(status)) = child.fell().await
         {
-            self.went_wrong(format!("node {node} ended: {status}"));
+            self.record_failure(format!("node {node} ended: {status}"));
         }
     }
 
     async fn shut_down(&self, node: u32) {
         self.started(node).await;
         if let Err(error) = self.inner.cluster.stop(node).await {
-            self.went_wrong(format!("node {node} failed to shut down: {error}"));
+            self.record_failure(format!("node {node} failed to shut down: {error}"));
         }
     }
 
@@ -330,7 +331,7 @@ impl Stage for Processes {
             node,
             tokio::spawn(async move {
                 if let Err(error) = stage.inner.cluster.restart(node).await {
-                    stage.went_wrong(format!("node {node} failed to start: {error}"));
+                    stage.record_failure(format!("node {node} failed to start: {error}"));
                 }
             }),
         );
@@ -345,7 +346,7 @@ impl Stage for Processes {
     fn freeze(&self, node: u32, time: Duration) {
         let Some(child) = self.inner.cluster.node(node) else { return };
         if let Err(error) = child.freeze() {
-            return self.went_wrong(format!("failed to freeze node {node}: {error}"));
+            return self.record_failure(format!("failed to freeze node {node}: {error}"));
         }
         tokio::spawn(async move {
             sleep(time).await;

@@ -6,7 +6,7 @@ use duractor_testkit::{
     consistency::Report,
 };
 
-use crate::pages::patience;
+use crate::pages::seed_budget;
 
 /// Returns whether a violation concerns only liveness, not safety.
 fn is_liveness(violation: &impl std::fmt::Display) -> bool {
@@ -53,7 +53,7 @@ fn trace_is_independent_of_thread() {
 }
 
 /// Returns the maximum number of seeds for a bug, regardless of the catalogue.
-fn most(bug: Planted) -> u64 {
+fn max_seeds(bug: Planted) -> u64 {
     match bug {
         Planted::AckBeforeFsync | Planted::SkipEpochCheck | Planted::SkipSeqCheck => 40,
         _ => 600,
@@ -66,7 +66,7 @@ fn every_planted_bug_is_found() {
     for bug in Planted::ALL {
         // This bug only makes a group unavailable.
         let any = bug == Planted::HalfCheckpoint;
-        let found = (0..patience(bug.name(), "journal").min(most(bug))).find_map(|seed| {
+        let found = (0..seed_budget(bug.name(), "journal").min(max_seeds(bug))).find_map(|seed| {
             let violation = cluster::run(seed, Some(bug), false).violation;
             Some((seed, violation.filter(|found| any || !is_liveness(found))?))
         });

@@ -3,9 +3,9 @@
 
 use duractor_testkit::consistency::{Planted, Report, Scenario};
 
-use crate::pages::patience;
+use crate::pages::seed_budget;
 
-fn sound(scenario: Scenario, seeds: std::ops::Range<u64>) {
+fn assert_consistent(scenario: Scenario, seeds: std::ops::Range<u64>) {
     let mut sum = Report::default();
     for seed in seeds {
         let report = scenario.run(seed, None, false);
@@ -21,7 +21,7 @@ fn sound(scenario: Scenario, seeds: std::ops::Range<u64>) {
 
 #[test]
 fn log_is_consistent() {
-    sound(Scenario::Log, 0..150);
+    assert_consistent(Scenario::Log, 0..150);
 }
 
 /// These outcomes were once reported as bugs in the log, but are valid: a process without power
@@ -38,12 +38,12 @@ fn full_or_dead_disk_is_not_a_violation() {
 
 #[test]
 fn snapshots_are_consistent() {
-    sound(Scenario::Snapshot, 0..300);
+    assert_consistent(Scenario::Snapshot, 0..300);
 }
 
 #[test]
 fn corruption_is_detected() {
-    sound(Scenario::Flips, 0..300);
+    assert_consistent(Scenario::Flips, 0..300);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn open_failure_reports_corruption() {
 }
 
 /// Returns the maximum number of seeds for a bug, regardless of the catalogue.
-fn most(bug: Planted) -> u64 {
+fn max_seeds(bug: Planted) -> u64 {
     match bug {
         Planted::LeftoverTail => 1_500,
         Planted::NoRewrite | Planted::UnboundFrames | Planted::CutAtDamage => 400,
@@ -81,7 +81,7 @@ fn most(bug: Planted) -> u64 {
 fn every_planted_bug_is_found() {
     for bug in Planted::ALL {
         for scenario in bug.found_by() {
-            let found = (0..patience(bug.name(), scenario.name()).min(most(bug)))
+            let found = (0..seed_budget(bug.name(), scenario.name()).min(max_seeds(bug)))
                 .find_map(|seed| Some((seed, scenario.run(seed, Some(bug), false).violation?)));
             println!("{} by {}: {found:?}", bug.name(), scenario.name());
             assert!(found.is_some(), "{bug:?} was not found by {scenario:?}");

@@ -20,7 +20,7 @@ enum Bug {
     /// A failed sync is retried.
     RetrySync,
     /// The log's directory entry is never synced.
-    NoFolderSync,
+    NoDirectorySync,
     /// Record checksums are not verified.
     NoChecksum,
     /// A bad record is treated as the end of the log, even if valid records follow.
@@ -68,7 +68,7 @@ impl Log {
             made.sync_data()?;
             disk.rename(tmp, path)?;
         }
-        if bug != Bug::NoFolderSync {
+        if bug != Bug::NoDirectorySync {
             disk.sync_dir(dir)?;
         }
         let file = disk.open(path)?;
@@ -164,7 +164,8 @@ fn failing() -> DiskFaults {
 fn correct_log_survives() {
     for faults in [DiskFaults::default(), failing(), failing().unordered()] {
         for seed in 0..SEEDS {
-            run(seed, faults.clone(), Bug::None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+            run(seed, faults.clone(), Bug::None)
+                .unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
         }
     }
 }
@@ -175,7 +176,7 @@ fn each_bug_is_caught() {
     for (bug, faults) in [
         (Bug::AckBeforeSync, DiskFaults::default()),
         (Bug::RetrySync, failing()),
-        (Bug::NoFolderSync, DiskFaults::default()),
+        (Bug::NoDirectorySync, DiskFaults::default()),
         (Bug::NoChecksum, DiskFaults::default()),
         (Bug::None, lying),
     ] {

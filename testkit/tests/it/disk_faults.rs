@@ -157,8 +157,8 @@ fn no_space_at_nth_operation() {
     disk.inject(Rule::on(Op::Sync, Fault::Full).nth(1));
     assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::StorageFull);
     disk.inject(Rule::on(Op::Create, Fault::Full).nth(1));
-    let refused = disk.create(Path::new("/b")).err().unwrap();
-    assert_eq!(refused.kind(), ErrorKind::StorageFull);
+    let rejected = disk.create(Path::new("/b")).err().unwrap();
+    assert_eq!(rejected.kind(), ErrorKind::StorageFull);
     assert_eq!(disk.counts().faults(Fault::Full), 2);
 }
 

@@ -11,8 +11,9 @@ use std::{
 };
 
 use duractor::{
-    AskError, Command, Context, DurableState, Effect, EntitySettings, Event, EventSourced, Handle,
-    Payload, Persist, Replace, RequestId, Seq, SideContext, TookEffect, Upcast, golden,
+    AskError, Command, CommitStatus, Context, DurableState, Effect, EntitySettings, Event,
+    EventSourced, Handle, Payload, Persist, Replace, RequestId, Seq, SideEffectContext, Upcast,
+    golden,
 };
 use duractor_journal::JournalError;
 use duractor_testkit::{
@@ -164,7 +165,7 @@ impl Handle<Withdraw> for Account {
     ) -> Effect<Self, Result<u64, Refused>> {
         match check(state, cents) {
             Ok(()) => Self::persist(Moved::Withdrawn { cents }).reply(|state| Ok(state.cents)),
-            Err(refused) => Effect::reply(Err(refused)),
+            Err(rejected) => Effect::reply(Err(rejected)),
         }
     }
 }
@@ -206,7 +207,7 @@ impl Handle<Transfer> for Account {
             Ok(()) => Self::persist(Moved::Withdrawn { cents })
                 .send::<Account, _>(to, Deposit { cents })
                 .reply_with(Ok(())),
-            Err(refused) => Effect::reply(Err(refused)),
+            Err(rejected) => Effect::reply(Err(rejected)),
         }
     }
 }
@@ -398,7 +399,7 @@ fn rejected_events_have_no_effect() {
     kit.fail_next(1, Fail::Refused);
     let ran = kit.run(Deposit { cents: 7 });
     assert!(matches!(ran.error(), AskError::Journal(JournalError::DiskFull { .. })));
-    assert_eq!(ran.error().effect(), TookEffect::None);
+    assert_eq!(ran.error().commit_status(), CommitStatus::None);
     assert_eq!((ran.events(), ran.state().cents), (&[][..], 5));
     assert_eq!(kit.run(Deposit { cents: 1 }).reply(), &6);
 
@@ -419,7 +420,7 @@ fn lost_write_has_unknown_outcome() {
         kit.fail_next(1, fail);
         let retry = |ask: duractor::Ask<Account, Deposit>| ask.request_id(request("a"));
         let ran = kit.run_with(Deposit { cents: 7 }, retry);
-        assert_eq!(ran.error().effect(), TookEffect::Unknown);
+        assert_eq!(ran.error().commit_status(), CommitStatus::Unknown);
         assert_eq!(ran.state().cents, cents, "the next recovery produces this state");
         assert!(matches!(kit.run(Get).error(), AskError::NodeFailed { .. }));
         kit.restart();
@@ -549,7 +550,7 @@ impl Handle<Leave> for Caller {
     fn handle(&self, _: &u64, _: Leave, _: &Context) -> Effect<Self, ()> {
         let calls = self.calls.clone();
         Effect::nothing()
-            .then(async move |_: SideContext| {
+            .then(async move |_: SideEffectContext| {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 calls.fetch_add(1, Ordering::Relaxed);
                 Ok(())
@@ -562,7 +563,7 @@ impl Handle<Leave> for Caller {
 impl Handle<Panic> for Caller {
     fn handle(&self, _: &u64, _: Panic, _: &Context) -> Effect<Self, ()> {
         Effect::nothing()
-            .then(async move |_: SideContext| Err("deliberate failure".into()))
+            .then(async move |_: SideEffectContext| Err("deliberate failure".into()))
             .no_reply()
     }
 }

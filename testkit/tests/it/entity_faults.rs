@@ -28,7 +28,7 @@ fn failure(test: impl FnOnce()) -> String {
 }
 
 #[track_caller]
-fn assert_says(text: &str, parts: &[&str]) {
+fn assert_contains_all(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in: {text}");
     }
@@ -101,9 +101,9 @@ entity!(
 
 #[test]
 fn apply_must_not_read_handler_side_channel() {
-    let said = failure(|| drop(EntityTestKit::new(Speculative::default()).run(Add { by: 2 })));
-    assert_says(
-        &said,
+    let message = failure(|| drop(EntityTestKit::new(Speculative::default()).run(Add { by: 2 })));
+    assert_contains_all(
+        &message,
         &["does not reproduce the in-memory state", "`.total`: in memory 3, replayed 2", "`apply`"],
     );
     let mut kit = EntityTestKit::builder(Speculative::default()).without(Check::Replay).start();
@@ -120,8 +120,8 @@ entity!(
 
 #[test]
 fn apply_must_be_deterministic() {
-    let said = failure(|| drop(EntityTestKit::new(Unsteady::default()).run(Add { by: 2 })));
-    assert_says(&said, &["`.total`: in memory 0, replayed 1", "statics"]);
+    let message = failure(|| drop(EntityTestKit::new(Unsteady::default()).run(Add { by: 2 })));
+    assert_contains_all(&message, &["`.total`: in memory 0, replayed 1", "statics"]);
 }
 
 /// An amount whose encoding drops the cents.
@@ -158,8 +158,8 @@ entity!(
 
 #[test]
 fn event_must_not_lose_a_field() {
-    let said = failure(|| drop(EntityTestKit::new(Lossy::default()).run(Add { by: 2 })));
-    assert_says(&said, &["`.total`: in memory 102, replayed 100", "the encoding drops"]);
+    let message = failure(|| drop(EntityTestKit::new(Lossy::default()).run(Add { by: 2 })));
+    assert_contains_all(&message, &["`.total`: in memory 102, replayed 100", "the encoding drops"]);
 }
 
 /// A hand-written event whose decoder ignores the encoded value.
@@ -198,17 +198,20 @@ entity!(HandMade, Total, Forgetful, |_, _| {}, |add| Forgetful { by: add.by });
 fn event_must_decode_to_itself() {
     let mut kit = EntityTestKit::new(HandMade::default());
     kit.run(Add { by: 1 });
-    let said = failure(|| drop(kit.run(Add { by: 2 })));
-    assert_says(
-        &said,
+    let message = failure(|| drop(kit.run(Add { by: 2 })));
+    assert_contains_all(
+        &message,
         &["event 2 (\"Forgetful\" version 1) does not decode to itself", "\"02\"", "\"01\""],
     );
-    let said = failure(|| drop(EntityTestKit::new(HandMade::default()).run(Add { by: 9 })));
-    assert_says(&said, &["decodes to 0 event(s)", "The newest version must decode to itself"]);
+    let message = failure(|| drop(EntityTestKit::new(HandMade::default()).run(Add { by: 9 })));
+    assert_contains_all(
+        &message,
+        &["decodes to 0 event(s)", "The newest version must decode to itself"],
+    );
     // An event that cannot be decoded at all is not written.
     let mut kit = EntityTestKit::new(HandMade::default());
-    let refused = kit.run(Add { by: 8 }).error().to_string();
-    assert!(refused.contains("cannot be decoded"), "{refused}");
+    let rejected = kit.run(Add { by: 8 }).error().to_string();
+    assert!(rejected.contains("cannot be decoded"), "{rejected}");
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -232,8 +235,11 @@ entity!(
 #[test]
 fn state_must_not_lose_a_field() {
     let mut kit = EntityTestKit::builder(Skips::default()).compare_states().start();
-    let said = failure(|| drop(kit.run(Add { by: 2 })));
-    assert_says(&said, &["the state at revision 1 does not survive", "`==`", "serde(skip)"]);
+    let message = failure(|| drop(kit.run(Add { by: 2 })));
+    assert_contains_all(
+        &message,
+        &["the state at revision 1 does not survive", "`==`", "serde(skip)"],
+    );
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -264,8 +270,8 @@ entity!(
 
 #[test]
 fn state_must_decode() {
-    let said = failure(|| drop(EntityTestKit::new(Unreadable::default())));
-    assert_says(&said, &["the state at revision 0 does not survive", "`untagged`"]);
+    let message = failure(|| drop(EntityTestKit::new(Unreadable::default())));
+    assert_contains_all(&message, &["the state at revision 0 does not survive", "`untagged`"]);
 }
 
 /// A state whose encoded total is one too high.
@@ -285,8 +291,8 @@ entity!(Shifts, Shifting, Added, |state, event| state.total += event.by, |add| A
 
 #[test]
 fn state_must_decode_to_itself() {
-    let said = failure(|| drop(EntityTestKit::new(Shifts::default())));
-    assert_says(&said, &["`.total`: before 1, after 2"]);
+    let message = failure(|| drop(EntityTestKit::new(Shifts::default())));
+    assert_contains_all(&message, &["`.total`: before 1, after 2"]);
 }
 
 #[test]
@@ -296,9 +302,9 @@ fn snapshot_must_agree_with_events() {
         || EntityTestKit::builder(Shifts { settings: settings.clone() }).without(Check::Snapshot);
     let mut kit = builder().start();
     kit.run(Add { by: 1 });
-    let said = failure(|| drop(kit.run(Add { by: 1 })));
-    assert_says(
-        &said,
+    let message = failure(|| drop(kit.run(Add { by: 1 })));
+    assert_contains_all(
+        &message,
         &["the newest snapshot", "`.total`: from all events 3, from the snapshot 4"],
     );
 }
@@ -329,19 +335,22 @@ entity!(Misread, Total, Charged, |state, event| state.total += event.cents, |add
 #[test]
 fn upcast_must_preserve_meaning() {
     // Detected by the older version's golden bytes.
-    let said = failure(|| {
+    let message = failure(|| {
         golden(&[
             (&[Charged { cents: 300 }], "Charged", 2, "ac02"),
             (&[Charged { cents: 300 }], "Charged", 1, "03"),
         ]);
     });
-    assert_says(&said, &["Correct the upcast"]);
+    assert_contains_all(&message, &["Correct the upcast"]);
     // Detected by a snapshot from the older release.
     let builder = EntityTestKit::builder(Misread::default());
     let given =
         builder.given_stored("Charged", 1, vec![3]).given_snapshot(1, &Total { total: 300 });
-    let said = failure(|| drop(given.start()));
-    assert_says(&said, &["`.total`: from all events 3, from the snapshot 300", "`Upcast`"]);
+    let message = failure(|| drop(given.start()));
+    assert_contains_all(
+        &message,
+        &["`.total`: from all events 3, from the snapshot 300", "`Upcast`"],
+    );
     // Visible to a test's own assertion.
     let builder = EntityTestKit::builder(Misread::default());
     let mut kit = builder.given_stored("Charged", 1, vec![3]).start();
@@ -403,16 +412,19 @@ fn commands_and_replies_are_round_tripped() {
 
 #[test]
 fn command_must_survive_encoding() {
-    let said = failure(|| drop(EntityTestKit::new(Wire).run(Ask { by: Half(1) })));
-    assert_says(&said, &["the command \"Ask\" version 1 does not survive", "\"02\"", "\"04\""]);
+    let message = failure(|| drop(EntityTestKit::new(Wire).run(Ask { by: Half(1) })));
+    assert_contains_all(
+        &message,
+        &["the command \"Ask\" version 1 does not survive", "\"02\"", "\"04\""],
+    );
 }
 
 #[test]
 fn reply_must_survive_encoding() {
     let mut kit = EntityTestKit::builder(Wire).without(Check::Commands).start();
-    let said = failure(|| drop(kit.run(Ask { by: Half(1) })));
-    assert_says(
-        &said,
+    let message = failure(|| drop(kit.run(Ask { by: Half(1) })));
+    assert_contains_all(
+        &message,
         &["the reply to \"Ask\" version 1 does not survive", "replied 2, decoded 4"],
     );
     let mut kit = EntityTestKit::builder(Wire).without_checks().start();
@@ -437,24 +449,30 @@ fn map_order_is_ignored_and_set_order_is_reported() {
     for by in 0..10 {
         kit.run(Add { by });
     }
-    let said = failure(|| drop(EntityTestKit::new(Sets::default()).run(Add { by: 50 })));
-    assert_says(&said, &["in a different order", "`BTreeSet`"]);
+    let message = failure(|| drop(EntityTestKit::new(Sets::default()).run(Add { by: 50 })));
+    assert_contains_all(&message, &["in a different order", "`BTreeSet`"]);
 }
 
 #[test]
 fn misuse_is_reported() {
     let mut kit = EntityTestKit::new(Wire);
     let ran = kit.run(Price { amount: Amount::default() });
-    assert_says(&failure(|| drop(ran.error().clone())), &["returned a reply, not an error"]);
-    let said = failure(|| drop(kit.run_on::<Lossy, _>("x", Add { by: 1 })));
-    assert_says(&said, &["\"faulty\" is not registered"]);
+    assert_contains_all(
+        &failure(|| drop(ran.error().clone())),
+        &["returned a reply, not an error"],
+    );
+    let message = failure(|| drop(kit.run_on::<Lossy, _>("x", Add { by: 1 })));
+    assert_contains_all(&message, &["\"faulty\" is not registered"]);
     let builder = EntityTestKit::builder(Lossy::default())
         .given_events([Priced { amount: Amount::default() }])
         .given_snapshot(3, &Total::default());
-    assert_says(&failure(|| drop(builder.start())), &["Give either all events up to the snapshot"]);
-    let said = failure(|| {
+    assert_contains_all(
+        &failure(|| drop(builder.start())),
+        &["Give either all events up to the snapshot"],
+    );
+    let message = failure(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async { drop(EntityTestKit::new(Wire)) });
     });
-    assert_says(&said, &["use it in a plain `#[test] fn`"]);
+    assert_contains_all(&message, &["use it in a plain `#[test] fn`"]);
 }

@@ -7,7 +7,7 @@ use std::{cell::Cell, time::Duration};
 
 use duractor::{
     NodeId, ShardId,
-    cluster::{Cluster, ClusterError, Refusal},
+    cluster::{Cluster, ClusterError, RejectReason},
     prelude::*,
 };
 use duractor_testkit::sim::{Sim, World};
@@ -85,10 +85,12 @@ fn lagging_replica_gets_no_shard_until_caught_up() {
         let (owner, shard, next) = owner(&world).await;
         world.stall_disk(next.0, Duration::from_secs(60));
         count(&world, 150).await;
-        let refused = owner.hand_over(shard, next).await;
-        let lags =
-            matches!(refused, Err(ClusterError::Refused(Refusal::Lags { entries: 150.., .. })));
-        assert!(lags, "{refused:?}");
+        let rejected = owner.hand_over(shard, next).await;
+        let lags = matches!(
+            rejected,
+            Err(ClusterError::Refused(RejectReason::Lags { entries: 150.., .. }))
+        );
+        assert!(lags, "{rejected:?}");
         world.heal();
         let taken = async || owner.hand_over(shard, next).await.is_ok();
         world.until("the replica takes the shard", Duration::from_secs(30), taken).await;

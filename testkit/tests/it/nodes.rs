@@ -6,7 +6,7 @@ use duractor_testkit::{
     nodes::{self, Planted},
 };
 
-use crate::pages::patience;
+use crate::pages::seed_budget;
 
 #[test]
 fn invariants_hold() {
@@ -52,7 +52,7 @@ fn runs_of_a_seed_are_equal() {
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
     for bug in Planted::ALL {
-        let found = (0..patience(bug.name(), "cluster").min(700)).find_map(|seed| {
+        let found = (0..seed_budget(bug.name(), "cluster").min(700)).find_map(|seed| {
             let violation = nodes::run(seed, Some(bug), false).violation?;
             Some((seed, violation))
         });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duractor::{AskError, SideContext, SideError, Singleton, prelude::*};
+use duractor::{AskError, BoxError, SideEffectContext, Singleton, prelude::*};
 use duractor_testkit::{
     run_sim,
     sim::{CallFailed, Endpoint, Fault, Nemesis, Sim, Unreliable, World, sim_test},
@@ -82,7 +82,7 @@ fn app(node: NodeBuilder, world: &World) -> NodeBuilder {
 }
 
 /// Mails each pending order and then records it as mailed.
-async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), SideError> {
+async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), BoxError> {
     let shop = singleton.entity::<Shop>("shop")?;
     loop {
         if let Some(order) = shop.ask(Oldest).await? {
@@ -162,7 +162,7 @@ impl Handle<Place> for Hasty {
     fn handle(&self, _: &u64, Place { order }: Place, _: &Context) -> Effect<Self, ()> {
         let mailer = self.mailer.clone();
         Self::persist(Noted::Placed { order })
-            .then(async move |_: SideContext| {
+            .then(async move |_: SideEffectContext| {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 Ok(mailer.call(order).await?)
             })
@@ -197,7 +197,7 @@ fn printer(world: &World) -> Endpoint<u64, ()> {
 }
 
 /// Sends its fencing token repeatedly with a short timeout.
-async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), SideError> {
+async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), BoxError> {
     loop {
         tokio::select! {
             biased;

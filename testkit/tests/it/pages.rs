@@ -42,8 +42,8 @@ fn pages() -> Vec<PathBuf> {
     let root = root();
     let beside = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "examples/README.md"];
     let mut pages: Vec<_> = beside.iter().map(|page| root.join(page)).collect();
-    for folder in ["docs", "docs/decisions"] {
-        let files = fs::read_dir(root.join(folder)).unwrap().map(|file| file.unwrap().path());
+    for dir in ["docs", "docs/decisions"] {
+        let files = fs::read_dir(root.join(dir)).unwrap().map(|file| file.unwrap().path());
         pages.extend(files.filter(|file| file.extension().is_some_and(|it| it == "md")));
     }
     pages.sort();
@@ -232,7 +232,7 @@ fn catalogue() -> Vec<(String, String)> {
 /// Returns the number of seeds within which a scenario must detect a bug for the recorded median to
 /// be plausible. The margin is wide because the median of a few samples is imprecise:
 /// `leftover-tail` has a median of 52, but is first detected after 600 seeds.
-pub(crate) fn patience(bug: &str, scenario: &str) -> u64 {
+pub(crate) fn seed_budget(bug: &str, scenario: &str) -> u64 {
     let median = include_str!("../planted-bug-medians.txt").lines().find_map(|line| {
         let mut fields = line.split_whitespace();
         (fields.next()? == bug && fields.next()? == scenario).then(|| fields.next())?

@@ -11,7 +11,7 @@ use std::{
 };
 
 use duractor::{
-    Chunk, Position, Projection, Resume, ShardId, SideError, Singleton, prelude::*, sometimes,
+    BoxError, Chunk, Position, Projection, Resume, ShardId, Singleton, prelude::*, sometimes,
 };
 use duractor_testkit::{
     ProjectionTestKit,
@@ -102,7 +102,7 @@ impl Projection for Totals {
     const NAME: &'static str = "totals";
     type Entity = Account;
 
-    async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
+    async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
         // Simulate database latency.
         sleep(Duration::from_millis(3)).await;
         let stored = self.tables().positions.get(&chunk.shard).copied().unwrap_or_default();
@@ -127,7 +127,7 @@ impl Projection for Totals {
         Ok(())
     }
 
-    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
         let stored = self.tables().positions.get(&worker.shard()).copied().unwrap_or_default();
         let is_recorded = self.mistake == Mistake::CountsRepeats;
         Ok(if is_recorded { Resume::Recorded } else { Resume::After(stored) })
@@ -148,7 +148,7 @@ fn totals(kit: ProjectionTestKit<Totals>) -> Vec<u64> {
     kit.run(async |totals, _| totals.tables().cents.values().copied().collect())
 }
 
-fn told(kit: ProjectionTestKit<Totals>) -> String {
+fn failure_message(kit: ProjectionTestKit<Totals>) -> String {
     let failed =
         catch_unwind(AssertUnwindSafe(|| totals(kit))).expect_err("the mistake was not detected");
     *failed.downcast::<String>().unwrap()
@@ -169,7 +169,7 @@ fn mistakes_are_detected() {
         (Mistake::OrdersShards, "given alice 1"),
         (Mistake::TakesTheFirst, "given alice 1"),
     ] {
-        let text = told(given(move || Totals::new(mistake)));
+        let text = failure_message(given(move || Totals::new(mistake)));
         assert!(text.contains("depends on how its events are delivered"), "{mistake:?}: {text}");
         assert!(text.contains(shown), "{mistake:?}: {text}");
     }
@@ -177,9 +177,10 @@ fn mistakes_are_detected() {
 
 #[test]
 fn incomplete_projection_reports_cause() {
-    let text = told(given(|| Totals::new(Mistake::Fails)));
+    let text = failure_message(given(|| Totals::new(Mistake::Fails)));
     assert!(text.contains("did not complete") && text.contains("no such table"), "{text}");
-    let text = told(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
+    let text =
+        failure_message(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
     assert!(text.contains("a given event of account/bob"), "{text}");
 }
 
@@ -239,14 +240,14 @@ impl Projection for Summed {
     const NAME: &'static str = "summed";
     type Entity = Account;
 
-    async fn project(&self, chunk: Chunk<Deposited>, worker: &Singleton) -> Result<(), SideError> {
+    async fn project(&self, chunk: Chunk<Deposited>, worker: &Singleton) -> Result<(), BoxError> {
         let Chunk { shard, after, through, events } = chunk;
         let cents = events.iter().map(|one| one.event.cents).sum();
         let at = worker.entity::<Sum>("all")?.ask(Take { shard, after, through, cents }).await?;
         if at == through { Ok(()) } else { Err("another worker advanced the position".into()) }
     }
 
-    async fn resume(&self, worker: &Singleton) -> Result<Resume, SideError> {
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
         let (shard, after, through) = (worker.shard(), Position::ZERO, Position::ZERO);
         let nothing = Take { shard, after, through, cents: 0 };
         Ok(Resume::After(worker.entity::<Sum>("all")?.ask(nothing).await?))

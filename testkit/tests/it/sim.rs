@@ -11,8 +11,8 @@ use std::{
 };
 
 use duractor::{
-    AskError, Command, Context, DurableState, Effect, EntitySettings, Event, EventSourced, Handle,
-    NodeBuilder, Persist, Replace, TookEffect, sometimes,
+    AskError, Command, CommitStatus, Context, DurableState, Effect, EntitySettings, Event,
+    EventSourced, Handle, NodeBuilder, Persist, Replace, sometimes,
 };
 use duractor_testkit::{
     Fault as DiskFault, Op, Rule,
@@ -52,7 +52,7 @@ enum Mistake {
     /// Replies to writes from a process-local cache.
     AnswersRemembered,
     /// `apply` depends on more than its arguments.
-    AppliesOtherwise,
+    ImpureApply,
 }
 
 struct Account {
@@ -75,14 +75,14 @@ impl EventSourced for Account {
     type Event = Moved;
     type Commands = (Deposit, Withdraw, Balance);
 
-    fn apply((cents, otherwise): &mut (u64, bool), event: &Moved) {
+    fn apply((cents, impure): &mut (u64, bool), event: &Moved) {
         match event {
             // Deposits this large are made only if the mistake is enabled.
-            Moved::Deposited { cents: 1_000_001.. } => *otherwise = true,
+            Moved::Deposited { cents: 1_000_001.. } => *impure = true,
             Moved::Deposited { cents: more } => *cents += more,
             Moved::Withdrawn { cents: less } => *cents -= less,
         }
-        if *otherwise {
+        if *impure {
             *cents += APPLIED.fetch_add(1, Ordering::Relaxed) % 2;
         }
     }
@@ -91,8 +91,8 @@ impl EventSourced for Account {
 impl Handle<Deposit> for Account {
     fn handle(&self, _: &(u64, bool), deposit: Deposit, _: &Context) -> Effect<Self, u64> {
         let before = self.remembered.fetch_add(deposit.cents, Ordering::Relaxed);
-        let otherwise = self.mistake == Mistake::AppliesOtherwise;
-        let cents = deposit.cents + if otherwise { 1_000_000 } else { 0 };
+        let impure = self.mistake == Mistake::ImpureApply;
+        let cents = deposit.cents + if impure { 1_000_000 } else { 0 };
         let effect = Self::persist(Moved::Deposited { cents });
         match self.mistake {
             Mistake::AnswersRemembered => effect.reply_with(before + cents),
@@ -157,7 +157,7 @@ async fn scripted_faults(world: World) -> Result<(), String> {
     world.partition(&[1], &[2, 3]);
     world.skew_clock(2, 3_600_000);
     world.slow_link(2, 3, Duration::from_millis(20));
-    let alone = account.clone().at(1).patience(Duration::from_millis(100));
+    let alone = account.clone().at(1).retry_timeout(Duration::from_millis(100));
     if let Ok(balance) = alone.ask(Deposit { cents: 3 }).await {
         return Err(format!("an isolated node acknowledged a deposit: {balance}"));
     }
@@ -202,7 +202,7 @@ async fn heal_ends_disk_stalls(world: World) {
     (1..=3).for_each(|node| world.stall_disk(node, Duration::from_secs(600)));
     world.advance(Duration::from_secs(1)).await;
     world.heal();
-    let account = world.entity::<Account>("carol").patience(Duration::from_secs(20));
+    let account = world.entity::<Account>("carol").retry_timeout(Duration::from_secs(20));
     let given = account.ask(Deposit { cents: 5 }).await;
     assert!(given.is_ok(), "{given:?}");
 }
@@ -261,7 +261,7 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
     // Write more than the log has preallocated.
     for page in 0..40 {
-        let diary = world.entity::<Diary>(page.to_string()).patience(Duration::from_secs(3));
+        let diary = world.entity::<Diary>(page.to_string()).retry_timeout(Duration::from_secs(3));
         let written = async || diary.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
         world.until("a page is written", Duration::from_secs(60), written).await;
     }
@@ -275,7 +275,7 @@ fn disk_failures_lose_nothing() {
         (vec![Fault::FullDisk], vec!["disk_full"]),
     ];
     for (kinds, names) in kinds {
-        let mut struck = BTreeSet::new();
+        let mut injected = BTreeSet::new();
         for seed in 0..5 {
             let outcome = with(Mistake::None).run(seed, async |world: World| {
                 load(&world);
@@ -283,9 +283,9 @@ fn disk_failures_lose_nothing() {
                 world.advance(Duration::from_secs(3)).await;
             });
             outcome.clone().passed();
-            struck.extend(outcome.faults.into_keys());
+            injected.extend(outcome.faults.into_keys());
         }
-        assert!(names.iter().all(|name| struck.contains(name)), "{struck:?}");
+        assert!(names.iter().all(|name| injected.contains(name)), "{injected:?}");
     }
 }
 
@@ -323,7 +323,7 @@ async fn nemesis_does_not_heal_scripted_faults(world: World) {
         world.advance(Duration::from_millis(50)).await;
         assert!(!world.is_up(3), "node 3 was restarted");
     }
-    let alone = world.entity::<Account>("carol").at(1).patience(Duration::from_millis(100));
+    let alone = world.entity::<Account>("carol").at(1).retry_timeout(Duration::from_millis(100));
     assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not isolated");
 }
 
@@ -388,14 +388,14 @@ fn with(mistake: Mistake) -> Sim {
 }
 
 /// Returns the panic message of a test that must fail.
-fn told(test: impl FnOnce()) -> String {
+fn failure_message(test: impl FnOnce()) -> String {
     let failed = catch_unwind(AssertUnwindSafe(test)).expect_err("the test passed");
     failed.downcast_ref::<String>().expect("the panic payload is a string").clone()
 }
 
 /// Returns the failure message for an application with this mistake.
 fn found(mistake: Mistake) -> String {
-    told(|| {
+    failure_message(|| {
         with(mistake).seeds(100).test("the_test", async |world: World| {
             load(&world);
             world.nemesis(Nemesis::of([Fault::Crash, Fault::Partition]));
@@ -409,7 +409,7 @@ fn application_mistakes_are_detected() {
     for (mistake, sign) in [
         (Mistake::Remembers, "violation: A/L: "),
         (Mistake::AnswersRemembered, "got a reply that differs from its handler's decision"),
-        (Mistake::AppliesOtherwise, "violation: "),
+        (Mistake::ImpureApply, "violation: "),
     ] {
         let text = found(mistake);
         assert!(text.contains(sign), "{mistake:?}: {text}");
@@ -428,10 +428,10 @@ fn test_that_checks_nothing_fails() {
     });
     let what = outcome.violation.unwrap_or_default();
     assert!(what.contains("account/ cannot execute Balance"), "{what}");
-    let text = told(|| {
+    let text = failure_message(|| {
         with(Mistake::None).seeds(2).test("the_test", async |world: World| {
             world.partition(&[1], &[2, 3]);
-            let alone = world.entity::<Account>("carol").at(1).patience(Duration::ZERO);
+            let alone = world.entity::<Account>("carol").at(1).retry_timeout(Duration::ZERO);
             let _ = alone.ask(Deposit { cents: 1 }).await;
         });
     });
@@ -442,7 +442,7 @@ fn test_that_checks_nothing_fails() {
 /// to advance time did nothing and passed.
 #[test]
 fn test_in_which_no_time_passes_fails() {
-    let text = told(|| {
+    let text = failure_message(|| {
         with(Mistake::None).seeds(2).test("the_test", async |world: World| load(&world));
     });
     assert!(text.contains("clients did nothing because no time passed"), "{text}");
@@ -461,7 +461,7 @@ fn test_whose_transactions_never_commit_fails() {
     });
     let what = outcome.violation.unwrap_or_default();
     assert!(what.contains("an effect that has deliveries or reminders"), "{what}");
-    let text = told(|| {
+    let text = failure_message(|| {
         pockets().seeds(1).test("the_test", async |world: World| {
             (1..=3).for_each(|node| world.crash(node));
             let moved = world.transaction(|one| {
@@ -715,7 +715,7 @@ fn failing_faults_are_minimized() {
         }
     };
     let sim = with(Mistake::None).seeds(50);
-    let text = told(|| sim.test("the_test", test));
+    let text = failure_message(|| sim.test("the_test", test));
     assert!(text.contains("violation: panic: "), "{text}");
     assert!(text.contains("a node was cut off"), "{text}");
     assert!(text.contains("\n1 of the "), "one fault is enough: {text}");
@@ -730,9 +730,9 @@ fn minimization_preserves_the_failure() {
         let kinds = [Fault::Crash, Fault::Partition];
         world.nemesis(Nemesis::of(kinds).every(Duration::from_millis(100)));
         world.advance(Duration::from_secs(2)).await;
-        let struck = world.faults();
-        let was_cut = struck.contains_key("partition");
-        assert!(!(was_cut && struck.contains_key("crash")), "both were injected");
+        let injected = world.faults();
+        let was_cut = injected.contains_key("partition");
+        assert!(!(was_cut && injected.contains_key("crash")), "both were injected");
         assert!(!was_cut, "one was injected");
     };
     let sim = with(Mistake::None);
@@ -741,13 +741,14 @@ fn minimization_preserves_the_failure() {
         violation.is_some_and(|what| what.contains("both were injected"))
     };
     let seed = (0..50).find(both).expect("a seed with both");
-    let text = told(|| sim.clone().seed_range(seed..seed + 1).test("the_test", test));
+    let text = failure_message(|| sim.clone().seed_range(seed..seed + 1).test("the_test", test));
     assert!(text.contains("both were injected"), "{text}");
 }
 
 #[test]
 fn test_without_seeds_fails() {
-    let text = told(|| with(Mistake::None).seeds(0).test("the_test", async |_: World| ()));
+    let text =
+        failure_message(|| with(Mistake::None).seeds(0).test("the_test", async |_: World| ()));
     assert!(text.contains("is empty, so nothing would be tested"), "{text}");
 }
 
@@ -771,7 +772,7 @@ fn always_invariant_is_checked_after_script() {
 }
 
 /// Runs a test of this binary with these environment variables and returns its output.
-fn said_with<const N: usize>(test: &str, variables: [(&str, &str); N]) -> String {
+fn run_with_env<const N: usize>(test: &str, variables: [(&str, &str); N]) -> String {
     let program = std::env::current_exe().expect("the path of the test binary is known");
     let mut again = std::process::Command::new(program);
     again.args(["--exact", test, "--nocapture", "--include-ignored"]).envs(variables);
@@ -786,14 +787,14 @@ static RUNS: AtomicU64 = AtomicU64::new(0);
 #[sim_test(app, seeds = 1)]
 #[ignore = "fails when its runs are compared; run by the next test"]
 async fn what_is_said_is_another_each_time(world: World) {
-    world.say(format!("this is run {}", RUNS.fetch_add(1, Ordering::Relaxed)));
+    world.trace(format!("this is run {}", RUNS.fetch_add(1, Ordering::Relaxed)));
 }
 
 #[test]
 fn sim_twice_compares_two_runs() {
-    let said = said_with("sim::what_is_said_is_another_each_time", [("SIM_TWICE", "1")]);
+    let printed = run_with_env("sim::what_is_said_is_another_each_time", [("SIM_TWICE", "1")]);
     for part in ["two runs of the seed differ, first in\n", "this is run 0\n", "this is run 1\n"] {
-        assert!(said.contains(part), "{said}");
+        assert!(printed.contains(part), "{printed}");
     }
 }
 
@@ -820,17 +821,17 @@ async fn orders_are_said(world: World) {
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn hash_map_order_is_derived_from_seed() {
-    let orders = |said: String| -> Vec<String> {
-        said.lines().filter_map(|line| Some(line.split_once(ORDER)?.1.to_owned())).collect()
+    let orders = |printed: String| -> Vec<String> {
+        printed.lines().filter_map(|line| Some(line.split_once(ORDER)?.1.to_owned())).collect()
     };
     let test = "sim::orders_are_said";
-    let all = orders(said_with(test, [("SIM_THREADS", "1")]));
+    let all = orders(run_with_env(test, [("SIM_THREADS", "1")]));
     assert_eq!(
         all.iter().collect::<BTreeSet<_>>().len(),
         3,
         "each seed has its own order: {all:?}"
     );
-    let replayed = orders(said_with(test, [("SIM_SEED", "2"), ("RUST_LOG", "duractor=debug")]));
+    let replayed = orders(run_with_env(test, [("SIM_SEED", "2"), ("RUST_LOG", "duractor=debug")]));
     assert_eq!(replayed.first(), Some(&all[2]));
 }
 
@@ -841,12 +842,12 @@ fn hash_map_order_is_derived_from_seed() {
 fn seed_replays_with_selected_faults() {
     let test = "sim::accounts_under_everything";
     let variables = [("SIM_SEED", "3"), ("SIM_FAULTS", "none"), ("RUST_LOG", "duractor=info")];
-    let said = said_with(test, variables);
+    let printed = run_with_env(test, variables);
     assert!(
-        said.contains(&format!("{test}: 1 seeds, ")) && said.contains(", faults {}, "),
-        "{said}"
+        printed.contains(&format!("{test}: 1 seeds, ")) && printed.contains(", faults {}, "),
+        "{printed}"
     );
-    assert!(said.contains("INFO"), "{said}");
+    assert!(printed.contains("INFO"), "{printed}");
 }
 
 /// Runs the same test as `sim --scenario app`.
@@ -893,7 +894,7 @@ fn runs_of_a_seed_are_equal() {
 #[test]
 fn nondeterministic_test_is_explained() {
     let runs = AtomicU64::new(0);
-    let text = told(|| {
+    let text = failure_message(|| {
         with(Mistake::None).seeds(1).test("the_test", async |_: World| {
             assert!(runs.fetch_add(1, Ordering::Relaxed) > 0, "this is the first run");
         });
@@ -995,7 +996,7 @@ impl Handle<RangAt> for Alarm {
 async fn reminder_fires_after_wall_clock_advances(world: World) -> Result<(), AskError> {
     let (alarm, set) = (world.entity::<Alarm>("bedroom"), world.now());
     alarm.ask(Wind).await?;
-    world.pass(NIGHT);
+    world.advance_wall_clock(NIGHT);
     let rang = async || matches!(alarm.ask(RangAt).await, Ok(1..));
     world.until("it rings", Duration::from_secs(20), rang).await;
     assert!(alarm.ask(RangAt).await? >= set.0 + NIGHT.as_millis() as u64);
@@ -1159,7 +1160,7 @@ fn invariants_wait_for_deliveries() {
 #[test]
 fn test_that_never_ends_is_reported() {
     let sim = with(Mistake::None).ends_within(Duration::from_secs(3));
-    let text = told(|| {
+    let text = failure_message(|| {
         sim.clone().seeds(1).test("the_test", async |_: World| {
             let lock = tokio::sync::Mutex::new(());
             let _held = lock.lock().await;
@@ -1185,7 +1186,7 @@ fn mark_that_is_never_true_fails_test() {
         });
     };
     seeds(2);
-    let text = told(|| seeds(u64::MAX));
+    let text = failure_message(|| seeds(u64::MAX));
     assert!(text.contains(r#"never true in 50 seeds: ["a zero was drawn"]"#), "{text}");
 }
 
@@ -1237,7 +1238,7 @@ fn unknown_outcomes_are_checked_too() {
     let mut unknown = 0;
     for seed in 0..20 {
         let outcome = with(Mistake::None).run(seed, async |world: World| {
-            let account = world.entity::<Account>("alice").patience(Duration::ZERO);
+            let account = world.entity::<Account>("alice").retry_timeout(Duration::ZERO);
             for _ in 0..20 {
                 let later = world.clone();
                 world.spawn(async move {
@@ -1245,7 +1246,10 @@ fn unknown_outcomes_are_checked_too() {
                     later.crash(1);
                 });
                 if let Err(error) = account.ask(Deposit { cents: 1 }).await {
-                    sometimes!(error.effect() == TookEffect::Unknown, "the outcome was unknown");
+                    sometimes!(
+                        error.commit_status() == CommitStatus::Unknown,
+                        "the outcome was unknown"
+                    );
                 }
                 world.restart(1);
                 world.advance(Duration::from_millis(400)).await;
@@ -1273,7 +1277,7 @@ fn command_is_not_resent_without_deduplication() {
         let began = world.elapsed();
         crash();
         let noted = world.ask::<Diary, _>("red", Note { text: "x".into() }).await;
-        assert_eq!(noted.map_err(|error| error.effect()), Err(TookEffect::Unknown));
+        assert_eq!(noted.map_err(|error| error.commit_status()), Err(CommitStatus::Unknown));
         assert!(world.elapsed() - began < Duration::from_secs(1));
         world.restart(1);
         world.until("it is up", Duration::from_secs(20), async || world.is_up(1)).await;

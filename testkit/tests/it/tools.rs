@@ -379,9 +379,9 @@ fn benchmarking_page_lists_all_benchmarks_and_flags() {
 
 #[test]
 fn charts_match_recorded_results() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/performance");
-    let files = |folder: &Path, ending: &str| {
-        let files = std::fs::read_dir(folder)
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/performance");
+    let files = |dir: &Path, ending: &str| {
+        let files = std::fs::read_dir(dir)
             .expect("the directory is readable")
             .map(|file| file.expect("a file").path());
         let mut files: Vec<_> =
@@ -391,16 +391,16 @@ fn charts_match_recorded_results() {
     };
     let drawn = tempfile::tempdir().expect("a temporary directory");
     let mut chart = Command::new(BENCH);
-    chart.arg("chart").args(files(&folder, "jsonl")).arg("--out").arg(drawn.path());
+    chart.arg("chart").args(files(&dir, "jsonl")).arg("--out").arg(drawn.path());
     let output = chart.output().expect("started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let pictures = |folder: &Path| -> Vec<_> {
+    let pictures = |dir: &Path| -> Vec<_> {
         let read = |file: &std::path::PathBuf| std::fs::read_to_string(file).expect("a file");
         let named =
             |file: std::path::PathBuf| (file.file_name().map(ToOwned::to_owned), read(&file));
-        files(folder, "svg").into_iter().map(named).collect()
+        files(dir, "svg").into_iter().map(named).collect()
     };
-    let (there, now) = (pictures(&folder), pictures(drawn.path()));
+    let (there, now) = (pictures(&dir), pictures(drawn.path()));
     assert!(!now.is_empty());
     assert!(
         there == now,

@@ -69,7 +69,7 @@ impl Facts {
         self.orders(&mut faults);
         self.money(&mut faults);
         self.pieces(&mut faults);
-        self.told(&mut faults);
+        self.notified(&mut faults);
         self.invoices(&mut faults);
         faults
     }
@@ -117,20 +117,22 @@ impl Facts {
     }
 
     /// Checks that the receiver got one notice per order, and none from a superseded mailer.
-    fn told(&self, faults: &mut Vec<String>) {
-        let mut told: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    fn notified(&self, faults: &mut Vec<String>) {
+        let mut notified: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for notice in &self.notices {
-            told.entry(&notice.order).or_default().push(&notice.text);
+            notified.entry(&notice.order).or_default().push(&notice.text);
         }
         for Purchase { order, ships, .. } in &self.purchases {
-            let texts = told.remove(order.as_str()).unwrap_or_default();
+            let texts = notified.remove(order.as_str()).unwrap_or_default();
             let right = |text: &&str| (*text == "shipped") == *ships;
             if texts.len() != 1 || !texts.iter().all(right) {
                 faults.push(format!("for order {order} the receiver got {texts:?}"));
             }
         }
         faults.extend(
-            told.keys().map(|order| format!("the receiver got a notice for unknown order {order}")),
+            notified
+                .keys()
+                .map(|order| format!("the receiver got a notice for unknown order {order}")),
         );
         if !self.notices.iter().map(|notice| (notice.number, notice.token)).is_sorted() {
             faults.push("the receiver got notices out of order".to_owned());

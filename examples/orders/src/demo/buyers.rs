@@ -29,7 +29,7 @@ use super::{
 use crate::invoices::Book;
 
 /// Number of concurrent checkouts.
-const AT_ONCE: u32 = 8;
+const CONCURRENCY: u32 = 8;
 /// One checkout runs for every this many orders that the other clients place.
 const ONE_IN: u32 = 8;
 const BUYERS: u32 = 10;
@@ -38,8 +38,8 @@ const DEPOSIT: u64 = 1_000_000_000;
 /// Initial stock of the only available article.
 const STOCKED: u64 = 1_000_000_000;
 /// Timeout of a checkout, allowing for node failures.
-const CHECKOUT: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(20);
+const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Opens the accounts, stocks the depot, and runs the checkouts. Returns the purchases.
 pub(super) async fn buy_all(options: &Options, client: &Client) -> Result<Vec<Purchase>, String> {
@@ -52,7 +52,7 @@ pub(super) async fn buy_all(options: &Options, client: &Client) -> Result<Vec<Pu
     }
     let (next, mut buying) = (Arc::new(AtomicU32::new(0)), JoinSet::new());
     let all = options.orders.div_ceil(ONE_IN).max(2 * BUYERS);
-    for _ in 0..AT_ONCE {
+    for _ in 0..CONCURRENCY {
         let (client, next) = (client.clone(), next.clone());
         buying.spawn(async move {
             let mut bought = Vec::new();
@@ -81,7 +81,7 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     let cents = u64::from(pieces) * 500;
     let poor = buyer == BUYERS - 1;
     let rare = number % 7 == 3;
-    let dear = number % 11 == 5;
+    let wrong_price = number % 11 == 5;
     let key = |step: &str| format!("buy-{number}-{step}");
 
     let line =
@@ -89,25 +89,25 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     let place = json!({ "customer": name(buyer), "lines": [line] });
     let order = send(client, "/orders", Some(&key("place")), &place).await?;
     let order = order["id"].as_str().ok_or("an order has no id")?.to_owned();
-    let start = json!({ "account": name(buyer), "amount_cents": cents + u64::from(dear) });
+    let start = json!({ "account": name(buyer), "amount_cents": cents + u64::from(wrong_price) });
     let path = format!("/orders/{order}/checkout");
     send(client, &path, Some(&key("checkout")), &start).await?;
 
-    let give_up = Instant::now() + CHECKOUT;
+    let deadline = Instant::now() + CHECKOUT_TIMEOUT;
     let stage = loop {
         let stage = get::<Value>(client, &path).await?["stage"].as_str().map(str::to_owned);
         let stage = stage.unwrap_or_default();
-        if stage == "shipped" || stage == "refused" || Instant::now() > give_up {
+        if stage == "shipped" || stage == "refused" || Instant::now() > deadline {
             break stage;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     };
     if stage == "shipped" {
         send(client, &format!("/orders/{order}/invoice"), None, &json!({})).await?;
     }
-    let ships = !poor && !rare && !dear;
+    let ships = !poor && !rare && !wrong_price;
     // An order with insufficient funds or the wrong amount was never paid, so it stays open.
-    let cancelled = rare && !poor && !dear;
+    let cancelled = rare && !poor && !wrong_price;
     let must_be = if ships {
         "shipped"
     } else if cancelled {
@@ -120,15 +120,15 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
 }
 
 /// Waits until all notices are sent, then collects the final state.
-pub(super) async fn look(
+pub(super) async fn collect_facts(
     client: &Client,
     mut purchases: Vec<Purchase>,
     receiver: &Receiver,
     book: &Path,
 ) -> Result<Facts, String> {
-    let give_up = Instant::now() + CHECKOUT;
-    while get::<Value>(client, "/outbox").await?["waiting"] != 0 && Instant::now() < give_up {
-        sleep(LOOK).await;
+    let deadline = Instant::now() + CHECKOUT_TIMEOUT;
+    while get::<Value>(client, "/outbox").await?["waiting"] != 0 && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
     }
     for purchase in &mut purchases {
         let order: Value = get(client, &format!("/orders/{}", purchase.order)).await?;
@@ -141,10 +141,10 @@ pub(super) async fn look(
         // The last order's capture may still be in flight when the order is shipped.
         let account = loop {
             let account: crate::account::Account = get(client, &path).await?;
-            if account.reserved.is_empty() || Instant::now() > give_up {
+            if account.reserved.is_empty() || Instant::now() > deadline {
                 break account;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         };
         facts.accounts.insert(name(buyer), (deposited, account));
     }
@@ -161,17 +161,17 @@ async fn send(
     key: Option<&str>,
     body: &Value,
 ) -> Result<Value, String> {
-    let (status, answer) = client.request(&Method::POST, path, key, body).await?;
+    let (status, response) = client.request(&Method::POST, path, key, body).await?;
     match status.is_success() {
-        true => Ok(answer),
-        false => Err(format!("POST {path}: {status}: {answer}")),
+        true => Ok(response),
+        false => Err(format!("POST {path}: {status}: {response}")),
     }
 }
 
 async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, String> {
-    let (status, answer) = client.request(&Method::GET, path, None, &Value::Null).await?;
+    let (status, response) = client.request(&Method::GET, path, None, &Value::Null).await?;
     if !status.is_success() {
-        return Err(format!("GET {path}: {status}: {answer}"));
+        return Err(format!("GET {path}: {status}: {response}"));
     }
-    serde_json::from_value(answer).map_err(|error| format!("GET {path}: {error}"))
+    serde_json::from_value(response).map_err(|error| format!("GET {path}: {error}"))
 }

@@ -29,23 +29,23 @@ use hyper_util::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{http::SERVED_BY, web::IDLE};
+use crate::{http::SERVED_BY, web::IDLE_TIMEOUT};
 
 /// A request that takes longer than this counts as failed.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Timeout of one attempt.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is retried. This exceeds the deadline for late requests, so that their
 /// outcome is still known.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a server that is not listening is avoided.
-const GONE: Duration = Duration::from_millis(250);
+const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(250);
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A response's status and JSON body.
-pub(crate) type Answer = (StatusCode, Value);
+pub(crate) type JsonResponse = (StatusCode, Value);
 
 /// A response and the node that served it.
 pub(crate) struct Reply {
@@ -67,7 +67,7 @@ struct Shared {
     /// Attempts so far.
     attempts: AtomicUsize,
     sent: AtomicU64,
-    endured: Mutex<Endured>,
+    retry_stats: Mutex<RetryStats>,
 }
 
 /// A server's address, and the time until which it is avoided.
@@ -85,7 +85,7 @@ impl Server {
 
 /// Statistics on failed attempts and slow requests.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Endured {
+pub(crate) struct RetryStats {
     /// Attempts whose connection failed.
     pub(crate) refused: u64,
     /// Attempts that got a 503 response.
@@ -115,7 +115,7 @@ impl Client {
 
     /// Creates a client that transparently resends a request if the server had closed the
     /// connection before it was sent, as keep-alive clients do.
-    pub(crate) fn keeping(addresses: Vec<SocketAddr>) -> Self {
+    pub(crate) fn with_transparent_resend(addresses: Vec<SocketAddr>) -> Self {
         Self::build(addresses, true)
     }
 
@@ -123,13 +123,13 @@ impl Client {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let mut pool = Pool::builder(TokioExecutor::new());
-        let pool = pool.pool_idle_timeout(IDLE).pool_timer(TokioTimer::new());
+        let pool = pool.pool_idle_timeout(IDLE_TIMEOUT).pool_timer(TokioTimer::new());
         let pool = pool.retry_canceled_requests(send_again).build(connector);
         let shared = Shared {
             addresses: Mutex::new(addresses.into_iter().map(Server::new).collect()),
             attempts: AtomicUsize::new(0),
             sent: AtomicU64::new(0),
-            endured: Mutex::default(),
+            retry_stats: Mutex::default(),
         };
         Self { pool, shared: Arc::new(shared) }
     }
@@ -146,8 +146,8 @@ impl Client {
     }
 
     /// Returns the statistics so far.
-    pub(crate) fn endured(&self) -> Endured {
-        self.shared.endured().clone()
+    pub(crate) fn retry_stats(&self) -> RetryStats {
+        self.shared.retry_stats().clone()
     }
 
     /// Sends a request until it gets a response other than 503.
@@ -157,7 +157,7 @@ impl Client {
         path: &str,
         key: Option<&str>,
         body: &Value,
-    ) -> Result<Answer, String> {
+    ) -> Result<JsonResponse, String> {
         let Reply { status, body, .. } = self.ask(method, path, key, body).await?;
         Ok((status, body))
     }
@@ -174,26 +174,28 @@ impl Client {
         loop {
             let cause = match self.attempt(method, path, key, body).await {
                 Ok(Reply { status: StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
-                    self.shared.endured().busy += 1;
+                    self.shared.retry_stats().busy += 1;
                     body.to_string()
                 }
-                Ok(answer) => {
-                    self.shared.endured().took(begun.elapsed());
-                    return Ok(answer);
+                Ok(response) => {
+                    self.shared.retry_stats().took(begun.elapsed());
+                    return Ok(response);
                 }
                 Err(Failed::Refused(cause)) => {
-                    self.shared.endured().refused += 1;
+                    self.shared.retry_stats().refused += 1;
                     cause
                 }
                 Err(Failed::Cut(cause)) => {
-                    let mut endured = self.shared.endured();
-                    endured.cut += 1;
-                    endured.example.get_or_insert_with(|| format!("{method} {path}: {cause}"));
+                    let mut retry_stats = self.shared.retry_stats();
+                    retry_stats.cut += 1;
+                    retry_stats.example.get_or_insert_with(|| format!("{method} {path}: {cause}"));
                     cause
                 }
             };
-            if begun.elapsed() > PATIENCE {
-                return Err(format!("{method} {path}: no response within {PATIENCE:?}: {cause}"));
+            if begun.elapsed() > RETRY_TIMEOUT {
+                return Err(format!(
+                    "{method} {path}: no response within {RETRY_TIMEOUT:?}: {cause}"
+                ));
             }
             sleep(PAUSE).await;
         }
@@ -222,21 +224,21 @@ impl Client {
         let exchange = async {
             let response = self.pool.request(request).await;
             if response.as_ref().is_err_and(|error| error.is_connect()) {
-                self.shared.leave_alone(address, GONE);
+                self.shared.avoid(address, UNREACHABLE_BACKOFF);
                 return Err(Failed::Refused(format!("{address} is not listening")));
             }
             self.shared.sent.fetch_add(1, Relaxed);
             let response = response.map_err(cut)?;
             let status = response.status();
             if let Some(seconds) = number(&response, RETRY_AFTER) {
-                self.shared.leave_alone(address, Duration::from_secs(seconds));
+                self.shared.avoid(address, Duration::from_secs(seconds));
             }
             let served_by = number(&response, SERVED_BY);
             let bytes: Bytes = response.into_body().collect().await.map_err(cut)?.to_bytes();
             let body = serde_json::from_slice(&bytes).map_err(cut)?;
             Ok(Reply { status, body, served_by })
         };
-        timeout(ATTEMPT, exchange).await.map_err(cut)?
+        timeout(ATTEMPT_TIMEOUT, exchange).await.map_err(cut)?
     }
 }
 
@@ -251,7 +253,7 @@ fn cut(error: impl std::error::Error) -> Failed {
     Failed::Cut(format!("{error}{cause}"))
 }
 
-impl Endured {
+impl RetryStats {
     fn took(&mut self, time: Duration) {
         self.late += u64::from(time > DEADLINE);
         self.worst_ms = self.worst_ms.max(time.as_millis() as u64);
@@ -259,8 +261,8 @@ impl Endured {
 }
 
 impl Shared {
-    fn endured(&self) -> MutexGuard<'_, Endured> {
-        self.endured.lock().unwrap_or_else(PoisonError::into_inner)
+    fn retry_stats(&self) -> MutexGuard<'_, RetryStats> {
+        self.retry_stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn servers(&self) -> MutexGuard<'_, Vec<Server>> {
@@ -278,7 +280,7 @@ impl Shared {
     }
 
     /// Avoids a server for `time`, because it sent `Retry-After` or was not listening.
-    fn leave_alone(&self, address: SocketAddr, time: Duration) {
+    fn avoid(&self, address: SocketAddr, time: Duration) {
         let until = Some(Instant::now() + time);
         let mut servers = self.servers();
         let found = servers.iter_mut().find(|server| server.address == address);

@@ -21,18 +21,18 @@ use super::{
 };
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
-    let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
-    let folder = folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let (receiver, book) = (Receiver::start().await?, folder.path().join("invoices.txt"));
+    let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
+    let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let (receiver, book) = (Receiver::start().await?, dir.path().join("invoices.txt"));
     let outside = [
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
     ];
-    let mut nodes = Nodes::start(folder.path(), options, &outside).await?;
-    println!("  {} servers started, data in {}", options.nodes, folder.path().display());
+    let mut nodes = Nodes::start(dir.path(), options, &outside).await?;
+    println!("  {} servers started, data in {}", options.nodes, dir.path().display());
 
     let client = match options.rolling {
-        true => Client::keeping(nodes.addresses.clone()),
+        true => Client::with_transparent_resend(nodes.addresses.clone()),
         false => Client::new(nodes.addresses.clone()),
     };
     let start = Instant::now();
@@ -47,9 +47,9 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let buyers = buyers::buy_all(options, &client);
     let ((), mut orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
     let took = start.elapsed();
-    let facts = buyers::look(&client, bought, &receiver, &book).await?;
+    let facts = buyers::collect_facts(&client, bought, &receiver, &book).await?;
     let (sent, acknowledged) = (client.sent(), orders.iter().map(|done| done.steps).sum());
-    nodes.wait_equal().await?;
+    nodes.wait_converged().await?;
 
     if options.plant == Some(Plant::Lost) {
         orders.push(never_placed(options.orders));
@@ -57,7 +57,7 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let orders = Arc::new(orders);
     let mut found = Found::default();
     if options.rolling {
-        rolling::judge(&client, &mut found);
+        rolling::check_retry_stats(&client, &mut found);
     }
     for (number, address) in (1..).zip(&nodes.addresses) {
         let here = check_all(options, &Client::new(vec![*address]), &orders, true).await?;
@@ -65,14 +65,14 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         found.add(here);
     }
     facts.faults().into_iter().for_each(|fault| found.wrong(fault));
-    tell(&facts, &receiver);
+    print_checkouts(&facts, &receiver);
     nodes.one_leader(&mut found).await?;
     nodes.stop().await?;
     Ok(Outcome { sent, acknowledged, took, back, found })
 }
 
 /// Prints a summary of the checkouts.
-fn tell(facts: &Facts, receiver: &Receiver) {
+fn print_checkouts(facts: &Facts, receiver: &Receiver) {
     let shipped = facts.purchases.iter().filter(|purchase| purchase.stage == "shipped").count();
     println!(
         "  {} checkouts: {shipped} shipped and paid, {} rejected and compensated",
@@ -98,12 +98,12 @@ async fn kill_meanwhile(
 ) -> Result<(), String> {
     let between = requests(options) as u32 / (options.kills + 1);
     for count in 1..=options.kills {
-        work.wait_answered(between.div_ceil(2)).await?;
+        work.wait_completed(between.div_ceil(2)).await?;
         let number = nodes.kill_leader(count, back).await?;
-        work.wait_answered(between / 2).await?;
+        work.wait_completed(between / 2).await?;
         nodes.restart(number, OLD).await?;
         let begun = Instant::now();
-        nodes.wait_equal_so_far().await?;
+        nodes.wait_caught_up().await?;
         println!(
             "  node {number} is back and has caught up after {} ms",
             begun.elapsed().as_millis()

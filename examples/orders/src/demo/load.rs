@@ -51,16 +51,16 @@ pub(crate) struct Done {
 }
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
-    let folder = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
-    let folder = folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let server = Server::start_alone(folder.path()).await?;
+    let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
+    let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let server = Server::start_alone(dir.path()).await?;
     let client = Client::new(vec![server.address]);
-    println!("  server started, data in {}", folder.path().display());
+    println!("  server started, data in {}", dir.path().display());
 
     let start = Instant::now();
     let work = Arc::new(Work::new(options, client.clone()));
     let mut back = Vec::new();
-    let kills = kill_meanwhile(options, &work, server, folder.path(), &mut back);
+    let kills = kill_meanwhile(options, &work, server, dir.path(), &mut back);
     let (server, mut orders) = tokio::try_join!(kills, place_all(options, &work))?;
     let took = start.elapsed();
     let sent = client.sent();
@@ -68,13 +68,13 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
 
     // Kill the server once more, so that nothing that is checked can come from its memory.
     let last = "the last request, so that the check reads from disk";
-    let server = kill(server, folder.path(), &client, last, &mut back).await?;
+    let server = kill(server, dir.path(), &client, last, &mut back).await?;
     if options.plant == Some(Plant::Lost) {
         orders.push(never_placed(options.orders));
     }
     let found = check_all(options, &client, &Arc::new(orders), false).await?;
-    let gone = server.kill().await;
-    gone.map_err(|error| format!("cannot kill the server: {error}"))?;
+    let killed = server.kill().await;
+    killed.map_err(|error| format!("cannot kill the server: {error}"))?;
     Ok(Outcome { sent, acknowledged, took, back, found })
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct Work {
     plant: Option<Plant>,
     next: AtomicU32,
     /// Gains one permit per completed request.
-    answered: Semaphore,
+    completed: Semaphore,
 }
 
 impl Work {
@@ -97,7 +97,7 @@ impl Work {
         // In a rolling restart, the clients continue until all nodes are restarted.
         let (orders, rest) = if rolling { (u32::MAX, REST) } else { (orders, Duration::ZERO) };
         let (orders, next) = (AtomicU32::new(orders), AtomicU32::new(0));
-        Self { client, orders, rest, plant, next, answered: Semaphore::new(0) }
+        Self { client, orders, rest, plant, next, completed: Semaphore::new(0) }
     }
 
     /// Stops the clients from starting new orders.
@@ -106,8 +106,8 @@ impl Work {
     }
 
     /// Waits until `requests` more requests have completed.
-    pub(crate) async fn wait_answered(&self, requests: u32) -> Result<(), String> {
-        let permits = self.answered.acquire_many(requests).await;
+    pub(crate) async fn wait_completed(&self, requests: u32) -> Result<(), String> {
+        let permits = self.completed.acquire_many(requests).await;
         permits.map_err(|error| error.to_string())?.forget();
         Ok(())
     }
@@ -139,16 +139,17 @@ impl Work {
                 self.client.request(&step.method, &path, Some("another"), &step.body).await?;
             }
             let key = key(number, count);
-            let answer = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
-            let (StatusCode::OK | StatusCode::CREATED, order) = answer else {
-                done.refusal = Some(format!("{} {path}: {}: {}", step.method, answer.0, answer.1));
+            let response = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
+            let (StatusCode::OK | StatusCode::CREATED, order) = response else {
+                done.refusal =
+                    Some(format!("{} {path}: {}: {}", step.method, response.0, response.1));
                 // The kills are timed by request count, so count the requests that will not be
                 // sent.
-                self.answered.add_permits(left - count as usize);
+                self.completed.add_permits(left - count as usize);
                 return Ok(done);
             };
             done.acknowledge(step, order);
-            self.answered.add_permits(1);
+            self.completed.add_permits(1);
         }
         Ok(done)
     }
@@ -203,14 +204,14 @@ async fn kill_meanwhile(
     options: &Options,
     work: &Work,
     mut server: Server,
-    folder: &Path,
+    dir: &Path,
     back: &mut Vec<Duration>,
 ) -> Result<Server, String> {
     let between = requests(options) as u32 / (options.kills + 1);
     for count in 1..=options.kills {
-        work.wait_answered(between).await?;
+        work.wait_completed(between).await?;
         let when = format!("{} requests", count * between);
-        server = kill(server, folder, &work.client, &when, back).await?;
+        server = kill(server, dir, &work.client, &when, back).await?;
     }
     Ok(server)
 }
@@ -218,14 +219,14 @@ async fn kill_meanwhile(
 /// Kills the server, starts a new one in the same directory, and waits for its first response.
 async fn kill(
     server: Server,
-    folder: &Path,
+    dir: &Path,
     client: &Client,
     when: &str,
     back: &mut Vec<Duration>,
 ) -> Result<Server, String> {
     let start = Instant::now();
     server.kill().await.map_err(|error| format!("cannot kill the server: {error}"))?;
-    let server = Server::start_alone(folder).await?;
+    let server = Server::start_alone(dir).await?;
     client.set_address(server.address);
     client.request(&Method::GET, "/health", None, &Value::Null).await?;
     let took = start.elapsed();
@@ -248,7 +249,7 @@ pub(crate) async fn check_all(
         checkers.spawn(async move {
             let mut actual = Vec::new();
             for place in (first..orders.len()).step_by(step) {
-                actual.push((place, look(&client, &orders[place], local).await?));
+                actual.push((place, fetch_order(&client, &orders[place], local).await?));
             }
             Ok(actual)
         });
@@ -264,7 +265,7 @@ pub(crate) async fn check_all(
 }
 
 /// Fetches the stored state of an order.
-async fn look(client: &Client, done: &Done, local: bool) -> Result<Actual, String> {
+async fn fetch_order(client: &Client, done: &Done, local: bool) -> Result<Actual, String> {
     let mut actual = Actual::default();
     if done.expected.id.is_empty() {
         // Placing the order was rejected, so there is nothing to fetch.
@@ -275,8 +276,8 @@ async fn look(client: &Client, done: &Done, local: bool) -> Result<Actual, Strin
     actual.history = history(client, &order, local).await?;
     if let Some(number) = done.number {
         let Step { method, body, .. } = &steps(number)[0];
-        let answer = client.request(method, "/orders", Some(&key(number, 0)), body).await?;
-        actual.placed_again = Some(answer.1);
+        let response = client.request(method, "/orders", Some(&key(number, 0)), body).await?;
+        actual.placed_again = Some(response.1);
         if actual.order.is_some() {
             // Placing the order again must not change its history. If the order was lost, this
             // creates a new one.

@@ -26,9 +26,9 @@ use crate::{
 pub(super) const OLD: &str = "1.0.0";
 pub(super) const NEW: &str = "2.0.0";
 /// Timeout for the nodes to converge.
-const EQUAL: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The server processes.
 pub(super) struct Nodes {
@@ -46,7 +46,7 @@ impl Nodes {
     /// Generates certificates and configurations, bootstraps the cluster on the first node, and
     /// waits until every node replicates all shards.
     pub(super) async fn start(
-        folder: &Path,
+        dir: &Path,
         options: &Options,
         outside: &[String],
     ) -> Result<Self, String> {
@@ -54,7 +54,7 @@ impl Nodes {
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
         let (links, addresses) = ports.split_at(usize::from(count));
         let options = certs::Options {
-            dir: folder.to_owned(),
+            dir: dir.to_owned(),
             cluster: "demo".to_owned(),
             nodes: count,
             first_port: 0,
@@ -69,7 +69,7 @@ impl Nodes {
             let server = nodes.spawn(number, OLD, number == 1).await?;
             nodes.servers.push(Some(server));
         }
-        nodes.wait_equal().await?;
+        nodes.wait_converged().await?;
         Ok(nodes)
     }
 
@@ -145,7 +145,8 @@ impl Nodes {
 
     /// Waits until the cluster reports these versions for its nodes, in node order.
     pub(super) async fn wait_versions(&self, expected: &[&str]) -> Result<(), String> {
-        let (give_up, client) = (Instant::now() + EQUAL, Client::new(self.addresses.clone()));
+        let (deadline, client) =
+            (Instant::now() + CONVERGE_TIMEOUT, Client::new(self.addresses.clone()));
         loop {
             let reply = client.ask(&Method::GET, "/cluster", None, &Value::Null).await?;
             let members = reply.body["members"].as_array().cloned().unwrap_or_default();
@@ -155,24 +156,24 @@ impl Nodes {
             if versions == expected {
                 return Ok(());
             }
-            if Instant::now() > give_up {
+            if Instant::now() > deadline {
                 return Err(format!(
                     "the cluster reports versions {versions:?}, expected {expected:?}"
                 ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until all nodes vote in all groups and have applied the same entries. There must be no
     /// concurrent writes.
-    pub(super) async fn wait_equal(&self) -> Result<(), String> {
+    pub(super) async fn wait_converged(&self) -> Result<(), String> {
         self.wait(|groups| groups.iter().all(|group| group == &groups[0])).await
     }
 
     /// Waits until all nodes vote in all groups and each has applied every entry that any node had
     /// applied at the time of the call.
-    pub(super) async fn wait_equal_so_far(&self) -> Result<(), String> {
+    pub(super) async fn wait_caught_up(&self) -> Result<(), String> {
         let mut least: Option<Vec<u64>> = None;
         self.wait(move |groups| {
             let applied = |group: &Vec<Group>| group.iter().map(|g| g.applied).collect::<Vec<_>>();
@@ -186,7 +187,7 @@ impl Nodes {
     }
 
     async fn wait(&self, mut enough: impl FnMut(&[Vec<Group>]) -> bool) -> Result<(), String> {
-        let give_up = Instant::now() + EQUAL;
+        let deadline = Instant::now() + CONVERGE_TIMEOUT;
         loop {
             let mut all = Vec::new();
             for address in &self.addresses {
@@ -196,35 +197,37 @@ impl Nodes {
             if voting && enough(&all) {
                 return Ok(());
             }
-            if Instant::now() > give_up {
-                return Err(format!("the nodes did not converge within {EQUAL:?}: {all:?}"));
+            if Instant::now() > deadline {
+                return Err(format!(
+                    "the nodes did not converge within {CONVERGE_TIMEOUT:?}: {all:?}"
+                ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Checks that all nodes name the same leader. Each forwards the query to the leader over HTTP,
     /// so they must agree.
     pub(super) async fn one_leader(&self, found: &mut Found) -> Result<(), String> {
-        let give_up = Instant::now() + EQUAL;
+        let deadline = Instant::now() + CONVERGE_TIMEOUT;
         loop {
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for address in &self.addresses {
                 let client = Client::new(vec![*address]);
                 let (_, leads) =
                     client.request(&Method::GET, "/leader", None, &Value::Null).await?;
-                answers.push(leads);
+                responses.push(leads);
             }
-            let first = &answers[0];
-            if first["token"].is_u64() && answers.iter().all(|leads| leads == first) {
+            let first = &responses[0];
+            if first["token"].is_u64() && responses.iter().all(|leads| leads == first) {
                 return Ok(());
             }
             // Leadership may have moved between two responses.
-            if Instant::now() > give_up {
-                found.wrong(format!("nodes name different leaders: {answers:?}"));
+            if Instant::now() > deadline {
+                found.wrong(format!("nodes name different leaders: {responses:?}"));
                 return Ok(());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

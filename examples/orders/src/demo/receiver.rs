@@ -65,7 +65,7 @@ impl Receiver {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(|e| e.to_string())?;
         let address = listener.local_addr().map_err(|error| error.to_string())?;
         let inbox = Arc::<Mutex<Inbox>>::default();
-        let routes = Router::new().route("/notices", post(arrived)).with_state(inbox.clone());
+        let routes = Router::new().route("/notices", post(handle_notice)).with_state(inbox.clone());
         let server = tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, routes).await {
                 tracing::error!(%error, "the notice receiver stopped");
@@ -86,7 +86,7 @@ impl Drop for Receiver {
     }
 }
 
-async fn arrived(
+async fn handle_notice(
     State(inbox): State<Arc<Mutex<Inbox>>>,
     headers: HeaderMap,
     Json(Notice { order, text }): Json<Notice>,

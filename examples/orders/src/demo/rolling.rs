@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     check::Found,
-    client::{Client, DEADLINE, Endured},
+    client::{Client, DEADLINE, RetryStats},
     load::Work,
     nodes::{NEW, Nodes, OLD},
 };
@@ -39,7 +39,7 @@ pub(super) async fn restart_all(
         nodes.terminate(number).await?;
         let stopped = begun.elapsed();
         nodes.restart(number, NEW).await?;
-        nodes.wait_equal_so_far().await?;
+        nodes.wait_caught_up().await?;
         let is = |other| if other <= number { NEW } else { OLD };
         let versions: Vec<_> = (1..=count).map(is).collect();
         nodes.wait_versions(&versions).await?;
@@ -68,8 +68,8 @@ async fn drain(change: &Change) -> Result<(), String> {
 }
 
 /// Prints the clients' retry statistics, and records interrupted or late requests as faults.
-pub(super) fn judge(client: &Client, found: &mut Found) {
-    let Endured { refused, busy, cut, example, late, worst_ms } = client.endured();
+pub(super) fn check_retry_stats(client: &Client, found: &mut Found) {
+    let RetryStats { refused, busy, cut, example, late, worst_ms } = client.retry_stats();
     let failed = cut + late;
     println!(
         "  {failed} requests failed; retried: {refused} after a connection failure, {busy} after \

@@ -10,17 +10,17 @@ use tokio::{
 };
 
 /// Timeout for a server to start.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a server to stop, which includes finishing requests and handing off its shards.
-const STOP: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes,
-/// which are expected here, but keeps [`LEFT`].
+/// which are expected here, but keeps [`INCOMPLETE_HANDOFF`].
 const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,\
                    duractor::cluster::execute=warn,duractor::net::link::dialer=error,\
                    openraft=off,ractor_cluster=off";
 /// The message that a node logs if it stops while still leading shards that other nodes could have
 /// taken, in this release and in 0.1.0.
-const LEFT: [&str; 2] =
+const INCOMPLETE_HANDOFF: [&str; 2] =
     ["not all leaderships were transferred", "not everything could be handed over in time"];
 
 /// A running server. It is killed when dropped.
@@ -28,7 +28,7 @@ pub(crate) struct Server {
     child: Child,
     /// Kept open while the server runs, because the server may write to it.
     _stdout: BufReader<ChildStdout>,
-    /// Completes when the server exits, and returns whether it logged [`LEFT`].
+    /// Completes when the server exits, and returns whether it logged [`INCOMPLETE_HANDOFF`].
     log: JoinHandle<bool>,
     pub(crate) address: SocketAddr,
 }
@@ -57,11 +57,12 @@ impl Server {
             .spawn()
             .map_err(|error| format!("cannot start the server: {error}"))?;
         let stdout = child.stdout.take().ok_or("the server's stdout is not piped")?;
-        let log =
-            tokio::spawn(pass_on(child.stderr.take().ok_or("the server's stderr is not piped")?));
+        let log = tokio::spawn(forward_log(
+            child.stderr.take().ok_or("the server's stderr is not piped")?,
+        ));
         let (mut stdout, mut line) = (BufReader::new(stdout), String::new());
-        let read = timeout(START, stdout.read_line(&mut line)).await;
-        read.map_err(|_| format!("the server did not start within {START:?}"))?
+        let read = timeout(START_TIMEOUT, stdout.read_line(&mut line)).await;
+        read.map_err(|_| format!("the server did not start within {START_TIMEOUT:?}"))?
             .map_err(|error| error.to_string())?;
         let address = line.trim().strip_prefix("listening on http://");
         let address = address.and_then(|address| address.parse().ok());
@@ -84,12 +85,13 @@ impl Server {
     /// Sends SIGTERM and waits for the server to exit. Fails unless it handed off all its shards.
     pub(crate) async fn terminate(mut self) -> Result<(), String> {
         let id = self.child.id().ok_or("the server has already exited")?.to_string();
-        let told = Command::new("kill").args(["-TERM", &id]).status().await;
-        if !told.map_err(|error| format!("cannot run `kill`: {error}"))?.success() {
+        let signalled = Command::new("kill").args(["-TERM", &id]).status().await;
+        if !signalled.map_err(|error| format!("cannot run `kill`: {error}"))?.success() {
             return Err(format!("cannot send SIGTERM to process {id}"));
         }
-        let ended = timeout(STOP, self.child.wait()).await;
-        let ended = ended.map_err(|_| format!("process {id} did not stop within {STOP:?}"))?;
+        let ended = timeout(STOP_TIMEOUT, self.child.wait()).await;
+        let ended =
+            ended.map_err(|_| format!("process {id} did not stop within {STOP_TIMEOUT:?}"))?;
         let status = ended.map_err(|error| error.to_string())?;
         if !status.success() {
             return Err(format!("process {id} stopped with {status}"));
@@ -106,11 +108,11 @@ impl Server {
     }
 }
 
-/// Forwards a server's log until it exits. Returns whether the log contained [`LEFT`].
-async fn pass_on(log: ChildStderr) -> bool {
+/// Forwards a server's log until it exits. Returns whether the log contained [`INCOMPLETE_HANDOFF`].
+async fn forward_log(log: ChildStderr) -> bool {
     let (mut lines, mut left) = (BufReader::new(log).lines(), false);
     while let Ok(Some(line)) = lines.next_line().await {
-        left |= LEFT.iter().any(|message| line.contains(message));
+        left |= INCOMPLETE_HANDOFF.iter().any(|message| line.contains(message));
         eprintln!("{line}");
     }
     left

@@ -37,10 +37,10 @@ use tokio::{
 };
 
 /// Timeout for every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn start(folder: &Path) -> Node {
-    kinds(Node::builder(folder)).start().await.unwrap()
+async fn start(dir: &Path) -> Node {
+    kinds(Node::builder(dir)).start().await.unwrap()
 }
 
 /// Places an order for `pieces` pieces of tea at 500 cents each.
@@ -56,13 +56,13 @@ async fn buy(node: &Node, id: &str, amount_cents: u64) -> Result<Checkout, Alrea
 }
 
 async fn ended(node: &Node, id: &str) -> Checkout {
-    let give_up = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let checkout = node.entity::<Checkouts>(id).unwrap().ask(LookAtCheckout).await.unwrap();
         if matches!(checkout.stage, Stage::Shipped | Stage::Refused) {
             return checkout;
         }
-        assert!(Instant::now() < give_up, "{checkout:?}");
+        assert!(Instant::now() < deadline, "{checkout:?}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -73,13 +73,13 @@ async fn status(node: &Node, id: &str) -> Status {
 
 /// Returns the account once it has no reservations.
 async fn account(node: &Node) -> Account {
-    let give_up = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let account = node.entity::<Accounts>("ada").unwrap().ask(LookAt).await.unwrap();
         if account.reserved.is_empty() {
             return account;
         }
-        assert!(Instant::now() < give_up, "{account:?}");
+        assert!(Instant::now() < deadline, "{account:?}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -88,7 +88,7 @@ async fn depot(node: &Node) -> Depot {
     node.entity::<Depots>(DEPOT).unwrap().ask(LookInto).await.unwrap()
 }
 
-async fn equip(node: &Node, cents: u64, pieces: u64) {
+async fn fund_and_stock(node: &Node, cents: u64, pieces: u64) {
     let deposit = node.entity::<Accounts>("ada").unwrap().ask(Deposit { cents });
     deposit.await.unwrap().unwrap();
     let stock = Stock { sku: "tea".into(), pieces };
@@ -103,9 +103,9 @@ async fn notices(node: &Node) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn checkout_ships_or_is_fully_compensated() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = start(folder.path()).await;
-    equip(&node, 3000, 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path()).await;
+    fund_and_stock(&node, 3000, 3).await;
 
     place(&node, "good", 2).await;
     assert_eq!(buy(&node, "good", 1000).await.unwrap().stage, Stage::Reserving);
@@ -142,16 +142,19 @@ async fn checkout_ships_or_is_fully_compensated() {
     assert_eq!((stock["tea"], parcels, taken_back), (1, 1, 0));
     node.shutdown().await;
     // No mailer has run, so the outbox holds one notice per checkout.
-    let node = start(folder.path()).await;
-    let give_up = Instant::now() + PATIENCE;
-    while notices(&node).await.len() < 5 && Instant::now() < give_up {
+    let node = start(dir.path()).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while notices(&node).await.len() < 5 && Instant::now() < deadline {
         sleep(Duration::from_millis(5)).await;
     }
-    let mut told = notices(&node).await;
-    told.sort();
-    let orders: Vec<_> = told.iter().map(|(order, _)| order.as_str()).collect();
+    let mut outbox_data = notices(&node).await;
+    outbox_data.sort();
+    let orders: Vec<_> = outbox_data.iter().map(|(order, _)| order.as_str()).collect();
     assert_eq!(orders, ["dear", "good", "large", "none", "other"]);
-    assert!(told.iter().all(|(order, text)| (text == "shipped") == (order == "good")), "{told:?}");
+    assert!(
+        outbox_data.iter().all(|(order, text)| (text == "shipped") == (order == "good")),
+        "{outbox_data:?}"
+    );
     node.shutdown().await;
 }
 
@@ -160,15 +163,15 @@ async fn checkout_ships_or_is_fully_compensated() {
 /// rejected checkout can be restarted.
 #[tokio::test]
 async fn rejected_checkout_can_be_retried() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = start(folder.path()).await;
-    equip(&node, 500, 1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path()).await;
+    fund_and_stock(&node, 500, 1).await;
     for id in ["dear", "large"] {
         place(&node, id, 2).await;
         buy(&node, id, 1000).await.unwrap();
         assert_eq!(ended(&node, id).await.stage, Stage::Refused);
     }
-    equip(&node, 1500, 1).await;
+    fund_and_stock(&node, 1500, 1).await;
     assert_eq!(buy(&node, "dear", 1000).await.unwrap().why, None);
     let dear = ended(&node, "dear").await;
     assert_eq!((dear.stage, dear.why), (Stage::Shipped, None));
@@ -176,7 +179,7 @@ async fn rejected_checkout_can_be_retried() {
     // The funds now suffice, but the tea is out of stock. That cancels the order, which is final.
     buy(&node, "large", 1000).await.unwrap();
     assert_eq!(ended(&node, "large").await.stage, Stage::Refused);
-    equip(&node, 1000, 2).await;
+    fund_and_stock(&node, 1000, 2).await;
     buy(&node, "large", 1000).await.unwrap();
     let large = ended(&node, "large").await;
     assert_eq!(large.stage, Stage::Refused);
@@ -189,9 +192,9 @@ async fn rejected_checkout_can_be_retried() {
 /// must match the order's status.
 #[tokio::test]
 async fn concurrently_cancelled_order_is_shipped_or_taken_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = start(folder.path()).await;
-    equip(&node, 100_000, 100).await;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path()).await;
+    fund_and_stock(&node, 100_000, 100).await;
     for n in 0..20 {
         let id = format!("o{n}");
         place(&node, &id, 1).await;
@@ -200,7 +203,7 @@ async fn concurrently_cancelled_order_is_shipped_or_taken_back() {
         let cancelled = match order.ask(Cancel { reason: "no".into() }).await.unwrap() {
             Ok(_) => true,
             Err(_) if status(&node, &id).await == Status::Shipped => false,
-            Err(refused) => panic!("{refused}"),
+            Err(rejection) => panic!("{rejection}"),
         };
         let stage = ended(&node, &id).await.stage;
         assert_eq!(stage == Stage::Refused, cancelled, "{id}");
@@ -215,11 +218,11 @@ async fn concurrently_cancelled_order_is_shipped_or_taken_back() {
 
 /// Builds a step's outcome, as the framework would deliver it.
 fn outcome<C: Command>(reply: &[u8]) -> Outcome<C> {
-    let told = json!({ "by": ["any", "one"], "number": 1, "result": { "Ok": reply } });
-    serde_json::from_value(told).unwrap()
+    let outbox_data = json!({ "by": ["any", "one"], "number": 1, "result": { "Ok": reply } });
+    serde_json::from_value(outbox_data).unwrap()
 }
 
-fn answered<C: Command>(reply: C::Reply) -> Outcome<C> {
+fn replied<C: Command>(reply: C::Reply) -> Outcome<C> {
     outcome::<C>(&encode_reply::<C>(&reply).unwrap())
 }
 
@@ -235,15 +238,15 @@ async fn after(node: &Node, steps: usize) -> EntityRef<Checkouts> {
     buy(node, &id, 1000).await.unwrap();
     let checkout = node.entity::<Checkouts>(&id).unwrap();
     if steps > 0 {
-        let reserved = answered::<Reserve>(Ok(()));
+        let reserved = replied::<Reserve>(Ok(()));
         checkout.ask(AfterReserve::from(reserved)).await.unwrap();
     }
     if steps > 1 {
         let order = Order { customer: "ada".into(), status: Status::Paid, lines: Vec::new() };
-        checkout.ask(AfterPay::from(answered::<Pay>(Ok(order)))).await.unwrap();
+        checkout.ask(AfterPay::from(replied::<Pay>(Ok(order)))).await.unwrap();
     }
     if steps > 2 {
-        let dispatched = answered::<Dispatch>(Ok("parcel-1".into()));
+        let dispatched = replied::<Dispatch>(Ok("parcel-1".into()));
         checkout.ask(AfterDispatch::from(dispatched)).await.unwrap();
     }
     checkout
@@ -251,7 +254,7 @@ async fn after(node: &Node, steps: usize) -> EntityRef<Checkouts> {
 
 /// Returns the names of the checkout's pending deliveries, in order.
 async fn sent(checkout: &EntityRef<Checkouts>) -> Vec<String> {
-    let deliveries = checkout.follow_ups().await.unwrap().deliveries;
+    let deliveries = checkout.pending_work().await.unwrap().deliveries;
     deliveries.into_iter().map(|delivery| delivery.command).collect()
 }
 
@@ -260,9 +263,9 @@ async fn sent(checkout: &EntityRef<Checkouts>) -> Vec<String> {
 /// forever. Fix: such a step is compensated too.
 #[tokio::test]
 async fn step_with_undecodable_reply_is_compensated() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // No other kind is registered, so all steps stay pending and the test supplies their outcomes.
-    let node = Node::builder(folder.path()).register(Checkouts).start().await.unwrap();
+    let node = Node::builder(dir.path()).register(Checkouts).start().await.unwrap();
 
     let reserving = after(&node, 0).await;
     reserving.ask(AfterReserve::from(unreadable::<Reserve>())).await.unwrap();
@@ -287,9 +290,9 @@ async fn step_with_undecodable_reply_is_compensated() {
 /// A node that is stopped between any two steps resumes the checkout. The demo covers kills.
 #[tokio::test]
 async fn checkout_resumes_after_restarts() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = start(folder.path()).await;
-    equip(&node, 100_000, 100).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = start(dir.path()).await;
+    fund_and_stock(&node, 100_000, 100).await;
     for n in 0..12 {
         let id = format!("o{n}");
         place(&node, &id, 1).await;
@@ -297,7 +300,7 @@ async fn checkout_resumes_after_restarts() {
         sleep(Duration::from_millis(n)).await;
         // Like a crash, this leaves decided but unfinished steps to the next node.
         node.shutdown().await;
-        node = start(folder.path()).await;
+        node = start(dir.path()).await;
     }
     for n in 0..12 {
         assert_eq!(ended(&node, &format!("o{n}")).await.stage, Stage::Shipped);
@@ -310,14 +313,14 @@ async fn checkout_resumes_after_restarts() {
 
 /// Waits until `notices` notices have been added to the outbox and it is empty.
 async fn emptied(node: &Node, notices: u64) {
-    let give_up = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let outbox = node.entity::<Outbox>(OUTBOX).unwrap();
     loop {
         let counts = outbox.ask(CountNotices).await.unwrap();
         if counts == (notices, 0) {
             return;
         }
-        assert!(Instant::now() < give_up, "notices added and remaining: {counts:?}");
+        assert!(Instant::now() < deadline, "notices added and remaining: {counts:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -326,8 +329,8 @@ async fn emptied(node: &Node, notices: u64) {
 /// accumulated forever. Fix: it always runs.
 #[tokio::test]
 async fn outbox_is_emptied_without_a_receiver() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Outside::default().add(Node::builder(folder.path()), 1).start().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Outside::default().add(Node::builder(dir.path()), 1).start().await.unwrap();
     for id in ["a", "b"] {
         buy(&node, id, 1).await.unwrap();
     }
@@ -341,7 +344,7 @@ async fn outbox_is_emptied_without_a_receiver() {
 async fn mailer_retries_until_acknowledged() {
     let seen: Arc<Mutex<Vec<(u64, u64)>>> = Arc::default();
     let (taken, count) = (seen.clone(), Arc::new(AtomicU32::new(0)));
-    let arrived = async move |headers: HeaderMap| {
+    let handler = async move |headers: HeaderMap| {
         let number = |name| headers[name].to_str().unwrap().parse::<u64>().unwrap();
         taken.lock().unwrap().push((number(NUMBER), number(TOKEN)));
         match count.fetch_add(1, SeqCst) % 3 {
@@ -352,12 +355,12 @@ async fn mailer_retries_until_acknowledged() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("http://{}/", listener.local_addr().unwrap());
     let uri: Uri = uri.parse().unwrap();
-    let server = Router::new().route("/", post(arrived));
+    let server = Router::new().route("/", post(handler));
     let server = tokio::spawn(async move { axum::serve(listener, server).await.unwrap() });
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let pool = web::pool();
-    let node = kinds(Node::builder(folder.path()))
+    let node = kinds(Node::builder(dir.path()))
         .singleton("mailer", move |mailer| mail(mailer, Some(uri.clone()), pool.clone()));
     let node = node.start().await.unwrap();
     for id in ["a", "b", "c"] {

@@ -16,14 +16,14 @@ fn demo(arguments: &[&str]) -> (Output, String) {
 }
 
 fn run(arguments: &[&str]) -> (Output, String) {
-    let folder = tempfile::tempdir().unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_orders"))
         .arg("demo")
         .args(arguments)
-        .env("TMPDIR", folder.path())
+        .env("TMPDIR", data_dir.path())
         .output()
         .unwrap();
-    let left: Vec<_> = folder.path().read_dir().unwrap().collect();
+    let left: Vec<_> = data_dir.path().read_dir().unwrap().collect();
     assert!(left.is_empty(), "left behind: {left:?}");
     let text = String::from_utf8(run.stdout.clone()).unwrap();
     (run, text)
@@ -63,14 +63,14 @@ fn check_detects_duplicated_request() {
 
 #[test]
 fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
-    let folder = tempfile::tempdir().unwrap();
-    let serve = |listen: &str, folder: &std::path::Path| {
+    let data_dir = tempfile::tempdir().unwrap();
+    let serve = |listen: &str, data_dir: &std::path::Path| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
-        command.args(["serve", "--listen", listen, "--data"]).arg(folder);
+        command.args(["serve", "--listen", listen, "--data"]).arg(data_dir);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).env("RUST_LOG", "off");
         command.spawn().unwrap()
     };
-    let mut first = serve("127.0.0.1:0", folder.path());
+    let mut first = serve("127.0.0.1:0", data_dir.path());
     let mut line = String::new();
     BufReader::new(first.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let address = line.trim().strip_prefix("listening on http://").unwrap().to_owned();
@@ -80,8 +80,8 @@ fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stderr).unwrap()
     };
-    let same_folder = failure(serve("127.0.0.1:0", folder.path()));
-    assert!(same_folder.contains("is in use by another process"), "{same_folder}");
+    let same_dir = failure(serve("127.0.0.1:0", data_dir.path()));
+    assert!(same_dir.contains("is in use by another process"), "{same_dir}");
     let elsewhere = tempfile::tempdir().unwrap();
     let same_port = failure(serve(&address, elsewhere.path()));
     assert!(same_port.contains(&format!("cannot listen on {address}")), "{same_port}");
@@ -96,8 +96,8 @@ fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
 /// first.
 #[test]
 fn server_waiting_for_cluster_stops_on_sigterm() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().to_owned();
+    let data_dir = tempfile::tempdir().unwrap();
+    let dir = data_dir.path().to_owned();
     let options = certs::Options { dir, cluster: "never".into(), nodes: 2, first_port: 0 };
     let configs = certs::write(&options, &free_addresses(2).unwrap()).unwrap();
     let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))
@@ -120,11 +120,11 @@ fn server_waiting_for_cluster_stops_on_sigterm() {
 /// error is returned after the shutdown.
 #[test]
 fn server_shuts_node_down_if_port_is_taken() {
-    let folder = tempfile::tempdir().unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_orders"))
         .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
-        .arg(folder.path())
+        .arg(data_dir.path())
         .env("RUST_LOG", "info")
         .output()
         .unwrap();
@@ -154,12 +154,12 @@ fn cluster_survives_leader_kill_without_loss() {
 /// logged and fails the demo.
 #[test]
 fn incomplete_handoff_fails_the_demo() {
-    let folder = tempfile::tempdir().unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_orders"))
         .args(["demo", "--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
         // This timeout is always too short. The nodes inherit it from the demo.
         .env("DURACTOR_CLUSTER_HAND_OVER_MS", "1")
-        .env("TMPDIR", folder.path())
+        .env("TMPDIR", data_dir.path())
         .output()
         .unwrap();
     let log = String::from_utf8(run.stderr).unwrap();

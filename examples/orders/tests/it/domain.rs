@@ -15,18 +15,18 @@ use tempfile::TempDir;
 
 struct Service {
     node: Node,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Service {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        Self { node: Node::builder(folder.path()).register(Orders).start().await.unwrap(), folder }
+        let dir = tempfile::tempdir().unwrap();
+        Self { node: Node::builder(dir.path()).register(Orders).start().await.unwrap(), dir }
     }
 
     async fn restart(self) -> Self {
         self.node.shutdown().await;
-        let node = Node::builder(self.folder.path()).register(Orders).start().await.unwrap();
+        let node = Node::builder(self.dir.path()).register(Orders).start().await.unwrap();
         Self { node, ..self }
     }
 

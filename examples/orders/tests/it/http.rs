@@ -97,14 +97,14 @@ async fn rejections_have_specific_status_codes() {
     let place = json!({ "customer": "ada", "lines": [tea(1)] });
     let placed = service.post("/orders", None, place).await;
     let path = |rest: &str| format!("/orders/{}{rest}", placed.json["id"].as_str().unwrap());
-    let refused = async |rest: &str, body: Value| service.post(&path(rest), None, body).await;
+    let rejected = async |rest: &str, body: Value| service.post(&path(rest), None, body).await;
 
-    assert_eq!(code(&refused("/pay", json!({ "amount_cents": 1 })).await), (409, "wrong-amount"));
+    assert_eq!(code(&rejected("/pay", json!({ "amount_cents": 1 })).await), (409, "wrong-amount"));
     let tracking = json!({ "tracking": "p" });
-    assert_eq!(code(&refused("/ship", tracking).await), (409, "wrong-status"));
+    assert_eq!(code(&rejected("/ship", tracking).await), (409, "wrong-status"));
     let dear = json!({ "sku": "tea", "quantity": 1, "unit_cents": 501 });
-    assert_eq!(code(&refused("/lines", dear).await), (409, "other-price"));
-    assert_eq!(code(&refused("/lines", tea(0)).await), (422, "invalid"));
+    assert_eq!(code(&rejected("/lines", dear).await), (409, "other-price"));
+    assert_eq!(code(&rejected("/lines", tea(0)).await), (422, "invalid"));
     let none = service.send("DELETE", &path("/lines/pot"), None, "").await;
     assert_eq!(code(&none), (404, "no-such-line"));
 
@@ -212,8 +212,8 @@ async fn order_is_bought_and_invoiced() {
     let again = service.post(&path("/checkout"), None, start).await;
     assert_eq!(code(&again), (409, "already-started"));
 
-    let give_up = std::time::Duration::from_secs(30);
-    let shipped = tokio::time::timeout(give_up, async {
+    let time_limit = std::time::Duration::from_secs(30);
+    let shipped = tokio::time::timeout(time_limit, async {
         while service.get(&path("/checkout")).await.json["stage"] != "shipped" {
             tokio::task::yield_now().await;
         }
@@ -244,10 +244,10 @@ async fn silent_client_is_disconnected_for_the_next() {
     let _ = silent.write_all(b"GET / HTTP/1.1\r\n").await;
     let mut next = TcpStream::connect(address).await.unwrap();
     next.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    let read = timeout(Duration::from_secs(30), next.read_to_string(&mut answer)).await;
+    let mut response = String::new();
+    let read = timeout(Duration::from_secs(30), next.read_to_string(&mut response)).await;
     read.expect("the second client should be served").unwrap();
-    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     server.abort();
 }
 

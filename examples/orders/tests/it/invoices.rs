@@ -9,8 +9,8 @@ use orders::invoices::{Book, InvoiceError};
 
 #[test]
 fn invoices_are_numbered_consecutively_and_unique_per_order() {
-    let folder = tempfile::tempdir().unwrap();
-    let book = Book::new(folder.path().join("book"));
+    let dir = tempfile::tempdir().unwrap();
+    let book = Book::new(dir.path().join("book"));
     let first = book.enter(3, "a").unwrap();
     assert_eq!((first.number, first.token), (1, 3));
     assert_eq!(book.enter(5, "b").unwrap().number, 2);
@@ -21,12 +21,12 @@ fn invoices_are_numbered_consecutively_and_unique_per_order() {
 /// Covers a holder that stalled while another took over, and one that writes twice.
 #[test]
 fn stale_holder_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let book = Book::new(folder.path().join("book"));
+    let dir = tempfile::tempdir().unwrap();
+    let book = Book::new(dir.path().join("book"));
     book.enter(7, "a").unwrap();
     for token in [1, 6, 7] {
-        let refused = book.enter(token, "b").unwrap_err();
-        assert!(matches!(refused, InvoiceError::Stale { last: 7, .. }), "{refused}");
+        let rejected = book.enter(token, "b").unwrap_err();
+        assert!(matches!(rejected, InvoiceError::Stale { last: 7, .. }), "{rejected}");
     }
     assert_eq!(book.read().unwrap().len(), 1);
     assert_eq!(book.enter(8, "b").unwrap().number, 2);
@@ -35,8 +35,8 @@ fn stale_holder_is_rejected() {
 /// A process that dies during a write leaves an unterminated line.
 #[test]
 fn torn_line_is_ignored() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, torn) = (folder.path().join("book"), "1 3 a\n2 4");
+    let dir = tempfile::tempdir().unwrap();
+    let (path, torn) = (dir.path().join("book"), "1 3 a\n2 4");
     fs::write(&path, torn).unwrap();
     let book = Book::new(&path);
     assert_eq!(book.read().unwrap().len(), 1);
@@ -46,8 +46,8 @@ fn torn_line_is_ignored() {
 
 #[test]
 fn concurrent_writers_are_serialized() {
-    let folder = tempfile::tempdir().unwrap();
-    let book = Arc::new(Book::new(folder.path().join("book")));
+    let dir = tempfile::tempdir().unwrap();
+    let book = Arc::new(Book::new(dir.path().join("book")));
     let writer = |writer: u64| {
         let book = book.clone();
         #[allow(clippy::disallowed_methods, reason = "this test needs real files and threads")]
@@ -68,9 +68,9 @@ fn concurrent_writers_are_serialized() {
 /// after another holder has had the lock.
 #[tokio::test]
 async fn previous_lock_holder_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let book = Book::new(folder.path().join("book"));
-    let node = Node::builder(folder.path().join("data")).start().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let book = Book::new(dir.path().join("book"));
+    let node = Node::builder(dir.path().join("data")).start().await.unwrap();
     let session = node.open_session(SessionOptions::default());
     let lock = session.lock("invoices").unwrap();
     let stale = lock.try_acquire(Duration::from_secs(10)).await.unwrap().token();
@@ -78,8 +78,8 @@ async fn previous_lock_holder_is_rejected() {
 
     let first = book.invoice(&node, "a").await.unwrap();
     assert!(first.token > stale);
-    let refused = book.enter(stale, "b").unwrap_err();
-    assert!(matches!(refused, InvoiceError::Stale { .. }), "{refused}");
+    let rejected = book.enter(stale, "b").unwrap_err();
+    assert!(matches!(rejected, InvoiceError::Stale { .. }), "{rejected}");
     assert_eq!(book.invoice(&node, "b").await.unwrap().number, 2);
     node.shutdown().await;
 }

@@ -40,8 +40,8 @@ async fn change(what: &str, node: &str, reason: &str, at: &str) -> (Option<i32>,
 }
 
 /// Starts a single-node cluster and returns the process and its URL.
-async fn start(folder: &Path) -> (Child, String) {
-    let dir = folder.to_owned();
+async fn start(data_dir: &Path) -> (Child, String) {
+    let dir = data_dir.to_owned();
     let options = certs::Options { dir, cluster: "one".into(), nodes: 1, first_port: 0 };
     let configs = certs::write(&options, &free_addresses(1).unwrap()).unwrap();
     let mut node = Command::new(env!("CARGO_BIN_EXE_orders"))
@@ -60,8 +60,8 @@ async fn start(folder: &Path) -> (Child, String) {
 
 #[tokio::test]
 async fn operator_sees_nodes_and_reasons_for_rejections() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut node, at) = start(folder.path()).await;
+    let data_dir = tempfile::tempdir().unwrap();
+    let (mut node, at) = start(data_dir.path()).await;
     let (code, shown, error) = run(&["nodes", "--at", &at]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(
@@ -69,7 +69,7 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
         "{shown}"
     );
 
-    let refused = [
+    let rejected = [
         ("drain", "1", "a new disk", "no node can take over the shards of node 1"),
         ("drain", "9", "a new disk", "the cluster has no node 9"),
         ("resume", "9", "done", "the cluster has no node 9"),
@@ -78,15 +78,15 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
         ("remove", "1", "sold", "node 1 is up: stop it first"),
         ("remove", "9", "sold", "the cluster has no node 9"),
     ];
-    for (what, number, reason, why) in refused {
+    for (what, number, reason, cause) in rejected {
         let (code, _, error) = change(what, number, reason, &at).await;
         assert_eq!(code, Some(1), "{what} {number}: {error}");
-        assert!(error.contains(why), "{what} {number}: {error}");
+        assert!(error.contains(cause), "{what} {number}: {error}");
     }
     // The node was not drained, so resuming it does nothing.
-    let (code, told, error) = change("resume", "1", "done", &at).await;
+    let (code, output, error) = change("resume", "1", "done", &at).await;
     assert_eq!(
-        (code, told.as_str()),
+        (code, output.as_str()),
         (Some(0), "node 1 is back in service and will regain its leaderships\n"),
         "{error}"
     );
@@ -95,43 +95,43 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
 
 #[tokio::test]
 async fn operator_pauses_rebalancing_and_chooses_leaders() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut node, at) = start(folder.path()).await;
+    let data_dir = tempfile::tempdir().unwrap();
+    let (mut node, at) = start(data_dir.path()).await;
     let at = ["--at", at.as_str()];
-    let told = async |arguments: &[&str]| {
-        let (code, told, error) = run(&[arguments, &at[..]].concat()).await;
+    let output = async |arguments: &[&str]| {
+        let (code, output, error) = run(&[arguments, &at[..]].concat()).await;
         assert_eq!(code, Some(0), "{arguments:?}: {error}");
-        told
+        output
     };
     // The cluster is balanced.
     let (nothing, held) = (": 0 of 12 shards move\n", "must be: the night\n");
-    assert!(told(&["plan"]).await.ends_with(nothing));
-    assert!(told(&["pause", "--reason", "the night"]).await.ends_with(held));
+    assert!(output(&["plan"]).await.ends_with(nothing));
+    assert!(output(&["pause", "--reason", "the night"]).await.ends_with(held));
     assert!(
-        told(&["cancel", "--reason", "again"]).await.ends_with(held),
+        output(&["cancel", "--reason", "again"]).await.ends_with(held),
         "rebalancing is already paused"
     );
-    assert!(told(&["plan"]).await.ends_with(held));
-    assert!(told(&["unpause", "--reason", "morning"]).await.ends_with(nothing));
+    assert!(output(&["plan"]).await.ends_with(held));
+    assert!(output(&["unpause", "--reason", "morning"]).await.ends_with(nothing));
 
     let lead = ["move", "--reason", "it is hot", "--shard"];
-    assert!(told(&[&lead[..], &["3", "--node", "1"]].concat()).await.ends_with(nothing));
+    assert!(output(&[&lead[..], &["3", "--node", "1"]].concat()).await.ends_with(nothing));
     assert!(
-        told(&[&lead[..], &["3"]].concat()).await.ends_with(nothing),
+        output(&[&lead[..], &["3"]].concat()).await.ends_with(nothing),
         "the preference can be cleared"
     );
-    for (shard, number, why) in
+    for (shard, number, cause) in
         [("3", "9", "node 9 is not a voter in shard 3"), ("99", "1", "the cluster has no shard 99")]
     {
         let arguments = [&lead[..], &[shard, "--node", number], &at[..]].concat();
         let (code, _, error) = run(&arguments).await;
-        assert!(code == Some(1) && error.contains(why), "{error}");
+        assert!(code == Some(1) && error.contains(cause), "{error}");
     }
     node.kill().await.unwrap();
 }
 
 /// Starts a mock node that serves `routes` until it is aborted, and returns its URL.
-async fn answer(routes: Router) -> (JoinHandle<()>, String) {
+async fn mock_node(routes: Router) -> (JoinHandle<()>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = format!("http://{}", listener.local_addr().unwrap());
     (tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() }), at)
@@ -151,7 +151,7 @@ async fn operator_sees_why_node_leads_nothing() {
         "members": [{ "member": "2.1", "node": 2, "up": true }], "groups": [], "balance": balance,
     });
     let routes = Router::new().route("/cluster", get(move || async move { Json(status) }));
-    let (server, at) = answer(routes).await;
+    let (server, at) = mock_node(routes).await;
     let (code, shown, error) = run(&["nodes", "--at", &at]).await;
     server.abort();
     assert_eq!(code, Some(0), "{error}");
@@ -169,30 +169,30 @@ async fn decommission_waits_until_node_has_no_replicas() {
     let count = asked.clone();
     let decommission = async move || {
         let done = count.fetch_add(1, SeqCst) == 2;
-        let (keeps, why) = match done {
+        let (keeps, cause) = match done {
             true => (vec![], ""),
             false => (vec![3, 5], "without it, shard 3 would have no quorum"),
         };
         Json(json!({
             "node": 2, "mode": "decommission", "reason": "sold", "leads": [], "keeps": keeps,
-            "done": done, "safe_to_stop": done, "why": why,
+            "done": done, "safe_to_stop": done, "why": cause,
         }))
     };
     let routes = Router::new().route("/cluster/nodes/2/decommission", post(decommission));
-    let (server, at) = answer(routes).await;
-    let (code, told, error) = change("decommission", "2", "sold", &at).await;
+    let (server, at) = mock_node(routes).await;
+    let (code, output, error) = change("decommission", "2", "sold", &at).await;
     server.abort();
     assert_eq!(code, Some(0), "{error}");
-    assert_eq!(told, "node 2 has no replicas left: stop it, then remove it\n");
+    assert_eq!(output, "node 2 has no replicas left: stop it, then remove it\n");
     assert_eq!(asked.load(SeqCst), 3);
     assert!(error.contains("without it, shard 3 would have no quorum"), "{error}");
 }
 
 #[tokio::test]
 async fn force_requires_stopped_node_and_confirmation() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut node, _) = start(folder.path()).await;
-    let config = folder.path().join("node1.toml");
+    let data_dir = tempfile::tempdir().unwrap();
+    let (mut node, _) = start(data_dir.path()).await;
+    let config = data_dir.path().join("node1.toml");
     let force = async |confirm: &str| {
         run(&["force", "--config", config.to_str().unwrap(), "--confirm", confirm]).await
     };
@@ -201,16 +201,16 @@ async fn force_requires_stopped_node_and_confirmation() {
     node.kill().await.unwrap();
     let (code, _, error) = force("yes").await;
     assert!(code == Some(1) && error.contains("confirm it with the text \"one/1\""), "{error}");
-    let (code, told, error) = force("one/1").await;
+    let (code, output, error) = force("one/1").await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(told.starts_with("node 1 is the only member of a new cluster: start it"), "{told}");
-    assert!(told.ends_with("or from this node's outdated copy: nothing\n"), "{told}");
+    assert!(output.starts_with("node 1 is the only member of a new cluster: start it"), "{output}");
+    assert!(output.ends_with("or from this node's outdated copy: nothing\n"), "{output}");
 }
 
 #[tokio::test]
 async fn exit_code_says_whether_command_may_have_taken_effect() {
-    let nobody = format!("http://{}", free_addresses(1).unwrap()[0]);
-    let (code, _, error) = change("drain", "1", "a new disk", &nobody).await;
+    let closed_port = format!("http://{}", free_addresses(1).unwrap()[0]);
+    let (code, _, error) = change("drain", "1", "a new disk", &closed_port).await;
     assert_eq!(code, Some(1), "{error}");
     assert!(error.contains("unreachable"), "{error}");
 

@@ -13,16 +13,16 @@ use duractor_journal::Member;
 
 /// The clients connected to one node.
 #[derive(Default)]
-pub(crate) struct Guests(Mutex<BTreeMap<Member, Guest>>);
+pub(crate) struct ConnectedClients(Mutex<BTreeMap<Member, ConnectedClient>>);
 
-struct Guest {
+struct ConnectedClient {
     session: u64,
     /// The revision of the cluster state that was last sent to the client.
-    told: Option<u64>,
+    notified: Option<u64>,
 }
 
-impl Guests {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Member, Guest>> {
+impl ConnectedClients {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Member, ConnectedClient>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -31,30 +31,30 @@ impl Guests {
         self.lock().len()
     }
 
-    pub(crate) fn comes(&self, client: Member, session: u64) {
-        self.lock().insert(client, Guest { session, told: None });
+    pub(crate) fn connect(&self, client: Member, session: u64) {
+        self.lock().insert(client, ConnectedClient { session, notified: None });
     }
 
     /// Removes a client's session. Returns `false` if the client has already reconnected.
-    pub(crate) fn goes(&self, client: Member, session: u64) -> bool {
-        let mut guests = self.lock();
-        let goes = guests.get(&client).is_some_and(|guest| guest.session == session);
-        if goes {
-            guests.remove(&client);
+    pub(crate) fn disconnect(&self, client: Member, session: u64) -> bool {
+        let mut clients = self.lock();
+        let disconnect = clients.get(&client).is_some_and(|entry| entry.session == session);
+        if disconnect {
+            clients.remove(&client);
         }
-        goes
+        disconnect
     }
 
     /// Returns the clients that have not been sent this revision.
-    pub(crate) fn untold(&self, revision: u64) -> Vec<Member> {
-        let guests = self.lock();
-        let untold = guests.iter().filter(|(_, guest)| guest.told != Some(revision));
-        untold.map(|(client, _)| *client).collect()
+    pub(crate) fn outdated(&self, revision: u64) -> Vec<Member> {
+        let clients = self.lock();
+        let outdated = clients.iter().filter(|(_, entry)| entry.notified != Some(revision));
+        outdated.map(|(client, _)| *client).collect()
     }
 
-    pub(crate) fn told(&self, client: Member, revision: u64) {
-        if let Some(guest) = self.lock().get_mut(&client) {
-            guest.told = Some(revision);
+    pub(crate) fn notified(&self, client: Member, revision: u64) {
+        if let Some(entry) = self.lock().get_mut(&client) {
+            entry.notified = Some(revision);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Env, JournalError, Member, NodeId, Role, ShardId, Shortage, Term, Transport,
+    Backpressure, Env, JournalError, Member, NodeId, Role, ShardId, Term, Transport,
 };
 use futures_util::FutureExt;
 use tokio::{
@@ -20,25 +20,25 @@ use tokio::{
 };
 
 use super::{
-    clients::Guests,
-    handoff_hooks::{Present, Tenancy},
+    clients::ConnectedClients,
+    handoff_hooks::{HookLookup, HookRegistry},
 };
 use crate::{
     cluster::{
         data_dir::identity::Identity,
         model::{
-            error::Refusal,
+            error::RejectReason,
             event::LEVEL,
             load::{Load, ShardLoad},
-            properties::{About, Properties, Times},
+            properties::{MemberReport, Properties, Times},
             state::{ClusterState, Phase},
             view::{GroupReport, View},
         },
-        planner::{balance_status::BalanceStatus, moves::UnderWay, reachability::reached},
+        planner::{balance_status::BalanceStatus, moves::RunningStep, reachability::reached},
         protocol::{
             groups::Groups,
-            peer_filter::Gate,
-            rpc::Calls,
+            peer_filter::PeerFilter,
+            rpc::RpcClient,
             wire::{Message, Report},
         },
     },
@@ -49,9 +49,9 @@ use crate::{
 /// The interval of the manager's control loop.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 /// How long a leader's report stays valid.
-const REPORT_LIFE: Duration = Duration::from_secs(2);
+const REPORT_TTL: Duration = Duration::from_secs(2);
 /// How long a one-off failure stays in the list of problems.
-const INCIDENT: Duration = Duration::from_secs(60);
+const INCIDENT_TTL: Duration = Duration::from_secs(60);
 /// The age of the reports that the planner uses when the `StaleView` bug is planted.
 const STALE: Duration = Duration::from_secs(3);
 
@@ -63,31 +63,31 @@ pub(crate) struct Session {
 }
 
 /// One node's view of its cluster.
-pub(crate) struct Shared {
+pub(crate) struct ClusterContext {
     pub(crate) config: Config,
     pub(crate) env: Env,
     pub(crate) me: Member,
     pub(crate) address: String,
     pub(crate) started: Instant,
-    pub(crate) gate: Arc<Gate>,
-    pub(crate) calls: Calls,
+    pub(crate) gate: Arc<PeerFilter>,
+    pub(crate) calls: RpcClient,
     pub(crate) groups: Arc<dyn Groups>,
-    pub(crate) tenancy: Tenancy,
+    pub(crate) tenancy: HookRegistry,
     /// The clients connected to this node.
-    pub(crate) guests: Guests,
+    pub(crate) clients: ConnectedClients,
     identity: Mutex<Identity>,
     state: Mutex<Arc<ClusterState>>,
     sessions: Mutex<BTreeMap<Member, Session>>,
     reports: Mutex<BTreeMap<ShardId, (GroupReport, Instant)>>,
     /// The shards with a step in progress.
-    busy: Mutex<BTreeMap<ShardId, UnderWay>>,
+    busy: Mutex<BTreeMap<ShardId, RunningStep>>,
     /// When each shard's last step failed, in milliseconds since this node started. A successful
     /// step removes the entry.
     failed: Mutex<BTreeMap<ShardId, u64>>,
     /// The groups led by this node that are being changed, each with its cancellation signal.
     executing: Mutex<BTreeMap<ShardId, Arc<Notify>>>,
     /// Each member's latest report, and when it arrived.
-    about: Mutex<BTreeMap<Member, (About, Instant)>>,
+    about: Mutex<BTreeMap<Member, (MemberReport, Instant)>>,
     /// The load on each shard, as reported by its leader.
     loads: Mutex<BTreeMap<ShardId, (ShardLoad, Instant)>>,
     /// The term of shard 0 when the reports were last examined.
@@ -109,9 +109,9 @@ pub(crate) struct Shared {
     /// The maximum election timeout that each other node last reported.
     elections: Mutex<BTreeMap<NodeId, u64>>,
     /// The peers that reject this node, each with the reason.
-    refusals: Mutex<BTreeMap<Member, Refusal>>,
+    rejections: Mutex<BTreeMap<Member, RejectReason>>,
     /// Set once, when this node stops being a member.
-    out: OnceLock<Refusal>,
+    removal: OnceLock<RejectReason>,
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
@@ -124,15 +124,15 @@ fn timing_of(peer: Member) -> String {
     format!("the settings of {peer}")
 }
 
-impl Shared {
+impl ClusterContext {
     pub(crate) fn new(
         (config, env): (Config, Env),
         identity: Identity,
         address: String,
-        gate: Arc<Gate>,
+        gate: Arc<PeerFilter>,
         groups: Arc<dyn Groups>,
     ) -> Arc<Self> {
-        let calls = Calls::new(gate.clone(), env.entropy.next_u64());
+        let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
         Arc::new(Self {
             config,
@@ -143,8 +143,8 @@ impl Shared {
             gate,
             calls,
             groups,
-            tenancy: Tenancy::new(),
-            guests: Guests::default(),
+            tenancy: HookRegistry::new(),
+            clients: ConnectedClients::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
             sessions: Mutex::default(),
@@ -163,8 +163,8 @@ impl Shared {
             stopping: AtomicBool::new(false),
             problems: Mutex::default(),
             elections: Mutex::default(),
-            refusals: Mutex::default(),
-            out: OnceLock::new(),
+            rejections: Mutex::default(),
+            removal: OnceLock::new(),
             tasks: Mutex::default(),
         })
     }
@@ -200,8 +200,8 @@ impl Shared {
             drop(sessions);
             lock(&self.lost).insert(peer, Instant::now());
             self.gate.expel(peer);
-            self.calls.gone(peer);
-            self.heard_well(peer);
+            self.calls.on_disconnect(peer);
+            self.clear_rejection(peer);
             self.problem(&timing_of(peer), None);
         }
     }
@@ -246,8 +246,8 @@ impl Shared {
     }
 
     /// Returns this node's status for its report.
-    pub(crate) fn about(&self) -> About {
-        About {
+    pub(crate) fn about(&self) -> MemberReport {
+        MemberReport {
             properties: Properties::of(&self.config),
             level: LEVEL,
             stopping: self.stopping.load(Ordering::Relaxed) || self.cannot_lead(),
@@ -255,14 +255,14 @@ impl Shared {
             revision: self.state().revision,
             log_delay_ms: self.groups.delay_ms(),
             probes: true,
-            disk_full: self.lacks_room().is_some(),
+            disk_full: self.disk_full_error().is_some(),
         }
     }
 
     /// Returns whether shards led by this node would stall because its entities are not running
     /// yet.
     fn cannot_lead(&self) -> bool {
-        matches!(self.tenancy.present(), Present::NotNow)
+        matches!(self.tenancy.present(), HookLookup::Unavailable)
     }
 
     /// Returns the reason why the log has stopped, if it has.
@@ -271,8 +271,8 @@ impl Shared {
     }
 
     /// Returns the error if the log is out of disk space.
-    pub(crate) fn lacks_room(&self) -> Option<JournalError> {
-        let shortage = self.groups.shortage(ShardId(0)).filter(Shortage::is_of_room)?;
+    pub(crate) fn disk_full_error(&self) -> Option<JournalError> {
+        let shortage = self.groups.shortage(ShardId(0)).filter(Backpressure::is_disk_full)?;
         Some(shortage.error)
     }
 
@@ -303,7 +303,7 @@ impl Shared {
     }
 
     /// Discards reports received during an earlier term of shard 0, which are outdated.
-    fn forget_former(&self) {
+    fn discard_old_term(&self) {
         let term = self.groups.group(ShardId(0)).term;
         let mut leading = lock(&self.leading);
         if *leading != term && !planted!(StaleView) {
@@ -316,13 +316,13 @@ impl Shared {
     /// Returns the groups without a report, each with how long that has been known.
     pub(crate) fn silent_for(
         &self,
-        heard: &BTreeMap<ShardId, GroupReport>,
+        reported_groups: &BTreeMap<ShardId, GroupReport>,
     ) -> Vec<(ShardId, Duration)> {
         let now = Instant::now();
         let mut silent = lock(&self.silent);
-        silent.retain(|shard, _| !heard.contains_key(shard));
+        silent.retain(|shard, _| !reported_groups.contains_key(shard));
         for shard in (0..self.groups.shards()).map(ShardId) {
-            if !heard.contains_key(&shard) {
+            if !reported_groups.contains_key(&shard) {
                 silent.entry(shard).or_insert(now);
             }
         }
@@ -330,7 +330,12 @@ impl Shared {
     }
 
     /// Stores a member's reported status and the load on the shards that it leads.
-    pub(crate) fn told(&self, member: Member, about: Option<About>, loads: Vec<ShardLoad>) {
+    pub(crate) fn record_status(
+        &self,
+        member: Member,
+        about: Option<MemberReport>,
+        loads: Vec<ShardLoad>,
+    ) {
         let now = Instant::now();
         if let Some(about) = about {
             lock(&self.about).insert(member, (about, now));
@@ -344,7 +349,7 @@ impl Shared {
     /// Returns whether a member recently reported that it is about to stop.
     pub(crate) fn is_stopping(&self, member: Member) -> bool {
         let about = lock(&self.about);
-        about.get(&member).is_some_and(|(about, at)| about.stopping && at.elapsed() < REPORT_LIFE)
+        about.get(&member).is_some_and(|(about, at)| about.stopping && at.elapsed() < REPORT_TTL)
     }
 
     /// Stores the balance status from the leader of shard 0.
@@ -358,13 +363,13 @@ impl Shared {
     /// Returns the balance status, if a recent one is available.
     pub(crate) fn overview(&self) -> Option<BalanceStatus> {
         let overview = lock(&self.overview);
-        let fresh = overview.as_ref().filter(|(_, _, at)| at.elapsed() < REPORT_LIFE);
+        let fresh = overview.as_ref().filter(|(_, _, at)| at.elapsed() < REPORT_TTL);
         fresh.map(|(_, status, _)| status.clone())
     }
 
     /// Returns the unhealthy members from the most recent balance status of any leader of shard 0,
     /// or `None` if there is no recent status.
-    pub(crate) fn said_sick(&self) -> Option<BTreeMap<Member, String>> {
+    pub(crate) fn reported_unhealthy(&self) -> Option<BTreeMap<Member, String>> {
         let overview = self.overview()?;
         let state = self.state();
         let member = |name: &str| state.members.keys().copied().find(|m| m.to_string() == name);
@@ -374,9 +379,9 @@ impl Shared {
 
     /// Builds the view on which the leader of shard 0 bases its decisions.
     pub(crate) fn view(&self) -> View {
-        self.forget_former();
+        self.discard_old_term();
         self.reported(self.me, self.led());
-        self.told(self.me, Some(self.about()), self.own_loads());
+        self.record_status(self.me, Some(self.about()), self.own_loads());
         let now = Instant::now();
         let admitted = |(peer, session): (Member, Session)| {
             let up_ms = now.saturating_duration_since(session.since).as_millis() as u64;
@@ -408,22 +413,25 @@ impl Shared {
     fn fresh(
         &self,
         now: Instant,
-    ) -> (BTreeMap<ShardId, GroupReport>, BTreeMap<Member, About>, BTreeMap<ShardId, ShardLoad>)
-    {
-        fn lately<K: Ord + Copy, V: Clone>(
-            said: &Mutex<BTreeMap<K, (V, Instant)>>,
+    ) -> (
+        BTreeMap<ShardId, GroupReport>,
+        BTreeMap<Member, MemberReport>,
+        BTreeMap<ShardId, ShardLoad>,
+    ) {
+        fn unexpired<K: Ord + Copy, V: Clone>(
+            entries: &Mutex<BTreeMap<K, (V, Instant)>>,
             now: Instant,
             life: Duration,
         ) -> BTreeMap<K, V> {
-            let mut said = lock(said);
-            said.retain(|_, (_, at)| now.duration_since(*at) < life);
-            said.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
+            let mut entries = lock(entries);
+            entries.retain(|_, (_, at)| now.duration_since(*at) < life);
+            entries.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
         }
-        let life = if planted!(StaleView) { 2 * STALE } else { REPORT_LIFE };
+        let life = if planted!(StaleView) { 2 * STALE } else { REPORT_TTL };
         (
-            lately(&self.reports, now, life),
-            lately(&self.about, now, REPORT_LIFE),
-            lately(&self.loads, now, REPORT_LIFE),
+            unexpired(&self.reports, now, life),
+            unexpired(&self.about, now, REPORT_TTL),
+            unexpired(&self.loads, now, REPORT_TTL),
         )
     }
 
@@ -433,7 +441,7 @@ impl Shared {
         &self,
         now: Instant,
         up: &BTreeMap<Member, u64>,
-        about: &BTreeMap<Member, About>,
+        about: &BTreeMap<Member, MemberReport>,
     ) -> BTreeMap<Member, u64> {
         let reached = reached(about);
         let mut lost = lock(&self.lost);
@@ -458,12 +466,12 @@ impl Shared {
         }
     }
 
-    pub(crate) fn set_sick(&self, sick: BTreeMap<Member, String>) {
+    pub(crate) fn set_unhealthy(&self, sick: BTreeMap<Member, String>) {
         *lock(&self.sick) = sick;
     }
 
     /// Registers the start of a shard's step. Returns `false` if one is already in progress.
-    pub(crate) fn begin(&self, shard: ShardId, step: UnderWay) -> bool {
+    pub(crate) fn begin(&self, shard: ShardId, step: RunningStep) -> bool {
         let mut busy = lock(&self.busy);
         let free = !busy.contains_key(&shard);
         if free {
@@ -473,7 +481,7 @@ impl Shared {
     }
 
     /// Returns the steps in progress.
-    pub(crate) fn under_way(&self) -> BTreeMap<ShardId, UnderWay> {
+    pub(crate) fn running_steps(&self) -> BTreeMap<ShardId, RunningStep> {
         lock(&self.busy).clone()
     }
 
@@ -507,10 +515,10 @@ impl Shared {
 
     /// Cancels the change of a group that this node leads, if that is still possible. Returns
     /// `false` if there is no change in progress.
-    pub(crate) fn call_off(&self, shard: ShardId) -> bool {
+    pub(crate) fn cancel_change(&self, shard: ShardId) -> bool {
         let executing = lock(&self.executing);
-        let called_off = executing.get(&shard);
-        called_off.inspect(|called_off| called_off.notify_one()).is_some()
+        let cancelled = executing.get(&shard);
+        cancelled.inspect(|cancelled| cancelled.notify_one()).is_some()
     }
 
     pub(crate) fn executed(&self, shard: ShardId) {
@@ -524,7 +532,7 @@ impl Shared {
 
     /// Records a one-off failure. It may never be cleared explicitly, so it expires after a while.
     pub(crate) fn incident(&self, about: &str, what: Option<String>) {
-        self.note_problem(about, what, Some(Instant::now() + INCIDENT));
+        self.note_problem(about, what, Some(Instant::now() + INCIDENT_TTL));
     }
 
     fn note_problem(&self, about: &str, what: Option<String>, until: Option<Instant>) {
@@ -546,10 +554,10 @@ impl Shared {
     }
 
     /// Records that a peer rejected this node. A permanent rejection ends the node's membership.
-    pub(crate) fn refused_by(&self, by: Member, refusal: Refusal) {
+    pub(crate) fn rejected_by(&self, by: Member, refusal: RejectReason) {
         self.problem(&format!("rejected by {by}"), Some(refusal.to_string()));
-        lock(&self.refusals).insert(by, refusal.clone());
-        if refusal.is_final() && self.out.set(refusal.clone()).is_ok() {
+        lock(&self.rejections).insert(by, refusal.clone());
+        if refusal.is_final() && self.removal.set(refusal.clone()).is_ok() {
             tracing::error!(%refusal, "this node is no longer a cluster member");
             for peer in self.gate.peers() {
                 self.gate.expel(peer);
@@ -558,15 +566,15 @@ impl Shared {
     }
 
     /// Clears a peer's earlier rejection, because the peer belongs to this node's cluster.
-    pub(crate) fn heard_well(&self, peer: Member) {
-        lock(&self.refusals).remove(&peer);
+    pub(crate) fn clear_rejection(&self, peer: Member) {
+        lock(&self.rejections).remove(&peer);
         self.problem(&format!("rejected by {peer}"), None);
     }
 
     /// Records a peer's timing settings. If its election timeout is shorter than this node's,
     /// leases must be shortened to match; otherwise it could elect a new leader while the old one
     /// still serves stale reads from memory.
-    pub(crate) fn timed(&self, peer: Member, times: Option<Times>) {
+    pub(crate) fn record_timing(&self, peer: Member, times: Option<Times>) {
         let mine = Times::of(&self.config);
         let theirs = times.unwrap_or(mine);
         let mut elections = lock(&self.elections);
@@ -580,18 +588,18 @@ impl Shared {
     }
 
     /// Returns why this node is no longer a member, or `None` while it is one.
-    pub(crate) fn out(&self) -> Option<&Refusal> {
-        self.out.get()
+    pub(crate) fn removal(&self) -> Option<&RejectReason> {
+        self.removal.get()
     }
 
     /// Returns why no peer admits this node. Returns `None` if some peer does, or if none has
     /// rejected it.
-    pub(crate) fn refused(&self) -> Option<Refusal> {
-        if let Some(out) = self.out() {
-            return Some(out.clone());
+    pub(crate) fn rejected(&self) -> Option<RejectReason> {
+        if let Some(removal) = self.removal() {
+            return Some(removal.clone());
         }
         let alone = self.gate.peers().is_empty();
-        alone.then(|| lock(&self.refusals).values().next().cloned()).flatten()
+        alone.then(|| lock(&self.rejections).values().next().cloned()).flatten()
     }
 
     /// Spawns a task that is aborted when the node stops.

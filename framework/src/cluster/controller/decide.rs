@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{Member, NodeId, ShardId};
 
-use super::{context::Shared, execute::call_off, state_store::Records};
+use super::{context::ClusterContext, execute::cancel_change, state_store::StateStore};
 use crate::cluster::{
     data_dir::identity::Stage,
     model::{
-        error::{ClusterError, Refusal},
+        error::{ClusterError, RejectReason},
         event::ClusterEvent,
-        properties::{About, Affinity, DrainMode},
-        state::{Phase, Wish},
+        properties::{Affinity, DrainMode, MemberReport},
+        state::{LeaderPreference, Phase},
     },
     planner::{
         auto_events::description,
@@ -23,12 +23,12 @@ use crate::cluster::{
 };
 
 /// The time within which a group that has a leader is reported.
-const INFORMED: Duration = Duration::from_secs(1);
+const REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// Makes cluster decisions and records them as events.
 pub(crate) struct Decider {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) records: Records,
+    pub(crate) shared: Arc<ClusterContext>,
+    pub(crate) records: StateStore,
 }
 
 impl Decider {
@@ -52,9 +52,9 @@ impl Decider {
             Err(ClusterError::Refused(refusal)) => Reply::Refused { refusal },
             Err(error) => {
                 let reason = error.to_string();
-                let refusal = match error.effect() {
-                    duractor_journal::Effect::None => Refusal::NotNow { reason },
-                    duractor_journal::Effect::Unknown => Refusal::Unfinished { reason },
+                let refusal = match error.commit_status() {
+                    duractor_journal::CommitStatus::None => RejectReason::NotNow { reason },
+                    duractor_journal::CommitStatus::Unknown => RejectReason::Unfinished { reason },
                 };
                 Reply::Refused { refusal }
             }
@@ -67,11 +67,11 @@ impl Decider {
             let present = self.records.state.present();
             let address = leader.and_then(|leader| present.get(&leader).cloned());
             let address = address.filter(|address| *address != self.shared.address);
-            return Err(Refusal::NotLeader { address }.into());
+            return Err(RejectReason::NotLeader { address }.into());
         }
         self.records.refresh_all().await?;
         self.shared.set_state(&self.records.state);
-        self.check_informed(&request)?;
+        self.check_reports(&request)?;
         match request {
             Request::Join { node, address, token, about } => {
                 self.join(node, address, token, about).await
@@ -92,7 +92,7 @@ impl Decider {
                 Ok(Reply::Forecast { forecast })
             }
             Request::Draining { node } => {
-                let (state, unknown) = (&self.records.state, Refusal::UnknownNode { node });
+                let (state, unknown) = (&self.records.state, RejectReason::UnknownNode { node });
                 let member = state.newest(node).ok_or(unknown)?;
                 let status = drain_status(state, &self.shared.view(), member);
                 Ok(Reply::Draining { status })
@@ -108,7 +108,7 @@ impl Decider {
     /// Defers a request that needs all groups' reports while a group has been silent only briefly.
     /// Its report is probably imminent, because the group has a new leader or this node has just
     /// become cluster leader.
-    fn check_informed(&self, request: &Request) -> Result<(), Refusal> {
+    fn check_reports(&self, request: &Request) -> Result<(), RejectReason> {
         let needs = matches!(
             request,
             Request::Leave
@@ -117,10 +117,10 @@ impl Decider {
                 | Request::Operate { operation: Operation::Drain { .. }, .. }
         );
         let silent = self.shared.silent_for(&self.shared.view().groups);
-        if needs && silent.iter().any(|(_, silent)| *silent < INFORMED) {
+        if needs && silent.iter().any(|(_, silent)| *silent < REPORT_GRACE) {
             let shards: Vec<ShardId> = silent.into_iter().map(|(shard, _)| shard).collect();
             let reason = format!("no node has reported leading {} yet", list(&shards));
-            return Err(Refusal::NotNow { reason });
+            return Err(RejectReason::NotNow { reason });
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Decider {
         node: NodeId,
         address: String,
         token: u64,
-        about: Option<About>,
+        about: Option<MemberReport>,
     ) -> Result<Reply, ClusterError> {
         let (level, needed) =
             (about.as_ref().map_or(1, |about| about.level), self.records.state.level);
@@ -140,7 +140,7 @@ impl Decider {
                 "the release of node {node} supports cluster state level {level}, but level \
                  {needed} is in use; start it with a newer release"
             );
-            return Err(Refusal::NotNow { reason }.into());
+            return Err(RejectReason::NotNow { reason }.into());
         }
         let newest = self.records.state.newest(node);
         let newest = newest.and_then(|m| Some((m, self.records.state.members.get(&m)?.clone())));
@@ -153,7 +153,7 @@ impl Decider {
             incarnation = member.incarnation + 1;
             if known.phase != Phase::Removed {
                 if member == self.shared.me || self.shared.session(member).is_some() {
-                    return Err(Refusal::StillUp { node }.into());
+                    return Err(RejectReason::StillUp { node }.into());
                 }
                 // Once the next incarnation is admitted, the old disk can never count again.
                 let lost = lost_without(&self.records.state, &self.shared.view(), member);
@@ -164,7 +164,7 @@ impl Decider {
                          all their replicas",
                         list(&lost)
                     );
-                    return Err(Refusal::NotNow { reason }.into());
+                    return Err(RejectReason::NotNow { reason }.into());
                 }
                 reason = format!("replaces {member}, whose disk was lost");
                 let event = ClusterEvent::Removing { member, reason: "its disk was lost".into() };
@@ -200,7 +200,7 @@ impl Decider {
         match state.phase_of(member) {
             Some(Phase::Joined | Phase::Joining) => {}
             Some(Phase::Leaving | Phase::Removing | Phase::Removed) => return Ok(Reply::Done),
-            None => return Err(Refusal::UnknownNode { node: member.node }.into()),
+            None => return Err(RejectReason::UnknownNode { node: member.node }.into()),
         }
         check_rest(state, &self.shared.view(), member)?;
         let reason = "the node asked to leave".to_owned();
@@ -215,7 +215,7 @@ impl Decider {
         reason: String,
     ) -> Result<Reply, ClusterError> {
         let state = &self.records.state;
-        let unknown = Refusal::UnknownNode { node };
+        let unknown = RejectReason::UnknownNode { node };
         let member = state.newest(node).ok_or_else(|| unknown.clone())?;
         match state.phase_of(member) {
             Some(Phase::Removing) => return Ok(Reply::Done),
@@ -249,7 +249,7 @@ impl Decider {
                 }
                 if operation == Operation::Cancel {
                     for shard in (0..self.records.state.shards).map(ShardId) {
-                        self.call_off(shard, false);
+                        self.cancel_change(shard, false);
                     }
                 }
                 return Ok(Reply::Done);
@@ -265,7 +265,7 @@ impl Decider {
             Operation::Bind { shard, .. } | Operation::PreferLeader { shard, .. }
                 if shard.0 >= self.records.state.shards =>
             {
-                return Err(Refusal::UnknownShard { shard }.into());
+                return Err(RejectReason::UnknownShard { shard }.into());
             }
             Operation::Bind { shard, affinity } => {
                 if settings.affinity.get(&shard) == affinity.as_ref() {
@@ -275,7 +275,7 @@ impl Decider {
             }
             Operation::PreferLeader { shard, node } => {
                 if settings.leaders.get(&shard).copied()
-                    == node.map(|node| Wish { node, pinned: true })
+                    == node.map(|node| LeaderPreference { node, pinned: true })
                 {
                     return Ok(Reply::Done);
                 }
@@ -302,25 +302,25 @@ impl Decider {
         }
         if state.phase_of(member) != Some(Phase::Joined) {
             let reason = format!("node {node} is joining or leaving");
-            return Err(Refusal::NotNow { reason }.into());
+            return Err(RejectReason::NotNow { reason }.into());
         }
         check_drain(state, &self.shared.view(), member, mode)?;
         let decommission = mode == DrainMode::Decommission;
         self.record(ClusterEvent::Draining { member, decommission, reason }).await?;
         // Cancel changes in progress: leadership is not transferred while a shard waits for new
         // replicas.
-        for shard in self.shared.under_way().into_keys() {
-            self.call_off(shard, true);
+        for shard in self.shared.running_steps().into_keys() {
+            self.cancel_change(shard, true);
         }
         Ok(Reply::Done)
     }
 
     /// Returns a node's current incarnation.
-    fn member(&self, node: NodeId) -> Result<Member, Refusal> {
+    fn member(&self, node: NodeId) -> Result<Member, RejectReason> {
         let state = &self.records.state;
-        let member = state.newest(node).ok_or(Refusal::UnknownNode { node })?;
+        let member = state.newest(node).ok_or(RejectReason::UnknownNode { node })?;
         match state.phase_of(member) {
-            Some(Phase::Removed) | None => Err(Refusal::UnknownNode { node }),
+            Some(Phase::Removed) | None => Err(RejectReason::UnknownNode { node }),
             Some(_) => Ok(member),
         }
     }
@@ -333,21 +333,21 @@ impl Decider {
                 "a member's release supports only cluster state level {level}, but this \
                  operation needs level {needed}; upgrade all nodes first"
             );
-            return Err(Refusal::NotNow { reason }.into());
+            return Err(RejectReason::NotNow { reason }.into());
         }
         self.records.record(&event).await
     }
 
     /// Cancels a group's change on whichever node leads the group. New replicas are dropped unless
     /// `keep` is set.
-    fn call_off(&self, shard: ShardId, keep: bool) {
+    fn cancel_change(&self, shard: ShardId, keep: bool) {
         match self.shared.view().groups.get(&shard).map(|group| group.leader) {
             Some(leader) if leader != self.shared.me => {
                 let message = Message::Ask { id: 0, request: Request::CallOff { shard, keep } };
                 // No response is needed: the result shows in the groups' reports.
                 self.shared.calls.tell(leader, &message);
             }
-            _ => call_off(&self.shared, shard, keep),
+            _ => cancel_change(&self.shared, shard, keep),
         }
     }
 }

@@ -10,31 +10,31 @@ use duractor_journal::{GroupStatus, JournalError, Member, NodeId, Role, ShardId,
 use tokio::sync::Notify;
 
 use super::{
-    context::Shared,
-    handoff_hooks::{Present, Tenant},
+    context::ClusterContext,
+    handoff_hooks::{HandoffHooks, HookLookup},
 };
 use crate::cluster::{
     model::{
-        error::Refusal,
-        view::{CAUGHT_UP, GroupReport, View},
+        error::RejectReason,
+        view::{GroupReport, MAX_CAUGHT_UP_LAG, View},
     },
-    planner::{moves::UnderWay, plan::Step},
+    planner::{moves::RunningStep, plan::Step},
     protocol::wire::{Basis, Message, Order, Reply, Request},
 };
 
 /// How long a shard is left alone after a failed step.
-const PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// How long singletons may take to finish before a handoff. Capped at a quarter of the whole
 /// handoff's timeout, so that a singleton that never finishes cannot hold the shard.
-const FINISH: Duration = Duration::from_secs(5);
+const SINGLETON_GRACE: Duration = Duration::from_secs(5);
 /// The delay between attempts to transfer this node's leaderships or to drop new replicas.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of hops of a transfer request: to the proposed leader, and on to the current
 /// one.
-pub(crate) const HOPS: u8 = 2;
+pub(crate) const MAX_HOPS: u8 = 2;
 
 /// Executes a step in the background. The result shows in the groups' reports.
-pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &View) {
+pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: Step, view: &View) {
     let (shard, leader, order, handing) = match step {
         Step::Record(_) => return,
         Step::Members { shard, leader, voters, learners } => {
@@ -47,7 +47,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &
     };
     let Some(group) = view.groups.get(&shard) else { return };
     let basis = Basis::of(group);
-    if !shared.begin(shard, UnderWay { to: receivers(group, &order), handing }) {
+    if !shared.begin(shard, RunningStep { to: receivers(group, &order), handing }) {
         return;
     }
     tracing::info!(shard = shard.0, %leader, ?order, "changing a shard's Raft group");
@@ -65,7 +65,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, revision: u64, step: Step, view: &
         let failed = failure.is_some();
         ours.incident(&shard.to_string(), failure);
         if failed {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(FAILURE_BACKOFF).await;
         }
         ours.end(shard, failed);
     });
@@ -86,7 +86,7 @@ fn receivers(group: &GroupReport, order: &Order) -> BTreeSet<Member> {
 /// Handles another node's order to change a group that this node leads. Responds when the change is
 /// complete.
 pub(crate) fn order(
-    shared: &Arc<Shared>,
+    shared: &Arc<ClusterContext>,
     (from, id): (Member, u64),
     revision: u64,
     shard: ShardId,
@@ -104,30 +104,30 @@ pub(crate) fn order(
         None
     };
     if let Some(reason) = refusal {
-        let reply = Reply::Refused { refusal: Refusal::NotNow { reason } };
+        let reply = Reply::Refused { refusal: RejectReason::NotNow { reason } };
         shared.calls.tell(from, &Message::Answer { id, reply });
         return;
     }
     let ours = shared.clone();
-    answer_after(shared, (from, id), async move { run(&ours, shard, order, basis).await });
+    respond_after(shared, (from, id), async move { run(&ours, shard, order, basis).await });
 }
 
 /// Handles an operator's leadership transfer request from another node. Responds when the transfer
 /// is complete.
-pub(crate) fn order_hand_over(
-    shared: &Arc<Shared>,
+pub(crate) fn handle_transfer_request(
+    shared: &Arc<ClusterContext>,
     asked: (Member, u64),
     (shard, to): (ShardId, NodeId),
     hops: u8,
 ) {
     let ours = shared.clone();
-    answer_after(shared, asked, async move { hand_over(&ours, shard, to, hops).await });
+    respond_after(shared, asked, async move { hand_over(&ours, shard, to, hops).await });
 }
 
-fn answer_after(
-    shared: &Arc<Shared>,
+fn respond_after(
+    shared: &Arc<ClusterContext>,
     (from, id): (Member, u64),
-    work: impl Future<Output = Result<(), Refusal>> + Send + 'static,
+    work: impl Future<Output = Result<(), RejectReason>> + Send + 'static,
 ) {
     let ours = shared.clone();
     shared.spawn(async move {
@@ -142,21 +142,21 @@ fn answer_after(
 /// Changes a group that this node leads, provided that it has not changed since the step was
 /// planned. Repeating a completed change has no effect.
 async fn run(
-    shared: &Shared,
+    shared: &ClusterContext,
     shard: ShardId,
     order: Order,
     basis: Option<Basis>,
-) -> Result<(), Refusal> {
-    let Some(called_off) = shared.execute(shard) else {
-        return Err(Refusal::NotNow { reason: format!("{shard} is already being changed") });
+) -> Result<(), RejectReason> {
+    let Some(cancelled) = shared.execute(shard) else {
+        return Err(RejectReason::NotNow { reason: format!("{shard} is already being changed") });
     };
-    let _ends = Executing { shared, shard };
+    let _guard = Executing { shared, shard };
     let group = shared.groups.group(shard);
     let stale = basis.filter(|_| !planted!(StaleView));
     match stale.map_or(Ok(()), |basis| basis.check(&group)) {
-        Ok(()) => attempt(shared, group, order, &called_off).await.map_err(|error| {
+        Ok(()) => attempt(shared, group, order, &cancelled).await.map_err(|error| {
             let reason = error.to_string();
-            Refusal::Unfinished { reason }
+            RejectReason::Unfinished { reason }
         }),
         Err(refusal) => Err(refusal),
     }
@@ -165,7 +165,7 @@ async fn run(
 /// A guard that marks a group as being changed. A guard is needed because the requester may drop
 /// the future.
 struct Executing<'a> {
-    shared: &'a Shared,
+    shared: &'a ClusterContext,
     shard: ShardId,
 }
 
@@ -177,8 +177,8 @@ impl Drop for Executing<'_> {
 
 /// Cancels the change of a group that this node leads, unless it has begun to take effect. New
 /// replicas are dropped or, with `keep`, remain learners until they are promoted.
-pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
-    shared.call_off(shard);
+pub(crate) fn cancel_change(shared: &Arc<ClusterContext>, shard: ShardId, keep: bool) {
+    shared.cancel_change(shard);
     // The learners of shard 0 always stay, because every member replicates it.
     if keep || shard == ShardId(0) {
         return;
@@ -187,7 +187,7 @@ pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
     shared.spawn(async move {
         // A change that has begun to take effect runs to completion.
         while ours.is_executing(shard) {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let group = ours.groups.group(shard);
         if group.role == Role::Leader && !group.changing && !group.learners.is_empty() {
@@ -205,77 +205,81 @@ pub(crate) fn call_off(shared: &Arc<Shared>, shard: ShardId, keep: bool) {
 /// Transfers a group's leadership to another voter, if that voter can serve it immediately. If
 /// another node leads the group, forwards the request over at most `hops` nodes.
 pub(crate) async fn hand_over(
-    shared: &Shared,
+    shared: &ClusterContext,
     shard: ShardId,
     to: NodeId,
     hops: u8,
-) -> Result<(), Refusal> {
+) -> Result<(), RejectReason> {
     if shard.0 >= shared.groups.shards() {
-        return Err(Refusal::UnknownShard { shard });
+        return Err(RejectReason::UnknownShard { shard });
     }
     let group = shared.groups.group(shard);
     if group.role != Role::Leader {
-        return ask_for_hand_over(shared, &group, to, hops).await;
+        return request_transfer(shared, &group, to, hops).await;
     }
     let voter = group.voters.iter().copied().find(|voter| voter.node == to);
-    let to = voter.ok_or(Refusal::NoVote { node: to, shard })?;
+    let to = voter.ok_or(RejectReason::NoVote { node: to, shard })?;
     check_successor(shared, &group, to)?;
     run(shared, shard, Order::Transfer { to }, None).await
 }
 
 /// Asks a group's leader to transfer leadership. A node without a replica does not know the leader,
 /// and asks the proposed leader instead, which either has a replica or is not a voter.
-async fn ask_for_hand_over(
-    shared: &Shared,
+async fn request_transfer(
+    shared: &ClusterContext,
     group: &GroupStatus,
     to: NodeId,
     hops: u8,
-) -> Result<(), Refusal> {
+) -> Result<(), RejectReason> {
     let shard = group.shard;
-    let next = shared.state().newest(to).ok_or(Refusal::UnknownNode { node: to })?;
-    let knows = group.leader.unwrap_or(next);
-    if knows == shared.me && group.role == Role::Outside {
-        return Err(Refusal::NoVote { node: to, shard });
+    let next = shared.state().newest(to).ok_or(RejectReason::UnknownNode { node: to })?;
+    let target = group.leader.unwrap_or(next);
+    if target == shared.me && group.role == Role::Outside {
+        return Err(RejectReason::NoVote { node: to, shard });
     }
-    if knows == shared.me || hops == 0 {
-        return Err(Refusal::NotNow { reason: format!("the leader of {shard} is unknown") });
+    if target == shared.me || hops == 0 {
+        return Err(RejectReason::NotNow { reason: format!("the leader of {shard} is unknown") });
     }
     let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
     // The request is not based on a revision, so it is never outdated.
     let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
     let wait = Duration::from_millis(shared.config.timing.operation_timeout_ms);
-    shared.calls.ask(knows, request, wait).await.map(drop)
+    shared.calls.ask(target, request, wait).await.map(drop)
 }
 
 /// Checks that a voter can lead the group immediately, as far as this node, the current leader,
 /// knows.
-fn check_successor(shared: &Shared, group: &GroupStatus, to: Member) -> Result<(), Refusal> {
+fn check_successor(
+    shared: &ClusterContext,
+    group: &GroupStatus,
+    to: Member,
+) -> Result<(), RejectReason> {
     let node = to.node;
     if to == shared.me {
         return Ok(());
     }
     if !shared.gate.is_admitted(to) || shared.is_stopping(to) {
-        return Err(Refusal::Unreachable { node });
+        return Err(RejectReason::Unreachable { node });
     }
     if shared.state().drained(to).is_some() {
-        return Err(Refusal::Drained { node });
+        return Err(RejectReason::Drained { node });
     }
     let last = group.last_index.unwrap_or(0);
     let has = group.replicated.get(&to).copied().flatten().unwrap_or(0);
     let entries = last.saturating_sub(has);
-    let lags = entries > CAUGHT_UP;
-    if lags { Err(Refusal::Lags { node, shard: group.shard, entries }) } else { Ok(()) }
+    let lags = entries > MAX_CAUGHT_UP_LAG;
+    if lags { Err(RejectReason::Lags { node, shard: group.shard, entries }) } else { Ok(()) }
 }
 
 /// Transfers all of this node's leaderships that other nodes can take.
 ///
 /// Shards that no singleton delays go first. Shard 0 goes last, because its leader decides where
 /// the others go. Stops trying `within` after the singletons have finished.
-pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
+pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
     let mut given: BTreeMap<Member, usize> = BTreeMap::new();
     let is_finishing = |shard| match shared.tenancy.present() {
-        Present::Tenant(tenant) => tenant.is_finishing(shard),
-        Present::Nobody | Present::NotNow => false,
+        HookLookup::HandoffHooks(tenant) => tenant.is_finishing(shard),
+        HookLookup::NoHooks | HookLookup::Unavailable => false,
     };
     let work = async {
         loop {
@@ -287,37 +291,37 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
             let mut led: Vec<ShardId> = shared.led().iter().map(|group| group.shard).collect();
             led.retain(|shard| shared.groups.group(*shard).voters.len() > 1);
             led.sort_by_key(|shard| (shard.0 == 0, *shard));
-            let (mut hope, mut waits) = (false, false);
+            let (mut has_successor, mut waits) = (false, false);
             for shard in led {
                 if is_finishing(shard) || (shard.0 == 0 && waits) {
-                    (hope, waits) = (true, true);
+                    (has_successor, waits) = (true, true);
                     continue;
                 }
                 let group = shared.groups.group(shard);
                 let others = group.voters.iter().copied().filter(|other| *other != shared.me);
                 let stays = |other| shared.gate.is_admitted(other) && !shared.is_stopping(other);
-                hope |= others.clone().any(stays);
+                has_successor |= others.clone().any(stays);
                 let fit = others.filter(|other| check_successor(shared, &group, *other).is_ok());
                 let least = |other: &Member| (given.get(other).copied().unwrap_or(0), *other);
                 let Some(to) = fit.min_by_key(least) else { continue };
                 // The next leader continues catching up any new replicas.
-                if shared.call_off(shard) {
+                if shared.cancel_change(shard) {
                     continue;
                 }
-                let handed = run(shared, shard, Order::Transfer { to }, None).await;
-                tracing::info!(shard = shard.0, %to, ?handed, "attempted a leadership transfer before \
+                let result = run(shared, shard, Order::Transfer { to }, None).await;
+                tracing::info!(shard = shard.0, %to, ?result, "attempted a leadership transfer before \
                                                       shutdown");
                 *given.entry(to).or_default() += 1;
             }
-            if !hope {
+            if !has_successor {
                 return;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
     let over = async {
         while shared.led().iter().any(|group| is_finishing(group.shard)) {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         tokio::time::sleep(within).await;
     };
@@ -330,19 +334,19 @@ pub(crate) async fn hand_over_all(shared: &Shared, within: Duration) {
 }
 
 async fn attempt(
-    shared: &Shared,
+    shared: &ClusterContext,
     group: GroupStatus,
     order: Order,
-    called_off: &Notify,
+    cancelled: &Notify,
 ) -> Result<(), JournalError> {
     let shard = group.shard;
     let limit = Duration::from_millis(shared.config.timing.operation_timeout_ms);
     let tenant = match (shared.tenancy.present(), &order) {
-        (Present::Tenant(tenant), _) => Some(tenant),
+        (HookLookup::HandoffHooks(tenant), _) => Some(tenant),
         // Transfers are also allowed while the node starts, which can be slow: nothing runs there
         // that must stop, and the shards that it leads are not being served.
-        (Present::Nobody, _) | (Present::NotNow, Order::Transfer { .. }) => None,
-        (Present::NotNow, Order::Members { .. }) => {
+        (HookLookup::NoHooks, _) | (HookLookup::Unavailable, Order::Transfer { .. }) => None,
+        (HookLookup::Unavailable, Order::Members { .. }) => {
             let reason = "the entity runtime on the leader's node is not running".into();
             return Err(JournalError::Membership { shard, reason });
         }
@@ -355,10 +359,10 @@ async fn attempt(
                 if group.voters == voters && group.learners == learners && !group.changing {
                     return Ok(());
                 }
-                change_members(shared, tenant, &group, (voters, learners), called_off).await
+                change_members(shared, tenant, &group, (voters, learners), cancelled).await
             }
             Order::Transfer { to } => {
-                transfer(shared, tenant, (shard, to), FINISH.min(limit / 4)).await
+                transfer(shared, tenant, (shard, to), SINGLETON_GRACE.min(limit / 4)).await
             }
         }
     };
@@ -371,16 +375,16 @@ async fn attempt(
 /// Changes a group's members: first adds and catches up the replicas, then synchronizes the data
 /// outside the log, and finally changes the voters. It can be cancelled until the last step.
 async fn change_members(
-    shared: &Shared,
-    tenant: Option<Arc<dyn Tenant>>,
+    shared: &ClusterContext,
+    tenant: Option<Arc<dyn HandoffHooks>>,
     group: &GroupStatus,
     (voters, learners): (BTreeSet<Member>, BTreeSet<Member>),
-    called_off: &Notify,
+    cancelled: &Notify,
 ) -> Result<(), JournalError> {
     let shard = group.shard;
     if group.voters == voters {
         if let Some(tenant) = tenant {
-            tenant.nobody_comes(shard);
+            tenant.cancel_preparation(shard);
         }
         return shared.groups.change_members(shard, voters, learners).await;
     }
@@ -406,7 +410,7 @@ async fn change_members(
     let prepared = tokio::select! {
         biased;
         // A requested cancellation is not a failure, so it is not reported and needs no backoff.
-        () = called_off.notified() => return Ok(()),
+        () = cancelled.notified() => return Ok(()),
         prepared = prepare => prepared,
     }?;
     let changed = shared.groups.change_members(shard, voters, learners).await;
@@ -417,8 +421,8 @@ async fn change_members(
 /// Transfers leadership. Local work stops before the other node is elected, so that nothing runs on
 /// two nodes at once.
 async fn transfer(
-    shared: &Shared,
-    tenant: Option<Arc<dyn Tenant>>,
+    shared: &ClusterContext,
+    tenant: Option<Arc<dyn HandoffHooks>>,
     (shard, to): (ShardId, Member),
     finish: Duration,
 ) -> Result<(), JournalError> {

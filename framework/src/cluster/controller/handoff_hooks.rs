@@ -12,7 +12,7 @@ use duractor_journal::{Member, ShardId, Term};
 use futures_util::future::BoxFuture;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
-pub(crate) trait Tenant: Send + Sync {
+pub(crate) trait HandoffHooks: Send + Sync {
     /// Prepares a change of the group's voters to `voters`. The members in `joining` are already
     /// replicas but do not vote yet, and must receive the shard's data that is not in its log. The
     /// caller holds the returned guard until the change completes. The preparation is valid only if
@@ -29,7 +29,7 @@ pub(crate) trait Tenant: Send + Sync {
     ) -> BoxFuture<'static, Result<Box<dyn Any + Send>, String>>;
 
     /// Reports that the group keeps its voters, so members prepared earlier will not join.
-    fn nobody_comes(&self, shard: ShardId);
+    fn cancel_preparation(&self, shard: ShardId);
 
     /// Stops the shard's work on this node before a leadership transfer, and returns once
     /// everything has stopped. Singletons first get the `finish` grace period, during which all
@@ -52,52 +52,54 @@ pub(crate) trait Tenant: Send + Sync {
 }
 
 /// Registration of the hooks of the layer above the journal.
-pub(crate) struct Tenancy {
-    inner: Mutex<Who>,
+pub(crate) struct HookRegistry {
+    inner: Mutex<Registration>,
 }
 
-enum Who {
+enum Registration {
     /// No hooks are registered yet.
     Expected,
     /// The hooks of a node's entity runtime.
-    Entities(Weak<dyn Tenant>),
+    Entities(Weak<dyn HandoffHooks>),
     /// No hooks will ever be registered: the application uses the journal directly.
-    Nobody,
+    NoHooks,
 }
 
 /// The result of looking up the registered hooks.
-pub(crate) enum Present {
+pub(crate) enum HookLookup {
     /// Hooks that must be consulted.
-    Tenant(Arc<dyn Tenant>),
+    HandoffHooks(Arc<dyn HandoffHooks>),
     /// No hooks are needed.
-    Nobody,
+    NoHooks,
     /// The hooks are currently unavailable. Groups must keep their members, but leadership may move
     /// to other nodes.
-    NotNow,
+    Unavailable,
 }
 
-impl Tenancy {
+impl HookRegistry {
     pub(crate) fn new() -> Self {
-        Self { inner: Mutex::new(Who::Expected) }
+        Self { inner: Mutex::new(Registration::Expected) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Who> {
+    fn lock(&self) -> MutexGuard<'_, Registration> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn take(&self, tenant: Weak<dyn Tenant>) {
-        *self.lock() = Who::Entities(tenant);
+    pub(crate) fn take(&self, tenant: Weak<dyn HandoffHooks>) {
+        *self.lock() = Registration::Entities(tenant);
     }
 
     pub(crate) fn nobody(&self) {
-        *self.lock() = Who::Nobody;
+        *self.lock() = Registration::NoHooks;
     }
 
-    pub(crate) fn present(&self) -> Present {
+    pub(crate) fn present(&self) -> HookLookup {
         match &*self.lock() {
-            Who::Expected => Present::NotNow,
-            Who::Nobody => Present::Nobody,
-            Who::Entities(tenant) => tenant.upgrade().map_or(Present::NotNow, Present::Tenant),
+            Registration::Expected => HookLookup::Unavailable,
+            Registration::NoHooks => HookLookup::NoHooks,
+            Registration::Entities(tenant) => {
+                tenant.upgrade().map_or(HookLookup::Unavailable, HookLookup::HandoffHooks)
+            }
         }
     }
 }

@@ -2,22 +2,22 @@
 
 use duractor_journal::Member;
 
-use super::context::Shared;
+use super::context::ClusterContext;
 use crate::{
     cluster::{
         model::{
-            error::Refusal,
+            error::RejectReason,
             properties::Times,
             state::{ClusterState, Phase},
         },
         protocol::wire::Message,
     },
-    net::link::ASKING,
+    net::link::JOINING_INCARNATION,
 };
 
 /// Sends this node's identity to a peer.
-pub(crate) fn say_hello(shared: &Shared, peer: Member) {
-    if peer.incarnation != ASKING {
+pub(crate) fn say_hello(shared: &ClusterContext, peer: Member) {
+    if peer.incarnation != JOINING_INCARNATION {
         let identity = shared.identity();
         let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
         let known = shared.gate.is_admitted(peer);
@@ -27,7 +27,7 @@ pub(crate) fn say_hello(shared: &Shared, peer: Member) {
 }
 
 /// Expels a peer and sends it the rejection.
-pub(crate) fn turn_away(shared: &Shared, peer: Member, refusal: Refusal) {
+pub(crate) fn reject_peer(shared: &ClusterContext, peer: Member, refusal: RejectReason) {
     shared.gate.expel(peer);
     let cluster_id = shared.identity().cluster_id;
     shared.calls.tell(peer, &Message::Refused { cluster_id, refusal });
@@ -35,11 +35,11 @@ pub(crate) fn turn_away(shared: &Shared, peer: Member, refusal: Refusal) {
 
 /// Checks that a peer belongs to this cluster.
 pub(crate) fn check_peer(
-    shared: &Shared,
+    shared: &ClusterContext,
     peer: Member,
     cluster_id: u64,
     cluster: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), RejectReason> {
     let mine = shared.identity();
     if cluster_id != mine.cluster_id || cluster != mine.cluster {
         // Both sides send this message. An operator who followed both would also empty the
@@ -51,7 +51,7 @@ pub(crate) fn check_peer(
             }
             false => "",
         };
-        return Err(Refusal::OtherCluster {
+        return Err(RejectReason::OtherCluster {
             reason: format!(
                 "the data directory of node {} belongs to cluster {cluster:?} with id \
                  {cluster_id:016x}, but this is cluster {:?} with id {:016x}; give the node the \
@@ -61,43 +61,43 @@ pub(crate) fn check_peer(
             ),
         });
     }
-    check_standing(&shared.state(), peer)
+    check_membership(&shared.state(), peer)
 }
 
 /// Checks that a peer has not been removed or replaced, as far as this node knows.
-pub(crate) fn check_standing(state: &ClusterState, peer: Member) -> Result<(), Refusal> {
+pub(crate) fn check_membership(state: &ClusterState, peer: Member) -> Result<(), RejectReason> {
     if let Some(by) = state.newest(peer.node).filter(|newest| *newest > peer) {
-        return Err(Refusal::Replaced { member: peer, by });
+        return Err(RejectReason::Replaced { member: peer, by });
     }
     if state.phase_of(peer) == Some(Phase::Removed) {
-        return Err(Refusal::Removed { member: peer });
+        return Err(RejectReason::Removed { member: peer });
     }
     Ok(())
 }
 
 /// Handles a client connecting.
-pub(crate) fn client_comes(shared: &Shared, client: Member, session: u64) {
-    shared.guests.comes(client, session);
+pub(crate) fn client_connected(shared: &ClusterContext, client: Member, session: u64) {
+    shared.clients.connect(client, session);
     shared.gate.admit(client, session);
-    tell_clients(shared);
+    notify_clients(shared);
 }
 
 /// Handles a client disconnecting.
-pub(crate) fn client_goes(shared: &Shared, client: Member, session: u64) {
-    if shared.guests.goes(client, session) {
+pub(crate) fn client_disconnected(shared: &ClusterContext, client: Member, session: u64) {
+    if shared.clients.disconnect(client, session) {
         shared.gate.expel(client);
     }
 }
 
 /// Sends the member list to every client that lacks the current revision. Does nothing if this node
 /// was removed or has no state yet.
-pub(crate) fn tell_clients(shared: &Shared) {
+pub(crate) fn notify_clients(shared: &ClusterContext) {
     let state = shared.state();
-    if shared.out().is_some() || state.cluster_id.is_none() {
+    if shared.removal().is_some() || state.cluster_id.is_none() {
         return;
     }
-    let untold = shared.guests.untold(state.revision);
-    if untold.is_empty() {
+    let outdated = shared.clients.outdated(state.revision);
+    if outdated.is_empty() {
         return;
     }
     let message = Message::Members {
@@ -106,10 +106,10 @@ pub(crate) fn tell_clients(shared: &Shared) {
         revision: state.revision,
         members: state.present().into_iter().collect(),
     };
-    for client in untold {
+    for client in outdated {
         // A failed send is retried on the next tick.
         if shared.calls.tell(client, &message) {
-            shared.guests.told(client, state.revision);
+            shared.clients.notified(client, state.revision);
         }
     }
 }

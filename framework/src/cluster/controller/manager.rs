@@ -17,13 +17,13 @@ use tokio::{
 };
 
 use super::{
-    context::{Shared, TICK},
+    context::{ClusterContext, TICK},
     decide::Decider,
-    execute::{call_off, carry_out, order, order_hand_over},
-    handoff_hooks::Present,
-    handshake::{check_standing, say_hello, tell_clients, turn_away},
+    execute::{cancel_change, execute_step, handle_transfer_request, order},
+    handoff_hooks::HookLookup,
+    handshake::{check_membership, notify_clients, reject_peer, say_hello},
     probe::Prober,
-    state_store::Records,
+    state_store::StateStore,
 };
 use crate::{
     cluster::{
@@ -31,19 +31,19 @@ use crate::{
         model::{error::ClusterError, event::ClusterEvent, view::View},
         planner::{
             balance::{Balancer, Rules},
-            balance_status::{gist, overview},
-            health::{Rules as SickRules, Watch},
-            moves::Moves,
+            balance_status::{digest, overview},
+            health::{HealthTracker, Rules as SickRules},
+            moves::MoveTracker,
             plan::{Step, plan},
         },
         protocol::wire::{Message, Order, Overview, Reply, Request},
     },
-    net::link::ASKING,
+    net::link::JOINING_INCARNATION,
 };
 
 /// The interval at which an essentially unchanged balance status is resent. The next leader
 /// continues from a status received in the last 2 seconds, and an election uses part of that time.
-const TOLD_AGAIN: Duration = Duration::from_millis(500);
+const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A message to the manager.
 pub(crate) enum ManagerMessage {
@@ -75,14 +75,14 @@ pub(crate) struct Manager;
 
 /// The manager's state.
 pub(crate) struct ManagerState {
-    shared: Arc<Shared>,
+    shared: Arc<ClusterContext>,
     decider: Decider,
     rules: Rules,
     balancer: Balancer,
-    watch: Watch,
-    moves: Moves,
+    health: HealthTracker,
+    moves: MoveTracker,
     /// The digest of the last balance status that was sent, and when it was sent.
-    told: Option<(u64, Instant)>,
+    last_overview: Option<(u64, Instant)>,
     /// Whether this node led shard 0 at the last tick.
     leading: bool,
     prober: Prober,
@@ -94,7 +94,7 @@ impl Actor for Manager {
     type Msg = ManagerMessage;
     type State = ManagerState;
     /// The flag is set while a tick is queued.
-    type Arguments = (Arc<Shared>, Records, Arc<AtomicBool>, Rules);
+    type Arguments = (Arc<ClusterContext>, StateStore, Arc<AtomicBool>, Rules);
 
     async fn pre_start(
         &self,
@@ -103,15 +103,15 @@ impl Actor for Manager {
     ) -> Result<ManagerState, ActorProcessingErr> {
         let decider = Decider { shared: shared.clone(), records };
         let (balancer, reached) = (Balancer::default(), BTreeSet::new());
-        let (watch, prober) = (Watch::default(), Prober::default());
+        let (health, prober) = (HealthTracker::default(), Prober::default());
         Ok(ManagerState {
             shared,
             decider,
             rules,
             balancer,
-            watch,
-            moves: Moves::default(),
-            told: None,
+            health,
+            moves: MoveTracker::default(),
+            last_overview: None,
             leading: false,
             prober,
             ticking,
@@ -136,7 +136,7 @@ impl Actor for Manager {
                 from,
                 request:
                     Request::Order { shard, order: Order::Transfer { to }, hops: Some(hops), .. },
-            } => order_hand_over(&state.shared, (from, id), (shard, to.node), hops),
+            } => handle_transfer_request(&state.shared, (from, id), (shard, to.node), hops),
             ManagerMessage::Asked {
                 id,
                 from,
@@ -145,7 +145,7 @@ impl Actor for Manager {
                 order(&state.shared, (from, id), revision, shard, (what, basis));
             }
             ManagerMessage::Asked { from, id, request: Request::CallOff { shard, keep } } => {
-                call_off(&state.shared, shard, keep);
+                cancel_change(&state.shared, shard, keep);
                 state.shared.calls.tell(from, &Message::Answer { id, reply: Reply::Done });
             }
             ManagerMessage::Asked { from, id, request } => {
@@ -164,7 +164,7 @@ impl Actor for Manager {
 
 impl ManagerState {
     async fn tick(&mut self) -> Result<(), ClusterError> {
-        if self.shared.out().is_some() {
+        if self.shared.removal().is_some() {
             return Ok(());
         }
         self.finish_forming().await?;
@@ -179,7 +179,7 @@ impl ManagerState {
             self.lead().await?;
         } else {
             self.leading = false;
-            self.shared.set_sick(BTreeMap::new());
+            self.shared.set_unhealthy(BTreeMap::new());
             // Only the current leader reports this problem.
             self.shared.problem("shards", None);
         }
@@ -190,7 +190,7 @@ impl ManagerState {
     fn follow(&mut self) {
         let (shared, state) = (&self.shared, &self.decider.records.state);
         shared.set_state(state);
-        if let Present::Tenant(tenant) = shared.tenancy.present() {
+        if let HookLookup::HandoffHooks(tenant) = shared.tenancy.present() {
             tenant.set_mixed(state.is_mixed());
         }
         let present = state.present();
@@ -203,19 +203,19 @@ impl ManagerState {
             shared.gate.reach(address);
         }
         self.reached = wanted;
-        tell_clients(shared);
+        notify_clients(shared);
         for peer in shared.sessions().into_keys() {
-            match check_standing(state, peer) {
-                Err(refusal) if peer.incarnation != ASKING => {
-                    turn_away(shared, peer, refusal);
+            match check_membership(state, peer) {
+                Err(refusal) if peer.incarnation != JOINING_INCARNATION => {
+                    reject_peer(shared, peer, refusal);
                 }
                 // The first hello may have been lost.
                 _ if !shared.gate.is_admitted(peer) => say_hello(shared, peer),
                 _ => {}
             }
         }
-        if let Err(refusal) = check_standing(state, shared.me) {
-            shared.refused_by(shared.me, refusal);
+        if let Err(refusal) = check_membership(state, shared.me) {
+            shared.rejected_by(shared.me, refusal);
         }
     }
 
@@ -276,13 +276,14 @@ impl ManagerState {
         let address = self.shared.address.clone();
         self.decider.moved(self.shared.me, address).await?;
         if !std::mem::replace(&mut self.leading, true) {
-            self.watch = Watch::after(self.shared.said_sick().unwrap_or_default());
+            self.health =
+                HealthTracker::after(self.shared.reported_unhealthy().unwrap_or_default());
         }
         let mut view = self.shared.view();
-        view.sick = self.watch_over(&view);
+        view.sick = self.check_health(&view);
         self.prober.look(&self.shared, &view);
         // Send this before any transfer, because the next leader continues from it.
-        self.tell_overview(&view);
+        self.send_overview(&view);
         let mut recorded = Ok(());
         for step in plan(&self.decider.records.state, &view) {
             match step {
@@ -292,7 +293,7 @@ impl ManagerState {
                 // Transfer even if recording failed: a full disk is exactly when other nodes should
                 // lead.
                 step if recorded.is_ok() || matches!(step, Step::Transfer { .. }) => {
-                    carry_out(&self.shared, self.decider.records.state.revision, step, &view);
+                    execute_step(&self.shared, self.decider.records.state.revision, step, &view);
                 }
                 _ => {}
             }
@@ -309,18 +310,18 @@ impl ManagerState {
     }
 
     /// Updates and returns the unhealthy members, which should not lead for a while.
-    fn watch_over(&mut self, view: &View) -> BTreeMap<Member, String> {
+    fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let sick = self.watch.look(state, view, SickRules::default(), now_ms);
-        for (member, why) in sick.iter().filter(|(member, _)| !view.sick.contains_key(member)) {
-            tracing::warn!(%member, why, "node marked unhealthy; it will not lead shards until \
+        let sick = self.health.look(state, view, SickRules::default(), now_ms);
+        for (member, reason) in sick.iter().filter(|(member, _)| !view.sick.contains_key(member)) {
+            tracing::warn!(%member, reason, "node marked unhealthy; it will not lead shards until \
                                           it recovers");
         }
         for member in view.sick.keys().filter(|member| !sick.contains_key(member)) {
             tracing::info!(%member, "node is healthy again and may lead shards");
         }
-        self.shared.set_sick(sick.clone());
+        self.shared.set_unhealthy(sick.clone());
         sick
     }
 
@@ -337,15 +338,18 @@ impl ManagerState {
     }
 
     /// Sends the balance status to every member that understands it.
-    fn tell_overview(&mut self, view: &View) {
+    fn send_overview(&mut self, view: &View) {
         let (shared, state) = (&self.shared, &self.decider.records.state);
         let term = shared.groups.group(ShardId(0)).term;
-        let gist = gist(term, state, view);
-        if self.told.is_some_and(|(last, at)| last == gist && at.elapsed() < TOLD_AGAIN) {
+        let gist = digest(term, state, view);
+        if self
+            .last_overview
+            .is_some_and(|(last, at)| last == gist && at.elapsed() < OVERVIEW_INTERVAL)
+        {
             return;
         }
-        self.told = Some((gist, Instant::now()));
-        let moves = self.moves.look(view, &shared.under_way(), shared.env.clock.now().0);
+        self.last_overview = Some((gist, Instant::now()));
+        let moves = self.moves.look(view, &shared.running_steps(), shared.env.clock.now().0);
         let status = overview(state, view, moves);
         shared.take_overview(term, status.clone());
         let message = Message::Overview(Overview { term, status: Box::new(status) });

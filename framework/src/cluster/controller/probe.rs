@@ -6,7 +6,7 @@ use duractor_journal::Member;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::context::Shared;
+use super::context::ClusterContext;
 use crate::cluster::{
     model::view::View,
     planner::reachability::helpers,
@@ -14,10 +14,10 @@ use crate::cluster::{
 };
 
 /// The interval between indirect probes of an unreachable member.
-const EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a probe. It is twice a link's default silence timeout, so a link that stays up
 /// delivers a response within it.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For each unreachable member, when it was last probed and how many rounds have run.
 #[derive(Debug, Default)]
@@ -28,12 +28,12 @@ pub(crate) struct Prober {
 impl Prober {
     /// Asks some other members to probe each member that this node cannot reach. If any gets a
     /// response, the member is not considered down.
-    pub(crate) fn look(&mut self, shared: &Arc<Shared>, view: &View) {
+    pub(crate) fn look(&mut self, shared: &Arc<ClusterContext>, view: &View) {
         self.asked.retain(|member, _| view.down.contains_key(member));
         let now = Instant::now();
         for member in view.down.keys().copied() {
             let (at, round) = self.asked.get(&member).copied().unwrap_or((now, 0));
-            if round > 0 && now.duration_since(at) < EVERY {
+            if round > 0 && now.duration_since(at) < PROBE_INTERVAL {
                 continue;
             }
             self.asked.insert(member, (now, round + 1));
@@ -45,13 +45,13 @@ impl Prober {
     }
 }
 
-async fn probe(shared: Arc<Shared>, ask: Vec<Member>, member: Member) {
+async fn probe(shared: Arc<ClusterContext>, ask: Vec<Member>, member: Member) {
     let calls = &shared.calls;
-    let question = |helper| async move {
+    let send_probe = |helper| async move {
         let request = Request::Probe { member };
-        (helper, calls.ask(helper, request, 2 * PATIENCE).await)
+        (helper, calls.ask(helper, request, 2 * PROBE_TIMEOUT).await)
     };
-    let mut answers: FuturesUnordered<_> = ask.into_iter().map(question).collect();
+    let mut answers: FuturesUnordered<_> = ask.into_iter().map(send_probe).collect();
     while let Some((helper, answer)) = answers.next().await {
         if answer == Ok(Reply::Probed { answers: true }) {
             tracing::debug!(%member, %helper, "another member can reach a member that this node \
@@ -62,8 +62,12 @@ async fn probe(shared: Arc<Shared>, ask: Vec<Member>, member: Member) {
 }
 
 /// Probes a member on behalf of another member, and reports whether it responded.
-pub(crate) async fn answer_probe(shared: Arc<Shared>, (from, id): (Member, u64), member: Member) {
-    let answer = shared.calls.ask(member, Request::Which, PATIENCE).await;
+pub(crate) async fn handle_probe(
+    shared: Arc<ClusterContext>,
+    (from, id): (Member, u64),
+    member: Member,
+) {
+    let answer = shared.calls.ask(member, Request::Which, PROBE_TIMEOUT).await;
     let ours = shared.identity().cluster_id;
     let answers = matches!(answer, Ok(Reply::Cluster { cluster_id, .. }) if cluster_id == ours);
     shared.calls.tell(from, &Message::Answer { id, reply: Reply::Probed { answers } });

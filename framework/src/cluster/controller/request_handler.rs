@@ -16,33 +16,33 @@ use duractor_journal::{
 use ractor::ActorRef;
 
 use super::{
-    context::{Shared, lock},
-    handshake::{check_peer, client_comes, client_goes, say_hello, turn_away},
+    context::{ClusterContext, lock},
+    handshake::{check_peer, client_connected, client_disconnected, reject_peer, say_hello},
     manager::ManagerMessage,
-    probe::answer_probe,
+    probe::handle_probe,
 };
 use crate::{
     cluster::{
-        model::error::Refusal,
+        model::error::RejectReason,
         protocol::wire::{Message, Overview, Reply, Report, Request, decode},
     },
     net::link::is_client,
 };
 
 /// The receiver for the cluster channel.
-pub(crate) struct Desk {
-    pub(crate) shared: Weak<Shared>,
+pub(crate) struct RequestHandler {
+    pub(crate) shared: Weak<ClusterContext>,
     pub(crate) manager: ActorRef<ManagerMessage>,
-    pub(crate) refused: Refused,
+    pub(crate) rejected: Refused,
 }
 
 /// The rejected peers, each with its last rejection. They repeat their hello on every tick.
 #[derive(Default)]
-pub(crate) struct Refused(Mutex<BTreeMap<Member, Refusal>>);
+pub(crate) struct Refused(Mutex<BTreeMap<Member, RejectReason>>);
 
 impl Refused {
     /// Records a rejection and returns whether it differs from the peer's previous one.
-    fn is_new(&self, peer: Member, refusal: &Refusal) -> bool {
+    fn is_new(&self, peer: Member, refusal: &RejectReason) -> bool {
         lock(&self.0).insert(peer, refusal.clone()).as_ref() != Some(refusal)
     }
 
@@ -51,12 +51,16 @@ impl Refused {
     }
 }
 
-impl Receiver for Desk {
+impl Receiver for RequestHandler {
     fn event(&self, event: Event) {
         let Some(shared) = self.shared.upgrade() else { return };
         match event {
-            Event::Up { peer, session } if is_client(peer) => client_comes(&shared, peer, session),
-            Event::Down { peer, session } if is_client(peer) => client_goes(&shared, peer, session),
+            Event::Up { peer, session } if is_client(peer) => {
+                client_connected(&shared, peer, session)
+            }
+            Event::Down { peer, session } if is_client(peer) => {
+                client_disconnected(&shared, peer, session)
+            }
             // Only members exchange cluster messages.
             Event::Frame { from, .. } if is_client(from) => {
                 tracing::warn!(%from, "ignoring a cluster message from a client");
@@ -67,7 +71,7 @@ impl Receiver for Desk {
             }
             Event::Down { peer, session } => {
                 shared.session_down(peer, session);
-                self.refused.forget(peer);
+                self.rejected.forget(peer);
             }
             Event::Frame { from, session, frame } => match decode(&frame) {
                 Ok(message) => self.take(&shared, from, session, message),
@@ -80,19 +84,19 @@ impl Receiver for Desk {
     }
 }
 
-impl Desk {
-    fn take(&self, shared: &Arc<Shared>, from: Member, session: u64, message: Message) {
+impl RequestHandler {
+    fn take(&self, shared: &Arc<ClusterContext>, from: Member, session: u64, message: Message) {
         let known = shared.gate.is_admitted(from);
         match message {
             // A node that was removed takes no part in handshakes.
-            Message::Hello { .. } if shared.out().is_some() => {}
+            Message::Hello { .. } if shared.removal().is_some() => {}
             Message::Hello { cluster_id, cluster, known, times } => {
                 match check_peer(shared, from, cluster_id, &cluster) {
                     Ok(()) => {
-                        shared.heard_well(from);
+                        shared.clear_rejection(from);
                         // Record the peer's timeouts before any of its messages can reach a local
                         // leader.
-                        shared.timed(from, times);
+                        shared.record_timing(from, times);
                         shared.gate.admit(from, session);
                         // The first hello may have arrived before the peer was listening.
                         if !known {
@@ -100,10 +104,10 @@ impl Desk {
                         }
                     }
                     Err(refusal) => {
-                        if self.refused.is_new(from, &refusal) {
+                        if self.rejected.is_new(from, &refusal) {
                             tracing::warn!(%from, %refusal, "rejected a peer node");
                         }
-                        turn_away(shared, from, refusal);
+                        reject_peer(shared, from, refusal);
                     }
                 }
             }
@@ -111,7 +115,7 @@ impl Desk {
             // same node's response to a hello: that it belongs to another cluster.
             Message::Refused { cluster_id, refusal }
                 if refusal.is_final() && cluster_id != shared.identity().cluster_id => {}
-            Message::Refused { refusal, .. } => shared.refused_by(from, refusal),
+            Message::Refused { refusal, .. } => shared.rejected_by(from, refusal),
             Message::Ask { id, request: Request::Which } => {
                 let identity = shared.identity();
                 let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
@@ -119,7 +123,7 @@ impl Desk {
                 shared.calls.tell(from, &Message::Answer { id, reply });
             }
             Message::Ask { id, request: Request::Probe { member } } if known => {
-                shared.spawn(answer_probe(shared.clone(), (from, id), member));
+                shared.spawn(handle_probe(shared.clone(), (from, id), member));
             }
             Message::Ask { id, request } if may_ask(from, known, &request) => {
                 // If the manager has stopped, there is no response and the requester tries another
@@ -127,15 +131,15 @@ impl Desk {
                 let _ = self.manager.cast(ManagerMessage::Asked { from, id, request });
             }
             Message::Ask { id, .. } => {
-                let refusal = Refusal::NotNow {
+                let refusal = RejectReason::NotNow {
                     reason: "the requesting node has not been admitted yet".into(),
                 };
                 shared.calls.tell(from, &Message::Answer { id, reply: Reply::Refused { refusal } });
             }
-            Message::Answer { id, reply } => shared.calls.answered(from, id, reply),
+            Message::Answer { id, reply } => shared.calls.on_response(from, id, reply),
             Message::Report(Report { groups, about, loads }) if known => {
                 shared.reported(from, groups);
-                shared.told(from, about, loads);
+                shared.record_status(from, about, loads);
             }
             Message::Overview(Overview { term, status }) if known => {
                 shared.take_overview(term, *status);
@@ -186,13 +190,13 @@ mod tests {
     /// each time. Fix: one warning is logged per reason.
     #[test]
     fn repeated_rejection_is_logged_once() {
-        let (refused, peer, by) = (Refused::default(), Member::new(2, 1), Member::new(2, 2));
-        let removed = Refusal::Removed { member: peer };
-        assert!(refused.is_new(peer, &removed));
-        assert!(!refused.is_new(peer, &removed));
-        assert!(refused.is_new(peer, &Refusal::Replaced { member: peer, by }));
-        assert!(refused.is_new(peer, &removed));
-        refused.forget(peer);
-        assert!(refused.is_new(peer, &removed), "in another session");
+        let (rejected, peer, by) = (Refused::default(), Member::new(2, 1), Member::new(2, 2));
+        let removed = RejectReason::Removed { member: peer };
+        assert!(rejected.is_new(peer, &removed));
+        assert!(!rejected.is_new(peer, &removed));
+        assert!(rejected.is_new(peer, &RejectReason::Replaced { member: peer, by }));
+        assert!(rejected.is_new(peer, &removed));
+        rejected.forget(peer);
+        assert!(rejected.is_new(peer, &removed), "in another session");
     }
 }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    AppendBatch, Effect, EntityId, Env, EventRecord, Journal, JournalError, NewEvent, ReplayRange,
-    Seq, ShardId, Term, Timestamp,
+    AppendBatch, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError, NewEvent,
+    ReplayRange, Seq, ShardId, Term, Timestamp,
 };
 use futures_util::StreamExt;
 
@@ -18,12 +18,12 @@ use crate::{
 };
 
 /// The timeout for each journal call, so that a node without a quorum stays responsive.
-const PATIENCE: Duration = Duration::from_secs(5);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// An expected sequence number that never matches, so the append is always rejected.
 const NEVER: Seq = Seq(u64::MAX / 2);
 
 /// This node's copy of the cluster state, and its access to the journal.
-pub(crate) struct Records {
+pub(crate) struct StateStore {
     journal: Arc<dyn Journal>,
     env: Env,
     entity: EntityId,
@@ -33,7 +33,7 @@ pub(crate) struct Records {
     pub(crate) state: ClusterState,
 }
 
-impl Records {
+impl StateStore {
     pub(crate) fn new(journal: Arc<dyn Journal>, env: Env) -> Result<Self, ClusterError> {
         let entity = entity_of(&*journal)?;
         let (epoch, state) = (Term(0), ClusterState::default());
@@ -50,7 +50,7 @@ impl Records {
         // first event.
         let range = ReplayRange::from(Seq(self.state.revision + 1));
         let mut pieces = self.journal.replay(&self.entity, range);
-        while let Some(piece) = patiently(pieces.next()).await? {
+        while let Some(piece) = with_timeout(pieces.next()).await? {
             for record in piece? {
                 if record.seq.0 != self.state.revision + 1 {
                     let reason = format!("event {} follows {}", record.seq, self.state.revision);
@@ -70,7 +70,7 @@ impl Records {
         if self.in_doubt {
             self.settle().await?;
         }
-        patiently(self.journal.barrier(ShardId(0))).await??;
+        with_timeout(self.journal.barrier(ShardId(0))).await??;
         self.refresh().await
     }
 
@@ -79,7 +79,7 @@ impl Records {
     /// for entries that are already committed.
     async fn settle(&mut self) -> Result<(), ClusterError> {
         let nothing = NewEvent::new("settle", 1, Vec::new());
-        match patiently(self.journal.append(self.batch(NEVER, nothing))).await? {
+        match with_timeout(self.journal.append(self.batch(NEVER, nothing))).await? {
             // These errors arise when the batch is applied, which is after all earlier entries.
             Err(JournalError::WrongExpectedSeq { .. } | JournalError::StaleEpoch { .. }) => {
                 self.in_doubt = false;
@@ -107,8 +107,9 @@ impl Records {
             let event = NewEvent::new(schema.name, schema.version, payload.clone());
             let batch = self.batch(Seq(self.state.revision), event);
             self.in_doubt = true;
-            let recorded = patiently(self.journal.append(batch)).await?;
-            self.in_doubt = recorded.as_ref().is_err_and(|e| e.effect() == Effect::Unknown);
+            let recorded = with_timeout(self.journal.append(batch)).await?;
+            self.in_doubt =
+                recorded.as_ref().is_err_and(|e| e.commit_status() == CommitStatus::Unknown);
             match recorded {
                 Err(JournalError::StaleEpoch { current, .. }) => self.epoch = current,
                 Err(error) => return Err(error.into()),
@@ -144,7 +145,7 @@ pub(crate) async fn changes(
     let entity = entity_of(journal)?;
     let mut pieces = journal.replay(&entity, ReplayRange { max, ..ReplayRange::from(from) });
     let mut changes = Vec::new();
-    while let Some(piece) = patiently(pieces.next()).await? {
+    while let Some(piece) = with_timeout(pieces.next()).await? {
         for record in piece? {
             let events = decode(&record)?.into_iter();
             changes.extend(events.map(|event| (record.seq, record.timestamp, event)));
@@ -165,11 +166,11 @@ fn decode(record: &EventRecord) -> Result<Vec<ClusterEvent>, ClusterError> {
 }
 
 /// Awaits a journal call with a timeout.
-async fn patiently<T>(work: impl Future<Output = T>) -> Result<T, ClusterError> {
-    let waited = tokio::time::timeout(PATIENCE, work).await;
+async fn with_timeout<T>(work: impl Future<Output = T>) -> Result<T, ClusterError> {
+    let waited = tokio::time::timeout(JOURNAL_TIMEOUT, work).await;
     waited.map_err(|_| ClusterError::TimedOut {
         what: "a journal call on shard 0",
-        after_ms: PATIENCE.as_millis() as u64,
+        after_ms: JOURNAL_TIMEOUT.as_millis() as u64,
         last: "there may be no quorum".into(),
     })
 }
@@ -193,7 +194,7 @@ mod tests {
         (config.shards, config.segment_bytes, config.merged_bytes) = (1, 16 << 10, 0);
         let journal = LogJournal::open(config, Env::production()).await.expect("opens");
         journal.claim(ShardId(0)).await.expect("a claim");
-        let mut records = Records::new(journal.clone(), Env::production()).expect("an entity");
+        let mut records = StateStore::new(journal.clone(), Env::production()).expect("an entity");
         let event = ClusterEvent::Joined { member: Member::new(1, 1), reason: "a test".into() };
         for _ in 0..2 {
             records.record(&event).await.expect("recorded");

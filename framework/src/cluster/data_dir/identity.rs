@@ -119,7 +119,7 @@ impl Identity {
             reason: error.to_string(),
         })?;
         create_dir_durably(disk, dir)
-            .and_then(|()| write_whole(disk, dir, FILE, &line))
+            .and_then(|()| write_atomically(disk, dir, FILE, &line))
             .map_err(|error| file_error(path, &error))
     }
 
@@ -129,26 +129,26 @@ impl Identity {
     ///
     /// Returns [`ClusterError::WrongIdentity`] with the remedy.
     pub(crate) fn check(&self, config: &Config) -> Result<(), ClusterError> {
-        let refuse = |reason: String| {
+        let reject = |reason: String| {
             Err(ClusterError::WrongIdentity { dir: config.node.data_dir.clone(), reason })
         };
         let (name, number) = (&config.cluster.name, config.node.number);
         if self.cluster != *name {
-            return refuse(format!(
+            return reject(format!(
                 "it belongs to cluster {:?}, but cluster.name is {name:?}; use this cluster's \
                  directory, or correct the name",
                 self.cluster
             ));
         }
         if self.node != number {
-            return refuse(format!(
+            return reject(format!(
                 "it belongs to node {}, but node.number is {number}; use this node's own \
                  directory, or correct the number",
                 self.node
             ));
         }
         if self.stage == Stage::Forcing {
-            return refuse(
+            return reject(
                 "forcing a new cluster from this node did not finish; run that operation again"
                     .into(),
             );
@@ -185,7 +185,7 @@ pub(crate) fn read_log_id(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, Cl
 ///
 /// Returns [`ClusterError::File`].
 pub(crate) fn write_log_id(disk: &dyn Disk, dir: &Path, id: u64) -> Result<(), ClusterError> {
-    let written = write_whole(disk, dir, LOG_ID, &id.to_string());
+    let written = write_atomically(disk, dir, LOG_ID, &id.to_string());
     written.map_err(|error| file_error(dir.join(LOG_ID), &error))
 }
 
@@ -231,7 +231,7 @@ fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Atomically writes a line and its checksum.
-fn write_whole(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
+fn write_atomically(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -254,8 +254,8 @@ pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
             Err(error) => return Err(file_error(dir, &error)),
         };
         // Ignore the files that a process can leave if it dies before it has an identity.
-        let left = [concat!("identity", ".tmp"), super::audit::FILE];
-        if let Some(name) = names.into_iter().find(|name| !left.contains(&name.as_str())) {
+        let ignored = [concat!("identity", ".tmp"), super::audit::FILE];
+        if let Some(name) = names.into_iter().find(|name| !ignored.contains(&name.as_str())) {
             return Ok(Some(format!("{sub}{name}")));
         }
     }
@@ -297,14 +297,14 @@ mod tests {
         let config = Config::default();
         let mine = Identity::new(&config, 7, 1, Stage::Member);
         assert!(mine.check(&config).is_ok());
-        let refused = |change: fn(&mut Identity)| {
+        let rejection = |change: fn(&mut Identity)| {
             let mut other = mine.clone();
             change(&mut other);
             other.check(&config).expect_err("refused").to_string()
         };
-        assert!(refused(|i| i.node = 2).contains("it belongs to node 2, but node.number is 1"));
-        assert!(refused(|i| i.cluster = "x".into()).contains("belongs to cluster \"x\""));
-        assert!(refused(|i| i.stage = Stage::Forcing).contains("run that operation again"));
+        assert!(rejection(|i| i.node = 2).contains("it belongs to node 2, but node.number is 1"));
+        assert!(rejection(|i| i.cluster = "x".into()).contains("belongs to cluster \"x\""));
+        assert!(rejection(|i| i.stage = Stage::Forcing).contains("run that operation again"));
     }
 
     #[test]

@@ -13,11 +13,11 @@ use duractor_journal::disk::{Disk, create_dir_durably};
 
 use crate::cluster::model::error::{ClusterError, file_error};
 
-const MARK: &str = "setting-aside";
+const MARKER: &str = "setting-aside";
 /// The subdirectories of the data directory that contain files.
-const FOLDERS: [&str; 2] = ["log", ""];
+const SUBDIRS: [&str; 2] = ["log", ""];
 /// The files that belong to the node rather than to the damaged disk, and are not moved.
-const STAYS: [&str; 2] = [MARK, super::audit::FILE];
+const KEPT_FILES: [&str; 2] = [MARKER, super::audit::FILE];
 
 /// Moves the contents of a data directory to `<dir>.damaged-N`, or to `<dir>/damaged-N` if the
 /// former is on another file system. Returns the destination.
@@ -28,30 +28,30 @@ const STAYS: [&str; 2] = [MARK, super::audit::FILE];
 ///
 /// Returns [`ClusterError::File`]. Some files may already have moved; [`finish`] resumes the move.
 pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, ClusterError> {
-    let to = free_place(disk, dir).map_err(|error| file_error(dir, &error))?;
-    let mark = dir.join(MARK);
+    let to = free_destination(disk, dir).map_err(|error| file_error(dir, &error))?;
+    let marker = dir.join(MARKER);
     let text = to.to_string_lossy().into_owned();
     let write = || {
-        let file = disk.create(&mark)?;
+        let file = disk.create(&marker)?;
         file.write_at(0, text.as_bytes())?;
         file.sync_data()?;
         disk.sync_dir(dir)
     };
-    write().map_err(|error| file_error(&mark, &error))?;
+    write().map_err(|error| file_error(&marker, &error))?;
     finish(disk, dir)?;
     Ok(to)
 }
 
 /// Finishes a move that an earlier process started, if there is one.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
-    let mark = dir.join(MARK);
-    let to = match read_mark(disk, &mark) {
+    let marker = dir.join(MARKER);
+    let to = match read_marker(disk, &marker) {
         Ok(Some(to)) => to,
         Ok(None) => return Ok(()),
-        Err(error) => return Err(file_error(mark, &error)),
+        Err(error) => return Err(file_error(marker, &error)),
     };
-    for folder in FOLDERS {
-        let (from, place) = (dir.join(folder), to.join(folder));
+    for subdir in SUBDIRS {
+        let (from, place) = (dir.join(subdir), to.join(subdir));
         let moved = match move_files(disk, &from, &place) {
             // The directory is a separate file system, as `log` can be, so keep its files on it.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
@@ -61,15 +61,15 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
         };
         moved.map_err(|error| file_error(&from, &error))?;
     }
-    let done = disk.remove(&mark).and_then(|()| disk.sync_dir(dir));
-    done.map_err(|error| file_error(mark, &error))
+    let done = disk.remove(&marker).and_then(|()| disk.sync_dir(dir));
+    done.map_err(|error| file_error(marker, &error))
 }
 
 /// Finds an unused destination directory that files can be renamed into.
-fn free_place(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
-    let mut beside = dir.as_os_str().to_owned();
-    beside.push(".damaged");
-    let bases = [PathBuf::from(beside), dir.join("damaged")];
+fn free_destination(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
+    let mut sibling = dir.as_os_str().to_owned();
+    sibling.push(".damaged");
+    let bases = [PathBuf::from(sibling), dir.join("damaged")];
     let mut last = io::Error::other("no unused directory to move the damaged files to");
     for base in bases {
         for n in 1..10_000 {
@@ -82,7 +82,7 @@ fn free_place(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
-            match try_place(disk, dir, &place) {
+            match check_destination(disk, dir, &place) {
                 Ok(()) => return Ok(place),
                 Err(error) => last = error,
             }
@@ -93,7 +93,7 @@ fn free_place(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
 }
 
 /// Checks that a file can be renamed into a directory, which fails across file systems.
-fn try_place(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()> {
+fn check_destination(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()> {
     create_dir_durably(disk, place)?;
     let (from, to) = (dir.join("setting-aside.tmp"), place.join("setting-aside.tmp"));
     for left in [&from, &to] {
@@ -108,8 +108,8 @@ fn try_place(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()> {
     renamed
 }
 
-fn read_mark(disk: &dyn Disk, mark: &Path) -> io::Result<Option<PathBuf>> {
-    let file = match disk.open(mark) {
+fn read_marker(disk: &dyn Disk, marker: &Path) -> io::Result<Option<PathBuf>> {
+    let file = match disk.open(marker) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -119,7 +119,7 @@ fn read_mark(disk: &dyn Disk, mark: &Path) -> io::Result<Option<PathBuf>> {
     let text = String::from_utf8(bytes).unwrap_or_default();
     // If the marker was created but not yet written, nothing has moved.
     if text.is_empty() {
-        disk.remove(mark)?;
+        disk.remove(marker)?;
         return Ok(None);
     }
     Ok(Some(text.into()))
@@ -132,7 +132,7 @@ fn move_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     create_dir_durably(disk, to)?;
-    for name in names.iter().filter(|name| !STAYS.contains(&name.as_str())) {
+    for name in names.iter().filter(|name| !KEPT_FILES.contains(&name.as_str())) {
         disk.rename(&from.join(name), &to.join(name))?;
     }
     disk.sync_dir(to)?;
@@ -211,7 +211,7 @@ mod tests {
         let (_home, dir) = filled();
         let to = dir.with_extension("damaged-1");
         fs::create_dir_all(to.join("log")).expect("makes");
-        fs::write(dir.join(MARK), to.to_str().expect("text")).expect("writes");
+        fs::write(dir.join(MARKER), to.to_str().expect("text")).expect("writes");
         fs::rename(dir.join("log/META"), to.join("log/META")).expect("moves");
         finish(&StdDisk, &dir).expect("finishes");
         assert_eq!(text(to.join("log/META")) + &text(to.join("log/1.log")), "ml");

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use duractor_journal::{Effect as TookEffect, JournalError, Member, NodeId, ShardId};
+use duractor_journal::{CommitStatus, JournalError, Member, NodeId, ShardId};
 use duractor_snapshot::SnapshotError;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::config::ConfigError;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "why", rename_all = "kebab-case")]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum RejectReason {
     /// The node is not the cluster leader. Send the request to the leader.
     #[error("the node does not lead the cluster; {}", .address.as_deref().map_or("no leader is currently known, so retry later".to_owned(), |a| format!("the leader is at {a}")))]
     NotLeader {
@@ -153,23 +153,23 @@ fn list(shards: &[ShardId]) -> String {
     shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-impl Refusal {
+impl RejectReason {
     /// Returns whether the rejection is permanent because the member was removed or replaced.
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self, Refusal::Removed { .. } | Refusal::Replaced { .. })
+        matches!(self, RejectReason::Removed { .. } | RejectReason::Replaced { .. })
     }
 
     /// Returns whether the request may have taken effect.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
-            Refusal::Unfinished { .. } => TookEffect::Unknown,
-            _ => TookEffect::None,
+            RejectReason::Unfinished { .. } => CommitStatus::Unknown,
+            _ => CommitStatus::None,
         }
     }
 }
 
-/// An error starting, joining or changing a cluster. [`ClusterError::effect`] reports whether the
+/// An error starting, joining or changing a cluster. [`ClusterError::commit_status`] reports whether the
 /// operation may have taken effect.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -245,7 +245,7 @@ pub enum ClusterError {
     },
     /// A node of the cluster rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RejectReason),
     /// The operation timed out.
     #[error("{what} took longer than {after_ms} ms: {last}")]
     TimedOut {
@@ -290,15 +290,15 @@ impl fmt::Debug for ClusterError {
 impl ClusterError {
     /// Returns whether the operation may have taken effect.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
             // The snapshot store is used last, after part of the work is done.
             ClusterError::TimedOut { .. } | ClusterError::Closed | ClusterError::Snapshots(_) => {
-                TookEffect::Unknown
+                CommitStatus::Unknown
             }
-            ClusterError::Refused(refusal) => refusal.effect(),
-            ClusterError::Journal(error) => error.effect(),
-            _ => TookEffect::None,
+            ClusterError::Refused(refusal) => refusal.commit_status(),
+            ClusterError::Journal(error) => error.commit_status(),
+            _ => CommitStatus::None,
         }
     }
 }

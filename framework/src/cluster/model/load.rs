@@ -20,15 +20,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// One in this many commands is sampled. A power of two.
-const SAMPLED: u64 = 16;
+const SAMPLE_RATE: u64 = 16;
 /// The number of entities tracked per shard.
 const ROWS: usize = 16;
 /// The number of entities reported per shard.
-const TOLD: usize = 3;
+const REPORTED: usize = 3;
 /// The period over which entities are counted before they are reported.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The interval between rate measurements.
-const MEASURED: Duration = Duration::from_secs(1);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The load on one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ impl Load {
         let Some(counter) = self.shards.get(usize::from(shard.0)) else { return };
         let n = counter.commands.fetch_add(1, Relaxed);
         // Sample by hash: a fixed stride would miss entities that are addressed round-robin.
-        if mix(n).is_multiple_of(SAMPLED) {
+        if mix(n).is_multiple_of(SAMPLE_RATE) {
             counter.top.lock().unwrap_or_else(PoisonError::into_inner).take(entity);
         }
     }
@@ -111,7 +111,7 @@ impl Load {
 
     fn measure(&self, rates: &mut Rates, now: Instant) {
         let since = now.saturating_duration_since(rates.at);
-        if since < MEASURED {
+        if since < MEASURE_INTERVAL {
             return;
         }
         let ms = since.as_millis() as u64;
@@ -134,7 +134,7 @@ impl Load {
         for (n, counter) in self.shards.iter().enumerate() {
             let top =
                 std::mem::take(&mut *counter.top.lock().unwrap_or_else(PoisonError::into_inner));
-            rates.entities[n] = top.told(window.as_millis() as u64);
+            rates.entities[n] = top.report(window.as_millis() as u64);
         }
     }
 }
@@ -163,11 +163,11 @@ impl Top {
         self.rows.insert(entity.clone(), count + 1);
     }
 
-    fn told(self, ms: u64) -> Vec<(String, u64)> {
+    fn report(self, ms: u64) -> Vec<(String, u64)> {
         let mut rows: Vec<_> = self.rows.into_iter().collect();
         rows.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        rows.truncate(TOLD);
-        let per_s = |count: u64| count * SAMPLED * 1_000 / ms.max(1);
+        rows.truncate(REPORTED);
+        let per_s = |count: u64| count * SAMPLE_RATE * 1_000 / ms.max(1);
         rows.into_iter().map(|(entity, count)| (entity.to_string(), per_s(count))).collect()
     }
 }

@@ -88,7 +88,7 @@ impl Times {
 
 /// The status that a member periodically reports to the cluster leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct MemberReport {
     /// The member's properties.
     #[serde(default)]
     pub properties: Properties,
@@ -117,16 +117,16 @@ pub struct About {
 }
 
 #[cfg(test)]
-impl About {
+impl MemberReport {
     /// Returns the report of a healthy node that reaches no peers.
-    pub(crate) fn of_tests() -> Self {
-        Self::silent(Properties::default(), super::event::LEVEL)
+    pub(crate) fn for_tests() -> Self {
+        Self::initial(Properties::default(), super::event::LEVEL)
     }
 }
 
-impl About {
+impl MemberReport {
     /// Returns the report of a node that has only its properties to report so far.
-    pub(crate) fn silent(properties: Properties, level: u16) -> Self {
+    pub(crate) fn initial(properties: Properties, level: u16) -> Self {
         let reaches = Vec::new();
         Self {
             properties,

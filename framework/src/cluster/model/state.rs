@@ -76,12 +76,12 @@ pub struct Settings {
     /// The shards' affinities.
     pub affinity: BTreeMap<ShardId, Affinity>,
     /// The shards' preferred leaders.
-    pub leaders: BTreeMap<ShardId, Wish>,
+    pub leaders: BTreeMap<ShardId, LeaderPreference>,
 }
 
 /// The preferred leader of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Wish {
+pub struct LeaderPreference {
     /// The preferred node.
     pub node: NodeId,
     /// Whether an operator set the preference, in which case load balancing does not change it.
@@ -234,7 +234,7 @@ impl ClusterState {
                 settings.affinity.extend(affinity.map(|affinity| (*shard, affinity)));
             }
             ClusterEvent::LeaderPreferred { shard, node, pinned, .. } => {
-                let wish = node.map(|node| (*shard, Wish { node, pinned: *pinned }));
+                let wish = node.map(|node| (*shard, LeaderPreference { node, pinned: *pinned }));
                 settings.leaders.remove(shard);
                 settings.leaders.extend(wish);
             }

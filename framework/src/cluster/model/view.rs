@@ -6,13 +6,13 @@ use duractor_journal::{Member, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    properties::About,
+    properties::MemberReport,
     state::{ClusterState, MemberState, Phase},
 };
 use crate::cluster::model::load::ShardLoad;
 
 /// The maximum number of entries by which a replica may lag and still count as caught up.
-pub(crate) const CAUGHT_UP: u64 = 128;
+pub(crate) const MAX_CAUGHT_UP_LAG: u64 = 128;
 
 /// A group's status as reported by its leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct GroupReport {
 
 impl GroupReport {
     /// Returns the number of entries by which a replica lags, if the leader knows.
-    pub(crate) fn lacks(&self, member: Member) -> Option<u64> {
+    pub(crate) fn lag_of(&self, member: Member) -> Option<u64> {
         if member == self.leader {
             return Some(0);
         }
@@ -54,7 +54,7 @@ impl GroupReport {
 
     /// Returns whether a replica has nearly all of the log.
     pub(crate) fn is_caught_up(&self, member: Member) -> bool {
-        self.lacks(member).is_some_and(|entries| entries <= CAUGHT_UP)
+        self.lag_of(member).is_some_and(|entries| entries <= MAX_CAUGHT_UP_LAG)
     }
 
     /// Returns the bytes sent so far, if a shard copy to the replica is in progress.
@@ -71,7 +71,7 @@ impl GroupReport {
     /// Returns whether a copy of the whole shard is being sent to a future voter. A copy that is
     /// rejected for lack of disk space restarts repeatedly with no bytes sent. It does not count,
     /// so that it cannot block moves of other shards.
-    pub(crate) fn is_copied(&self) -> bool {
+    pub(crate) fn is_copy_in_progress(&self) -> bool {
         self.newcomers().any(|member| self.copied_to(member).is_some_and(|bytes| bytes > 0))
     }
 
@@ -108,7 +108,7 @@ pub struct View {
     /// Unhealthy members that should not lead shards for a while, with the reason.
     pub sick: BTreeMap<Member, String>,
     /// Each member's report about itself.
-    pub about: BTreeMap<Member, About>,
+    pub about: BTreeMap<Member, MemberReport>,
     /// The load on each shard, as reported by its leader.
     pub loads: BTreeMap<ShardId, ShardLoad>,
 }

@@ -5,13 +5,13 @@ use duractor_journal::{Member, ShardId};
 
 use crate::cluster::model::{
     event::ClusterEvent,
-    properties::{About, DrainMode},
+    properties::{DrainMode, MemberReport},
     state::{ClusterState, Phase},
     view::View,
 };
 
 /// Returns the events to record now, omitting any that some member would not understand.
-pub(crate) fn noted(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
+pub(crate) fn auto_events(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = members(state, view);
     events.extend(described(state, view));
     events.extend(absent(state, view));
@@ -56,7 +56,7 @@ fn described(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
 }
 
 /// Builds the event that records a member's reported properties.
-pub(crate) fn description(member: Member, about: About) -> ClusterEvent {
+pub(crate) fn description(member: Member, about: MemberReport) -> ClusterEvent {
     let properties = about.properties;
     ClusterEvent::Described {
         member,
@@ -76,16 +76,17 @@ pub(crate) fn description(member: Member, about: About) -> ClusterEvent {
 fn absent(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
     for member in state.placed() {
-        let away = state.members.get(&member).is_some_and(|known| known.absent_since_ms.is_some());
+        let is_absent =
+            state.members.get(&member).is_some_and(|known| known.absent_since_ms.is_some());
         let up_ms = view.up.get(&member);
-        if away && up_ms.is_some_and(|ms| *ms >= view.settle_ms) {
+        if is_absent && up_ms.is_some_and(|ms| *ms >= view.settle_ms) {
             let reason = "reachable again".to_owned();
             events.push(ClusterEvent::Returned { member, reason });
         }
         let down_ms = view.down.get(&member).copied().filter(|_| up_ms.is_none());
-        let gone = down_ms.is_some_and(|ms| ms >= view.replace_after_ms);
+        let overdue = down_ms.is_some_and(|ms| ms >= view.replace_after_ms);
         // Mark one at a time, so that each decision sees the result of the previous one.
-        if gone && !away && events.is_empty() && can_be_replaced(state, view, member) {
+        if overdue && !is_absent && events.is_empty() && can_be_replaced(state, view, member) {
             let reason = format!("unreachable for {} s", down_ms.unwrap_or(0) / 1_000);
             events.push(ClusterEvent::Absent { member, reason });
         }
@@ -97,8 +98,11 @@ fn can_be_replaced(state: &ClusterState, view: &View, member: Member) -> bool {
     let others = state.in_phase(&[Phase::Joined]).filter(|other| view.up.contains_key(other));
     let others: Vec<Member> = others.collect();
     // A new leader of shard 0 does not yet know which members the others can reach.
-    let heard = others.iter().all(|other| view.about.contains_key(other));
+    let all_reported = others.iter().all(|other| view.about.contains_key(other));
     let fit = others.into_iter().filter(|other| state.keeps(*other)).count();
     let in_maintenance = state.drained(member) == Some(DrainMode::Leaderships);
-    heard && state.held_back().is_none() && !in_maintenance && fit >= usize::from(state.replication)
+    all_reported
+        && state.held_back().is_none()
+        && !in_maintenance
+        && fit >= usize::from(state.replication)
 }

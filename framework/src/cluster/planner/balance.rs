@@ -64,14 +64,15 @@ impl Balancer {
         rules: Rules,
         now_ms: u64,
     ) -> Option<ClusterEvent> {
-        let Some((shard, from, to)) = relief(state, view, rules) else {
+        let Some((shard, from, to)) = best_move(state, view, rules) else {
             self.since_ms = None;
             return None;
         };
         let since = *self.since_ms.get_or_insert(now_ms);
-        let long = now_ms.saturating_sub(since) >= rules.hold_ms;
-        let rested = self.moved_ms.is_none_or(|at| now_ms.saturating_sub(at) >= rules.pause_ms);
-        if !long || !rested {
+        let persistent = now_ms.saturating_sub(since) >= rules.hold_ms;
+        let cooled_down =
+            self.moved_ms.is_none_or(|at| now_ms.saturating_sub(at) >= rules.pause_ms);
+        if !persistent || !cooled_down {
             return None;
         }
         (self.since_ms, self.moved_ms) = (None, Some(now_ms));
@@ -82,7 +83,7 @@ impl Balancer {
 }
 
 /// Returns the move that helps most, if any helps.
-fn relief(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId, Member, Member)> {
+fn best_move(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId, Member, Member)> {
     if rules.margin_percent == 0 || (state.held_back().is_some() && !planted!(PauseForgotten)) {
         return None;
     }
@@ -95,44 +96,44 @@ fn relief(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId, M
     if places.is_empty() || !in_place || !view.busy.is_empty() {
         return None;
     }
-    let able = state.sharing().into_values().filter(|member| {
+    let eligible = state.sharing().into_values().filter(|member| {
         view.up.contains_key(member) && state.drained(*member).is_none() && state.keeps(*member)
     });
-    let mut burden: BTreeMap<Member, Burden> =
-        able.map(|member| (member, Burden::new(state, member))).collect();
+    let mut node_load: BTreeMap<Member, NodeLoad> =
+        eligible.map(|member| (member, NodeLoad::new(state, member))).collect();
     for (shard, load) in &view.loads {
         let leader = view.groups.get(shard)?.leader;
-        burden.get_mut(&leader)?.asked += load.commands_per_s;
+        node_load.get_mut(&leader)?.rate += load.commands_per_s;
     }
-    let total: u64 = burden.values().map(|burden| burden.asked).sum();
-    let weight: u64 = burden.values().map(|burden| burden.weight).sum();
+    let total: u64 = node_load.values().map(|node_load| node_load.rate).sum();
+    let weight: u64 = node_load.values().map(|node_load| node_load.weight).sum();
     if total < rules.least_per_s || weight == 0 {
         return None;
     }
     let share = u128::from(total) * SCALE / u128::from(weight);
     let margin = share * u128::from(rules.margin_percent) / 100;
-    let mut hot: Vec<(&Member, &Burden)> =
-        burden.iter().filter(|(_, burden)| burden.height(0) > share + margin).collect();
-    hot.sort_by_key(|(member, burden)| (std::cmp::Reverse(burden.height(0)), **member));
+    let mut hot: Vec<(&Member, &NodeLoad)> =
+        node_load.iter().filter(|(_, node_load)| node_load.weighted(0) > share + margin).collect();
+    hot.sort_by_key(|(member, node_load)| (std::cmp::Reverse(node_load.weighted(0)), **member));
     hot.into_iter().find_map(|(from, has)| {
         let mut best: Option<(u128, ShardId, Member)> = None;
         for (n, place) in places.iter().enumerate() {
             let shard = ShardId(n as u16);
             let Some(group) = group(n).filter(|group| group.leader == *from) else { continue };
-            let asked = view.loads.get(&shard).map_or(0, |load| load.commands_per_s);
-            if asked == 0 || is_set(state, shard) {
+            let rate = view.loads.get(&shard).map_or(0, |load| load.commands_per_s);
+            if rate == 0 || is_constrained(state, shard) {
                 continue;
             }
             let fit = |to: &&Member| takes(state, view, group, **to) && **to != *from;
             for to in
                 group.voters.iter().filter(|to| place.candidates.contains(&to.node)).filter(fit)
             {
-                let Some(gets) = burden.get(to) else { continue };
-                let height = gets.height(asked as i128).max(has.height(-(asked as i128)));
-                if height + margin / 2 < has.height(0)
-                    && best.is_none_or(|known| (height, shard, *to) < known)
+                let Some(gets) = node_load.get(to) else { continue };
+                let weighted = gets.weighted(rate as i128).max(has.weighted(-(rate as i128)));
+                if weighted + margin / 2 < has.weighted(0)
+                    && best.is_none_or(|known| (weighted, shard, *to) < known)
                 {
-                    best = Some((height, shard, *to));
+                    best = Some((weighted, shard, *to));
                 }
             }
         }
@@ -145,7 +146,7 @@ fn takes(state: &ClusterState, view: &View, group: &GroupReport, to: Member) -> 
 }
 
 /// Returns whether the shard has a pinned leader or an affinity.
-fn is_set(state: &ClusterState, shard: ShardId) -> bool {
+fn is_constrained(state: &ClusterState, shard: ShardId) -> bool {
     let pinned = state.settings.leaders.get(&shard).is_some_and(|wish| wish.pinned);
     pinned || state.settings.affinity.contains_key(&shard)
 }
@@ -154,21 +155,21 @@ fn is_set(state: &ClusterState, shard: ShardId) -> bool {
 const SCALE: u128 = 1 << 20;
 
 /// A node's load and weight.
-struct Burden {
-    asked: u64,
+struct NodeLoad {
+    rate: u64,
     weight: u64,
 }
 
-impl Burden {
+impl NodeLoad {
     fn new(state: &ClusterState, member: Member) -> Self {
         let known = state.members.get(&member);
         let weight = known.map_or(1, |known| u64::from(known.properties.weight.max(1)));
-        Self { asked: 0, weight }
+        Self { rate: 0, weight }
     }
 
     /// Returns the scaled load per weight, after adding `more` commands per second.
-    fn height(&self, more: i128) -> u128 {
-        let asked = u128::try_from(i128::from(self.asked) + more).unwrap_or(0);
-        asked * SCALE / u128::from(self.weight)
+    fn weighted(&self, more: i128) -> u128 {
+        let rate = u128::try_from(i128::from(self.rate) + more).unwrap_or(0);
+        rate * SCALE / u128::from(self.weight)
     }
 }

@@ -9,9 +9,9 @@ use duractor_journal::Term;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    dry_run::{Forecast, WhatIf, forecast},
+    dry_run::{RebalancePlan, WhatIf, forecast},
     moves::MoveStatus,
-    reachability::{Sight, sights},
+    reachability::{MemberHealth, sights},
     safety_checks::{DrainStatus, drain_status},
 };
 use crate::cluster::model::{
@@ -25,7 +25,7 @@ const TOP: usize = 10;
 /// The minimum commands per second for a shard to count as hot.
 const HOT_SHARD_PER_S: u64 = 200;
 /// A shard is hot if its load is at least this multiple of the average.
-const HOT_TIMES: u64 = 3;
+const HOT_FACTOR: u64 = 3;
 /// The minimum commands per second for an entity to count as hot.
 const HOT_ENTITY_PER_S: u64 = 100;
 
@@ -56,7 +56,7 @@ pub struct BalanceStatus {
     /// The health of each member: its reachability, its log latency, and whether it is barred from
     /// leading.
     #[serde(default)]
-    pub sights: Vec<Sight>,
+    pub sights: Vec<MemberHealth>,
     /// The total commands per second across all shards.
     pub commands_per_s: u64,
     /// The shards with much more load than the others, hottest first.
@@ -89,20 +89,20 @@ pub struct HotEntity {
 
 /// Hashes everything whose change must be reported immediately: liveness, health, leaders and steps
 /// in progress.
-pub(crate) fn gist(term: Term, state: &ClusterState, view: &View) -> u64 {
-    let mut gist = DefaultHasher::new();
-    (term, state.revision, &view.sick, &view.busy).hash(&mut gist);
-    view.up.keys().for_each(|member| member.hash(&mut gist));
+pub(crate) fn digest(term: Term, state: &ClusterState, view: &View) -> u64 {
+    let mut digest = DefaultHasher::new();
+    (term, state.revision, &view.sick, &view.busy).hash(&mut digest);
+    view.up.keys().for_each(|member| member.hash(&mut digest));
     for group in view.groups.values() {
-        (group.shard, group.leader, group.changing, &group.voters).hash(&mut gist);
+        (group.shard, group.leader, group.changing, &group.voters).hash(&mut digest);
     }
-    gist.finish()
+    digest.finish()
 }
 
 /// Builds the balance status. `moves` are the moves in progress.
 pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>) -> BalanceStatus {
     // A dry run without a hypothetical change cannot fail.
-    let Forecast { moves: wanted, unknown, held_back, .. } =
+    let RebalancePlan { moves: wanted, unknown, held_back, .. } =
         forecast(state, view, WhatIf::Nothing).unwrap_or_default();
     let moving: BTreeSet<u16> = view.busy.iter().map(|shard| shard.0).collect();
     let changes = |group: &&GroupReport| group.changing || group.newcomers().next().is_some();
@@ -137,7 +137,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
 
 fn hot_shards(loads: &[&ShardLoad], shards: u64) -> Vec<HotShard> {
     let average = loads.iter().map(|load| load.commands_per_s).sum::<u64>() / shards;
-    let least = HOT_SHARD_PER_S.max(HOT_TIMES * average);
+    let least = HOT_SHARD_PER_S.max(HOT_FACTOR * average);
     let hot = loads.iter().filter(|load| load.commands_per_s >= least);
     let mut hot: Vec<HotShard> = hot
         .map(|load| HotShard { shard: load.shard.0, commands_per_s: load.commands_per_s })
@@ -177,12 +177,12 @@ mod tests {
         let (state, mut view) = (ClusterState::default(), View::default());
         let member = Member::new(1, 1);
         view.up.insert(member, 5);
-        let before = gist(Term(1), &state, &view);
+        let before = digest(Term(1), &state, &view);
         view.up.insert(member, 205);
         view.loads.insert(ShardId(0), ShardLoad::new(ShardId(0), 100));
-        assert_eq!(gist(Term(1), &state, &view), before);
-        assert_ne!(gist(Term(2), &state, &view), before);
+        assert_eq!(digest(Term(1), &state, &view), before);
+        assert_ne!(digest(Term(2), &state, &view), before);
         view.sick.insert(member, "its log is slow".into());
-        assert_ne!(gist(Term(1), &state, &view), before);
+        assert_ne!(digest(Term(1), &state, &view), before);
     }
 }

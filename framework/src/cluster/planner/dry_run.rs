@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{desired::placement, placement::Place, safety_checks::list};
 use crate::cluster::model::{
-    error::Refusal,
+    error::RejectReason,
     event::ClusterEvent,
     properties::DrainMode,
     state::{ClusterState, Phase},
@@ -77,7 +77,7 @@ pub struct Move {
 /// The result of a rebalancing dry run. Its [`Display`](fmt::Display) output has one line per move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Forecast {
+pub struct RebalancePlan {
     /// The revision of the cluster state that the plan is based on.
     pub revision: u64,
     /// The reason why only essential moves are currently executed, if rebalancing is held back.
@@ -94,14 +94,18 @@ pub struct Forecast {
 ///
 /// # Errors
 ///
-/// Returns [`Refusal::UnknownNode`] if the node is not a member.
-pub fn forecast(state: &ClusterState, view: &View, what_if: WhatIf) -> Result<Forecast, Refusal> {
-    let state = suppose(state, what_if)?;
-    let mut forecast = Forecast {
+/// Returns [`RejectReason::UnknownNode`] if the node is not a member.
+pub fn forecast(
+    state: &ClusterState,
+    view: &View,
+    what_if: WhatIf,
+) -> Result<RebalancePlan, RejectReason> {
+    let state = apply_what_if(state, what_if)?;
+    let mut forecast = RebalancePlan {
         revision: state.revision,
         held_back: state.held_back(),
         shards: state.shards,
-        ..Forecast::default()
+        ..RebalancePlan::default()
     };
     for (n, place) in placement(&state, view).places().iter().enumerate() {
         match view.groups.get(&ShardId(n as u16)) {
@@ -113,7 +117,7 @@ pub fn forecast(state: &ClusterState, view: &View, what_if: WhatIf) -> Result<Fo
 }
 
 /// Returns the state after a hypothetical change.
-fn suppose(state: &ClusterState, what_if: WhatIf) -> Result<ClusterState, Refusal> {
+fn apply_what_if(state: &ClusterState, what_if: WhatIf) -> Result<ClusterState, RejectReason> {
     let mut state = state.clone();
     let revision = state.revision;
     let event = |member| {
@@ -132,7 +136,7 @@ fn suppose(state: &ClusterState, what_if: WhatIf) -> Result<ClusterState, Refusa
         WhatIf::Drain { node, .. } | WhatIf::Resume { node } | WhatIf::Remove { node } => node,
     };
     let known = |member: &Member| state.phase_of(*member) != Some(Phase::Removed);
-    let member = state.newest(node).filter(known).ok_or(Refusal::UnknownNode { node })?;
+    let member = state.newest(node).filter(known).ok_or(RejectReason::UnknownNode { node })?;
     state.apply(&event(member), duractor_journal::Seq(revision), duractor_journal::Timestamp(0));
     Ok(state)
 }
@@ -144,20 +148,21 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
     let shard = group.shard.0;
     let text = |members: Vec<&Member>| members.iter().map(ToString::to_string).collect();
     let add: Vec<&Member> = wanted.difference(&group.voters).collect();
-    let gone: Vec<&Member> = group.voters.difference(&wanted).collect();
+    let removed: Vec<&Member> = group.voters.difference(&wanted).collect();
     let mut moves = Vec::new();
-    if !add.is_empty() || !gone.is_empty() {
-        let mut reasons: Vec<String> = gone.iter().filter_map(|m| why_gone(state, **m)).collect();
+    if !add.is_empty() || !removed.is_empty() {
+        let mut reasons: Vec<String> =
+            removed.iter().filter_map(|m| removal_reason(state, **m)).collect();
         if reasons.is_empty() {
             reasons.push("the nodes' shares have changed".to_owned());
         }
-        let change = Change::Replicas { add: text(add), remove: text(gone) };
+        let change = Change::Replicas { add: text(add), remove: text(removed) };
         moves.push(Move { shard, change, reason: reasons.join("; ") });
     }
     if let Some(to) = sharing.get(&place.preferred).filter(|to| **to != group.leader) {
         let sick = view.sick.get(&group.leader);
         let sick = sick.map(|why| format!("{} is unhealthy: {why}", group.leader));
-        let why = || why_leader(state, group.leader, *to, group.shard, &wanted);
+        let why = || leader_reason(state, group.leader, *to, group.shard, &wanted);
         let reason = sick.unwrap_or_else(why);
         let change = Change::Leader { from: group.leader.to_string(), to: to.to_string() };
         moves.push(Move { shard, change, reason });
@@ -166,7 +171,7 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
 }
 
 /// Returns why a member loses its replicas, unless the reason is rebalancing.
-fn why_gone(state: &ClusterState, member: Member) -> Option<String> {
+fn removal_reason(state: &ClusterState, member: Member) -> Option<String> {
     let known = state.members.get(&member)?;
     match known.phase {
         Phase::Leaving => Some(format!("{member} is leaving: {}", known.reason)),
@@ -181,7 +186,7 @@ fn why_gone(state: &ClusterState, member: Member) -> Option<String> {
     }
 }
 
-fn why_leader(
+fn leader_reason(
     state: &ClusterState,
     from: Member,
     to: Member,
@@ -206,7 +211,7 @@ fn why_leader(
     "leaderships are spread evenly".to_owned()
 }
 
-impl fmt::Display for Forecast {
+impl fmt::Display for RebalancePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shards: BTreeSet<u16> = self.moves.iter().map(|one| one.shard).collect();
         writeln!(f, "revision {}: {} of {} shards move", self.revision, shards.len(), self.shards)?;

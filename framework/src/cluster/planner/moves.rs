@@ -15,7 +15,7 @@ const GAP_MS: u64 = 5_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-pub enum Doing {
+pub enum MovePhase {
     /// A copy of the whole shard is being sent to the node.
     Copy,
     /// The node is receiving the log entries that it lacks.
@@ -37,7 +37,7 @@ pub struct MoveStatus {
     /// The receiving member, or `None` if replicas are only being removed.
     pub to: Option<String>,
     /// The current phase.
-    pub doing: Doing,
+    pub doing: MovePhase,
     /// The number of log entries that `to` lacks. `None` if unknown, such as before its first copy
     /// has arrived.
     pub lacks: Option<u64>,
@@ -49,7 +49,7 @@ pub struct MoveStatus {
 
 /// A step that is being executed.
 #[derive(Debug, Clone)]
-pub(crate) struct UnderWay {
+pub(crate) struct RunningStep {
     /// The members that gain a replica, a vote or the leadership.
     pub(crate) to: BTreeSet<Member>,
     /// The old and the new leader, if the step is a transfer.
@@ -57,11 +57,11 @@ pub(crate) struct UnderWay {
 }
 
 /// The identity of a move: the shard, the receiver, and whether it is a leadership transfer.
-type What = (ShardId, Option<Member>, bool);
+type MoveKey = (ShardId, Option<Member>, bool);
 
 /// Tracks when each move started.
 #[derive(Debug, Default)]
-pub(crate) struct Moves(BTreeMap<What, Seen>);
+pub(crate) struct MoveTracker(BTreeMap<MoveKey, Seen>);
 
 /// When a move was first and last seen, in milliseconds since the Unix epoch.
 #[derive(Debug)]
@@ -70,12 +70,12 @@ struct Seen {
     last_ms: u64,
 }
 
-impl Moves {
+impl MoveTracker {
     /// Returns the moves currently in progress.
     pub(crate) fn look(
         &mut self,
         view: &View,
-        steps: &BTreeMap<ShardId, UnderWay>,
+        steps: &BTreeMap<ShardId, RunningStep>,
         now_ms: u64,
     ) -> Vec<MoveStatus> {
         self.0.retain(|_, seen| now_ms.saturating_sub(seen.last_ms) < GAP_MS);
@@ -84,16 +84,16 @@ impl Moves {
             let step = steps.get(&group.shard);
             for to in receivers(group, step) {
                 let doing = doing(group, step, to);
-                let what = (group.shard, to, doing == Doing::Leader);
+                let key = (group.shard, to, doing == MovePhase::Leader);
                 let first = Seen { first_ms: now_ms, last_ms: now_ms };
-                let seen = self.0.entry(what).or_insert(first);
+                let seen = self.0.entry(key).or_insert(first);
                 seen.last_ms = now_ms;
                 moves.push(MoveStatus {
                     shard: group.shard.0,
                     from: group.leader.to_string(),
                     to: to.map(|to| to.to_string()),
                     doing,
-                    lacks: to.and_then(|to| group.lacks(to)),
+                    lacks: to.and_then(|to| group.lag_of(to)),
                     copied_bytes: to.and_then(|to| group.copied_to(to)),
                     since_ms: seen.first_ms,
                 });
@@ -105,7 +105,7 @@ impl Moves {
 
 /// Returns the members that receive part of a shard, or a single `None` if replicas are only being
 /// removed.
-fn receivers(group: &GroupReport, step: Option<&UnderWay>) -> Vec<Option<Member>> {
+fn receivers(group: &GroupReport, step: Option<&RunningStep>) -> Vec<Option<Member>> {
     // A copy can continue after its step was abandoned, and a member that was down for a long time
     // gets one without any step.
     let mut to: BTreeSet<Member> = group.newcomers().collect();
@@ -118,16 +118,16 @@ fn receivers(group: &GroupReport, step: Option<&UnderWay>) -> Vec<Option<Member>
     to.into_iter().filter(|to| *to != group.leader).map(Some).collect()
 }
 
-fn doing(group: &GroupReport, step: Option<&UnderWay>, to: Option<Member>) -> Doing {
-    let Some(to) = to else { return Doing::Voters };
+fn doing(group: &GroupReport, step: Option<&RunningStep>, to: Option<Member>) -> MovePhase {
+    let Some(to) = to else { return MovePhase::Voters };
     if group.copied_to(to).is_some() {
-        Doing::Copy
+        MovePhase::Copy
     } else if step.is_some_and(|step| step.handing.contains(&to)) {
-        Doing::Leader
+        MovePhase::Leader
     } else if group.is_caught_up(to) {
-        Doing::Voters
+        MovePhase::Voters
     } else {
-        Doing::CatchUp
+        MovePhase::CatchUp
     }
 }
 
@@ -158,11 +158,11 @@ mod tests {
     }
 
     fn seen(
-        moves: &mut Moves,
+        moves: &mut MoveTracker,
         group: &GroupReport,
-        step: Option<UnderWay>,
+        step: Option<RunningStep>,
         now_ms: u64,
-    ) -> Vec<(Doing, Option<u64>, Option<u64>, u64)> {
+    ) -> Vec<(MovePhase, Option<u64>, Option<u64>, u64)> {
         let view = View { groups: [(group.shard, group.clone())].into(), ..View::default() };
         let steps = step.into_iter().map(|step| (group.shard, step)).collect();
         let moves = moves.look(&view, &steps, now_ms);
@@ -173,36 +173,36 @@ mod tests {
 
     #[test]
     fn new_replica_is_tracked_from_copy_to_vote() {
-        let (mut moves, mut group) = (Moves::default(), group(3));
-        let step = || Some(UnderWay { to: [m(2)].into(), handing: BTreeSet::new() });
+        let (mut moves, mut group) = (MoveTracker::default(), group(3));
+        let step = || Some(RunningStep { to: [m(2)].into(), handing: BTreeSet::new() });
         group.copied = vec![(m(2), 7_000)];
         let rows = seen(&mut moves, &group, step(), 50_000);
-        assert_eq!(rows, [(Doing::Copy, None, Some(7_000), 50_000)]);
+        assert_eq!(rows, [(MovePhase::Copy, None, Some(7_000), 50_000)]);
 
         // The step timed out, and for a moment no node reports leading the group.
         assert_eq!(moves.look(&View::default(), &BTreeMap::new(), 51_000), []);
         (group.copied, group.replicated) = (Vec::new(), vec![(m(2), Some(400))]);
         let rows = seen(&mut moves, &group, None, 52_000);
-        assert_eq!(rows, [(Doing::CatchUp, Some(600), None, 50_000)]);
+        assert_eq!(rows, [(MovePhase::CatchUp, Some(600), None, 50_000)]);
 
         group.replicated = vec![(m(2), Some(990))];
         let rows = seen(&mut moves, &group, step(), 53_000);
-        assert_eq!(rows, [(Doing::Voters, Some(10), None, 50_000)]);
+        assert_eq!(rows, [(MovePhase::Voters, Some(10), None, 50_000)]);
 
         // The transfer is a separate move.
         (group.voters, group.learners) = ([m(1), m(2)].into(), BTreeSet::new());
-        let step = UnderWay { to: [m(2)].into(), handing: [m(1), m(2)].into() };
+        let step = RunningStep { to: [m(2)].into(), handing: [m(1), m(2)].into() };
         let rows = seen(&mut moves, &group, Some(step), 54_000);
-        assert_eq!(rows, [(Doing::Leader, Some(10), None, 54_000)]);
+        assert_eq!(rows, [(MovePhase::Leader, Some(10), None, 54_000)]);
         assert_eq!(seen(&mut moves, &group, None, 55_000), []);
-        let step = UnderWay { to: [m(1)].into(), handing: [m(1), m(2)].into() };
+        let step = RunningStep { to: [m(1)].into(), handing: [m(1), m(2)].into() };
         assert_eq!(seen(&mut moves, &group, Some(step), 56_000), [], "the node already leads");
     }
 
     #[test]
     fn learner_of_shard_0_is_not_a_move() {
-        assert_eq!(seen(&mut Moves::default(), &group(0), None, 1), []);
-        assert_eq!(seen(&mut Moves::default(), &group(1), None, 1).len(), 1);
+        assert_eq!(seen(&mut MoveTracker::default(), &group(0), None, 1), []);
+        assert_eq!(seen(&mut MoveTracker::default(), &group(1), None, 1).len(), 1);
     }
 
     #[test]
@@ -210,8 +210,8 @@ mod tests {
         let mut group = group(3);
         (group.learners, group.changing) = (BTreeSet::new(), true);
         let view = View { groups: [(group.shard, group)].into(), ..View::default() };
-        let moves = Moves::default().look(&view, &BTreeMap::new(), 9);
+        let moves = MoveTracker::default().look(&view, &BTreeMap::new(), 9);
         let rows: Vec<_> = moves.iter().map(|one| (one.shard, &one.to, one.doing)).collect();
-        assert_eq!(rows, [(3, &None, Doing::Voters)]);
+        assert_eq!(rows, [(3, &None, MovePhase::Voters)]);
     }
 }

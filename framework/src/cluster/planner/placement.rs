@@ -85,13 +85,14 @@ impl Placement {
         if copies == 0 {
             return Vec::new();
         }
-        let voters = if self.modulo { self.in_turn(copies) } else { self.spread(copies) };
+        let voters = if self.modulo { self.round_robin(copies) } else { self.spread(copies) };
         let mut led: BTreeMap<NodeId, u64> = self.sites.keys().map(|node| (*node, 0)).collect();
         let mut places = Vec::with_capacity(voters.len());
         for (n, voters) in voters.into_iter().enumerate() {
             let shard = ShardId(n as u16);
             let candidates = self.candidates(shard, &voters);
-            let choice = |node: &&NodeId| (self.burden(&led, **node), Reverse(hash(shard, **node)));
+            let choice =
+                |node: &&NodeId| (self.weighted_leads(&led, **node), Reverse(hash(shard, **node)));
             let Some(preferred) = candidates.iter().min_by_key(choice).copied() else { continue };
             *led.entry(preferred).or_default() += 1;
             places.push(Place { voters, candidates, preferred });
@@ -109,7 +110,7 @@ impl Placement {
     }
 
     /// Returns a node's leaderships per weight if it led one more shard.
-    fn burden(&self, led: &BTreeMap<NodeId, u64>, node: NodeId) -> u128 {
+    fn weighted_leads(&self, led: &BTreeMap<NodeId, u64>, node: NodeId) -> u128 {
         let count = u128::from(led.get(&node).copied().unwrap_or(0)) + 1;
         (count << 32) / u128::from(self.weight(node))
     }
@@ -125,13 +126,14 @@ impl Placement {
         while moved {
             moved = false;
             for place in places.iter_mut() {
-                let choice = |node: &&NodeId| (self.burden(led, **node), **node);
+                let choice = |node: &&NodeId| (self.weighted_leads(led, **node), **node);
                 let Some(least) = place.candidates.iter().min_by_key(choice).copied() else {
                     continue;
                 };
                 let mut without = led.clone();
                 without.entry(place.preferred).and_modify(|led| *led -= 1);
-                if self.burden(led, least) >= self.burden(&without, place.preferred) {
+                if self.weighted_leads(led, least) >= self.weighted_leads(&without, place.preferred)
+                {
                     continue;
                 }
                 *led = without;
@@ -178,7 +180,7 @@ impl Placement {
         }
     }
 
-    fn in_turn(&self, copies: usize) -> Vec<BTreeSet<NodeId>> {
+    fn round_robin(&self, copies: usize) -> Vec<BTreeSet<NodeId>> {
         let nodes: Vec<NodeId> = self.sites.keys().copied().collect();
         let of = |shard: usize| (0..copies).map(|n| nodes[(shard + n) % nodes.len()]).collect();
         (0..usize::from(self.shards)).map(of).collect()
@@ -190,7 +192,7 @@ impl Placement {
         let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
         for (shard, affinity) in &self.affinity {
             let Some(voters) = voters.get_mut(usize::from(shard.0)) else { continue };
-            *voters = self.bound(*shard, affinity, copies);
+            *voters = self.with_affinity(*shard, affinity, copies);
             for node in voters.iter() {
                 *given.entry(*node).or_default() += 1;
             }
@@ -246,7 +248,12 @@ impl Placement {
 
     /// Selects the nodes for a shard with an affinity: matching nodes first, spread over zones and
     /// racks, and then others if there are too few.
-    fn bound(&self, shard: ShardId, affinity: &Affinity, copies: usize) -> BTreeSet<NodeId> {
+    fn with_affinity(
+        &self,
+        shard: ShardId,
+        affinity: &Affinity,
+        copies: usize,
+    ) -> BTreeSet<NodeId> {
         let mut chosen: BTreeSet<NodeId> = BTreeSet::new();
         let alike = |chosen: &BTreeSet<NodeId>, node: NodeId, with_rack: bool| {
             let Some(site) = self.sites.get(&node) else { return 0 };

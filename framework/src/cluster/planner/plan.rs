@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use duractor_journal::{Member, ShardId};
 
 pub use super::safety_checks::check_removal;
-use super::{auto_events::noted, desired::placement, placement::Place};
+use super::{auto_events::auto_events, desired::placement, placement::Place};
 pub use crate::cluster::model::view::{GroupReport, View};
 use crate::cluster::model::{
     event::ClusterEvent,
@@ -46,11 +46,12 @@ pub enum Step {
 /// Returns the steps to take now.
 #[must_use]
 pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
-    let mut steps: Vec<Step> = noted(state, view).into_iter().map(Step::Record).collect();
+    let mut steps: Vec<Step> = auto_events(state, view).into_iter().map(Step::Record).collect();
     let places = placement(state, view).places();
     let held = state.held_back().is_some();
     // A copy continues after the step that waited for it has timed out.
-    let copied = |group: &&GroupReport| group.is_copied() && !view.busy.contains(&group.shard);
+    let copied =
+        |group: &&GroupReport| group.is_copy_in_progress() && !view.busy.contains(&group.shard);
     let moves = view.busy.len() + view.groups.values().filter(copied).count();
     let mut planner = Planner { state, view, held, moves, handing: view.handing.clone() };
     let mut places: Vec<(ShardId, &Place)> = (0..).map(ShardId).zip(&places).collect();
@@ -85,20 +86,20 @@ impl Planner<'_> {
         let drained = |member: &Member| self.state.drained(*member).is_some();
         let able = |member: &Member| self.view.can_lead(self.state, group, *member);
         // If all target voters are drained, one of them has to lead anyway.
-        let hopeful = !target.iter().all(drained);
+        let has_undrained = !target.iter().all(drained);
         // Shards stall on a leader whose entities are not running, so move them even if rebalancing
         // is suspended.
         let up_ms = self.view.up.get(&group.leader).copied().unwrap_or(0);
-        let stands_still = self.view.is_stopping(group.leader) && up_ms >= self.view.settle_ms;
-        let sick = stands_still || self.view.sick.contains_key(&group.leader);
-        if (sick || drained(&group.leader) && hopeful) && group.voters.iter().any(able) {
+        let stalled = self.view.is_stopping(group.leader) && up_ms >= self.view.settle_ms;
+        let sick = stalled || self.view.sick.contains_key(&group.leader);
+        if (sick || drained(&group.leader) && has_undrained) && group.voters.iter().any(able) {
             let to = self.successor(group, &group.voters, place)?;
             return self.transfer(group, to);
         }
         if !target.contains(&group.leader) {
             // Transfer leadership before removing the leader, so that the group always has one.
             // Avoid a drained successor, which would give it back.
-            if (!hopeful || target.iter().any(able))
+            if (!has_undrained || target.iter().any(able))
                 && let Some(to) = self.successor(group, &target, place)
             {
                 return self.transfer(group, to);
@@ -224,11 +225,11 @@ impl Planner<'_> {
         }
         // The new voters need a live quorum. If one node leaves while another is down, wait until
         // the latter is back.
-        let there = voters.iter().filter(|voter| self.view.up.contains_key(voter)).count();
-        if voters != group.voters && there * 2 <= voters.len() {
+        let live = voters.iter().filter(|voter| self.view.up.contains_key(voter)).count();
+        if voters != group.voters && live * 2 <= voters.len() {
             return None;
         }
-        if !voters.is_subset(&group.voters) && !group.is_copied() {
+        if !voters.is_subset(&group.voters) && !group.is_copy_in_progress() {
             if self.moves >= self.view.moves {
                 return None;
             }

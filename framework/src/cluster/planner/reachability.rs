@@ -12,7 +12,7 @@ use duractor_journal::Member;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::model::{
-    properties::About,
+    properties::MemberReport,
     state::{ClusterState, Phase},
     view::View,
 };
@@ -20,12 +20,12 @@ use crate::cluster::model::{
 /// The number of members asked per round to probe an unreachable member. This is the default in
 /// most implementations of SWIM (Das, Gupta and Motivala, 2002). Members are asked round-robin, so
 /// all are asked within a few seconds.
-pub(crate) const ASKED: usize = 3;
+pub(crate) const PROBE_HELPERS: usize = 3;
 
 /// The health of one member, as observed by the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Sight {
+pub struct MemberHealth {
     /// The member, such as `2.1`.
     pub member: String,
     /// The reporting members that can reach it.
@@ -39,7 +39,7 @@ pub struct Sight {
 }
 
 /// Returns all members that any reporting member can reach.
-pub(crate) fn reached(about: &BTreeMap<Member, About>) -> BTreeSet<Member> {
+pub(crate) fn reached(about: &BTreeMap<Member, MemberReport>) -> BTreeSet<Member> {
     about.values().flat_map(|about| about.reaches.iter().copied()).collect()
 }
 
@@ -48,16 +48,17 @@ pub(crate) fn seen(view: &View, member: Member) -> (Vec<Member>, Vec<Member>) {
     let others = view.about.iter().filter(|(other, _)| **other != member);
     let (reach, miss): (Vec<_>, Vec<_>) =
         others.partition(|(_, about)| about.reaches.contains(&member));
-    let names = |some: Vec<(&Member, &About)>| some.into_iter().map(|(other, _)| *other).collect();
+    let names =
+        |some: Vec<(&Member, &MemberReport)>| some.into_iter().map(|(other, _)| *other).collect();
     (names(reach), names(miss))
 }
 
 /// Returns the health of every joined member.
-pub(crate) fn sights(state: &ClusterState, view: &View) -> Vec<Sight> {
+pub(crate) fn sights(state: &ClusterState, view: &View) -> Vec<MemberHealth> {
     let text = |some: Vec<Member>| some.iter().map(ToString::to_string).collect();
     let sight = |member: Member| {
         let (reach, miss) = seen(view, member);
-        Sight {
+        MemberHealth {
             member: member.to_string(),
             reached_by: text(reach),
             missed_by: text(miss),
@@ -74,8 +75,8 @@ pub(crate) fn helpers(view: &View, me: Member, about: Member, round: usize) -> V
     let able = |member: &Member| view.about.get(member).is_some_and(|about| about.probes);
     let fit = view.up.keys().copied().filter(|member| *member != me && *member != about);
     let fit: Vec<Member> = fit.filter(able).collect();
-    let from = if fit.is_empty() { 0 } else { round * ASKED % fit.len() };
-    fit.iter().cycle().skip(from).take(ASKED.min(fit.len())).copied().collect()
+    let from = if fit.is_empty() { 0 } else { round * PROBE_HELPERS % fit.len() };
+    fit.iter().cycle().skip(from).take(PROBE_HELPERS.min(fit.len())).copied().collect()
 }
 
 #[cfg(test)]
@@ -90,7 +91,7 @@ mod tests {
         let mut view = View::default();
         for (node, peers) in reaches {
             let reaches = peers.iter().map(|peer| m(*peer)).collect();
-            view.about.insert(m(*node), About { reaches, ..About::of_tests() });
+            view.about.insert(m(*node), MemberReport { reaches, ..MemberReport::for_tests() });
             view.up.insert(m(*node), 1_000);
         }
         view

@@ -4,7 +4,7 @@ use duractor_journal::{Member, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::model::{
-    error::Refusal,
+    error::RejectReason,
     properties::DrainMode,
     state::{ClusterState, Phase},
     view::{GroupReport, View},
@@ -14,16 +14,16 @@ use crate::cluster::model::{
 ///
 /// # Errors
 ///
-/// Returns a [`Refusal`] that explains why the member cannot be removed.
+/// Returns a [`RejectReason`] that explains why the member cannot be removed.
 pub fn check_removal(
     state: &ClusterState,
     view: &View,
     member: Member,
     force: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), RejectReason> {
     let node = member.node;
     if view.up.contains_key(&member) && !force {
-        return Err(Refusal::StillUp { node });
+        return Err(RejectReason::StillUp { node });
     }
     check_rest(state, view, member)
 }
@@ -33,8 +33,8 @@ pub fn check_removal(
 ///
 /// # Errors
 ///
-/// Returns a [`Refusal`] that explains why the member cannot leave.
-pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(), Refusal> {
+/// Returns a [`RejectReason`] that explains why the member cannot leave.
+pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(), RejectReason> {
     let node = member.node;
     if !state.in_phase(&[Phase::Joined]).any(|other| other != member) {
         // A joining member has no data yet, and a leaving member is giving its data away.
@@ -42,16 +42,16 @@ pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(
             let reason = format!(
                 "no other node has the data of node {node}; wait until another node has joined"
             );
-            return Err(Refusal::NotNow { reason });
+            return Err(RejectReason::NotNow { reason });
         }
-        return Err(Refusal::LastNode { node });
+        return Err(RejectReason::LastNode { node });
     }
     let mut shards = lost_without(state, view, member);
     if shards.is_empty() && view.up.contains_key(&member) && !can_spare(state, member) {
         let kept = view.groups.values().filter(|group| group.voters.contains(&member));
         shards = kept.map(|group| group.shard).collect();
     }
-    if shards.is_empty() { Ok(()) } else { Err(Refusal::WouldBreakQuorum { node, shards }) }
+    if shards.is_empty() { Ok(()) } else { Err(RejectReason::WouldBreakQuorum { node, shards }) }
 }
 
 /// Returns whether, once `member` has left, the remaining members form a quorum without the drained
@@ -60,8 +60,8 @@ fn can_spare(state: &ClusterState, member: Member) -> bool {
     let others = state.in_phase(&[Phase::Joined]).filter(|other| *other != member);
     let keep: Vec<Member> = others.filter(|other| state.keeps(*other)).collect();
     let copies = keep.len().min(usize::from(state.replication));
-    let rested = keep.iter().filter(|other| state.drained(**other).is_some()).count();
-    copies.saturating_sub(rested) * 2 > copies
+    let drained_count = keep.iter().filter(|other| state.drained(**other).is_some()).count();
+    copies.saturating_sub(drained_count) * 2 > copies
 }
 
 /// Returns the shards that would have no quorum without a member, or have none now.
@@ -85,13 +85,13 @@ pub(crate) fn lost_without(state: &ClusterState, view: &View, member: Member) ->
 ///
 /// # Errors
 ///
-/// Returns a [`Refusal`] that explains why the member cannot be drained.
+/// Returns a [`RejectReason`] that explains why the member cannot be drained.
 pub fn check_drain(
     state: &ClusterState,
     view: &View,
     member: Member,
     mode: DrainMode,
-) -> Result<(), Refusal> {
+) -> Result<(), RejectReason> {
     let node = member.node;
     let takes_over = |other: &Member| {
         let fit = state.keeps(*other) && state.drained(*other).is_none();
@@ -101,7 +101,7 @@ pub fn check_drain(
     if !state.in_phase(&[Phase::Joined]).any(|other| takes_over(&other)) {
         let shards = view.groups.values().filter(|group| kept(group));
         let shards = shards.map(|group| group.shard).collect();
-        return Err(Refusal::NobodyTakesOver { node, shards });
+        return Err(RejectReason::NobodyTakesOver { node, shards });
     }
     if mode == DrainMode::Decommission {
         return check_rest(state, view, member);
@@ -111,7 +111,7 @@ pub fn check_drain(
         Some(group) => kept(group) && !has_quorum(group, takes_over),
     };
     let shards: Vec<ShardId> = (0..state.shards).map(ShardId).filter(breaks).collect();
-    if shards.is_empty() { Ok(()) } else { Err(Refusal::WouldBreakQuorum { node, shards }) }
+    if shards.is_empty() { Ok(()) } else { Err(RejectReason::WouldBreakQuorum { node, shards }) }
 }
 
 fn has_quorum(group: &GroupReport, counts: impl Fn(&Member) -> bool) -> bool {
@@ -171,7 +171,7 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     });
     // A leader that knows of the drain no longer transfers leadership to the node, so check that
     // every leader knows.
-    let ignorant = of(&|group| {
+    let unaware = of(&|group| {
         let about = view.about.get(&group.leader);
         group.executing || about.is_none_or(|about| about.revision < drain.revision)
     });
@@ -180,8 +180,8 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
         format!("no node reports leading {}", list(&unknown))
     } else if !leads.is_empty() {
         format!("the node still leads {}", list(&leads))
-    } else if !ignorant.is_empty() {
-        format!("leadership of {} may still be transferred to the node", list(&ignorant))
+    } else if !unaware.is_empty() {
+        format!("leadership of {} may still be transferred to the node", list(&unaware))
     } else if !changing.is_empty() {
         format!("the membership of {} is changing", list(&changing))
     } else if !breaks.is_empty() {
@@ -189,8 +189,8 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     } else {
         String::new()
     };
-    let given = unknown.is_empty() && leads.is_empty() && ignorant.is_empty();
-    let done = given && (drain.mode == DrainMode::Leaderships || keeps.is_empty());
+    let transferred = unknown.is_empty() && leads.is_empty() && unaware.is_empty();
+    let done = transferred && (drain.mode == DrainMode::Leaderships || keeps.is_empty());
     Some(DrainStatus {
         node: member.node.0,
         mode: drain.mode,

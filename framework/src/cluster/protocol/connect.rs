@@ -15,7 +15,7 @@ use crate::cluster::model::error::ClusterError;
 /// A factory for a node's transport. It is called again once the node is assigned an incarnation,
 /// after the previous transport is closed.
 pub trait Connect: Send + Sync + 'static {
-    /// Creates a transport that identifies itself as `me`. The incarnation is [`u32::MAX`] while
+    /// Creates a transport that identifies itself as `me`. The incarnation is [`u32::MAX_ENTRIES`] while
     /// the node has none yet.
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>>;
 
@@ -74,9 +74,9 @@ pub trait OpenGroups: Send + Sync + 'static {
 }
 
 /// Opens the file-based journal.
-pub struct OpenLog;
+pub struct FileJournalOpener;
 
-impl OpenGroups for OpenLog {
+impl OpenGroups for FileJournalOpener {
     fn open(
         &self,
         config: LogConfig,
@@ -109,9 +109,9 @@ impl OpenGroups for OpenLog {
 }
 
 /// A transport factory without any links, for a single-node cluster.
-pub struct Alone;
+pub struct NoNetwork;
 
-impl Connect for Alone {
+impl Connect for NoNetwork {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
         Box::pin(async move { Ok(Arc::new(NoPeers(me)) as Arc<dyn Transport>) })
     }

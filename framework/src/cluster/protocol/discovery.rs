@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use duractor_journal::Transport;
 use futures_util::future::BoxFuture;
 
-use super::peer_filter::Gate;
+use super::peer_filter::PeerFilter;
 use crate::config::Config;
 
 /// An error from a discovery source. The lookup is retried later.
@@ -144,11 +144,11 @@ pub fn configured(config: &Config) -> Vec<Arc<dyn Discovery>> {
 
 /// Queries all sources. A failing source does not affect the others.
 pub(crate) async fn find_all(
-    ways: &[Arc<dyn Discovery>],
+    sources: &[Arc<dyn Discovery>],
 ) -> (BTreeSet<String>, Vec<DiscoveryError>) {
     let (mut found, mut errors) = (BTreeSet::new(), Vec::new());
-    for way in ways {
-        match way.find().await {
+    for source in sources {
+        match source.find().await {
             Ok(addresses) => found.extend(addresses),
             Err(error) => errors.push(error),
         }
@@ -169,15 +169,15 @@ impl Dialled {
     pub(crate) fn follow(
         &mut self,
         found: BTreeSet<String>,
-        gate: &Gate,
-        is_away: impl Fn(&str) -> bool,
+        gate: &PeerFilter,
+        is_unreachable: impl Fn(&str) -> bool,
         is_member: impl Fn(&str) -> bool,
     ) {
         for address in &found {
             gate.reach(address);
         }
         self.0.retain(|address| {
-            let keep = found.contains(address) || is_member(address) || !is_away(address);
+            let keep = found.contains(address) || is_member(address) || !is_unreachable(address);
             if !keep {
                 gate.forget(address);
                 // It may have just become a member's address, in which case that code saw it as
@@ -197,13 +197,13 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::net::mock_transport::{StandIn, Wire};
+    use crate::net::mock_transport::{MockTransport, Wire};
 
     /// The addresses being dialled.
     #[derive(Default)]
     struct Dials(Mutex<BTreeSet<String>>);
 
-    impl StandIn for Dials {
+    impl MockTransport for Dials {
         fn reach(&self, address: &str) {
             self.0.lock().unwrap().insert(address.to_owned());
         }
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn vanished_addresses_are_no_longer_dialled() {
         let (dials, mut dialled) = (Wire::new(Dials::default()), Dialled::default());
-        let gate = Gate::new(dials.clone());
+        let gate = PeerFilter::new(dials.clone());
         let of = |names: &str| names.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
         let is_member = |address: &str| address == "member";
         for (found, linked, left) in [
@@ -261,11 +261,11 @@ mod tests {
 
     #[tokio::test]
     async fn failing_source_does_not_affect_others() {
-        let ways: Vec<Arc<dyn Discovery>> = vec![
+        let sources: Vec<Arc<dyn Discovery>> = vec![
             Arc::new(Dns::new("other.test:7", Arc::new(Names))),
             Arc::new(Fixed(vec!["a:1".into(), "b:2".into()])),
         ];
-        let (found, errors) = find_all(&ways).await;
+        let (found, errors) = find_all(&sources).await;
         assert_eq!((found.len(), errors.len()), (2, 1));
     }
 }

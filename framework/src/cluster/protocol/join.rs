@@ -16,75 +16,75 @@ use tokio::time::Instant;
 use super::{
     connect::Connect,
     discovery::{Discovery, find_all},
-    rpc::Calls,
+    rpc::RpcClient,
     wire::{Message, Reply, Request, decode},
 };
 use crate::{
     cluster::{
         data_dir::identity::{Identity, Stage},
         model::{
-            error::{ClusterError, Refusal},
+            error::{ClusterError, RejectReason},
             event::LEVEL,
-            properties::{About, Properties},
+            properties::{MemberReport, Properties},
         },
     },
     config::Config,
-    net::link::ASKING,
+    net::link::JOINING_INCARNATION,
 };
 
 /// The timeout for one request.
-const ANSWER: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for peers.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node that is not yet a member of any cluster.
-pub(crate) struct Asker {
+pub(crate) struct Joiner {
     config: Config,
     env: Env,
     address: String,
     transport: Arc<dyn Transport>,
-    calls: Arc<Calls>,
-    ways: Vec<Arc<dyn Discovery>>,
+    calls: Arc<RpcClient>,
+    sources: Vec<Arc<dyn Discovery>>,
     extra: BTreeSet<String>,
     reached: BTreeSet<String>,
 }
 
-struct Answers(Weak<Calls>);
+struct ResponseReceiver(Weak<RpcClient>);
 
-impl Receiver for Answers {
+impl Receiver for ResponseReceiver {
     fn event(&self, event: Event) {
         let Some(calls) = self.0.upgrade() else { return };
         match event {
             Event::Frame { from, frame, .. } => {
                 if let Ok(Message::Answer { id, reply }) = decode(&frame) {
-                    calls.answered(from, id, reply);
+                    calls.on_response(from, id, reply);
                 }
             }
-            Event::Down { peer, .. } => calls.gone(peer),
+            Event::Down { peer, .. } => calls.on_disconnect(peer),
             Event::Up { .. } => {}
         }
     }
 }
 
-impl Asker {
+impl Joiner {
     /// Creates a joining node. `extra` holds known addresses in addition to the discovered ones.
     pub(crate) fn new(
         (config, env): (&Config, &Env),
         address: String,
         transport: Arc<dyn Transport>,
-        ways: Vec<Arc<dyn Discovery>>,
+        sources: Vec<Arc<dyn Discovery>>,
         extra: BTreeSet<String>,
     ) -> Self {
-        let calls = Arc::new(Calls::new(transport.clone(), env.entropy.next_u64()));
-        transport.listen(Channel::Cluster, Arc::new(Answers(Arc::downgrade(&calls))));
+        let calls = Arc::new(RpcClient::new(transport.clone(), env.entropy.next_u64()));
+        transport.listen(Channel::Cluster, Arc::new(ResponseReceiver(Arc::downgrade(&calls))));
         let (config, env) = (config.clone(), env.clone());
         let reached = BTreeSet::new();
-        Self { config, env, address, transport, calls, ways, extra, reached }
+        Self { config, env, address, transport, calls, sources, extra, reached }
     }
 
     /// Runs discovery, dials any new addresses, and returns the number of addresses found.
-    async fn look(&mut self) -> usize {
-        let (mut found, errors) = find_all(&self.ways).await;
+    async fn discover(&mut self) -> usize {
+        let (mut found, errors) = find_all(&self.sources).await;
         for error in errors {
             tracing::warn!(%error, "node discovery failed");
         }
@@ -102,30 +102,32 @@ impl Asker {
     /// Returns the peers that may be cluster members, excluding others that are also trying to
     /// join.
     fn members(&self) -> impl Iterator<Item = Member> + use<> {
-        self.transport.peers().into_iter().filter(|peer| peer.incarnation != ASKING)
+        self.transport.peers().into_iter().filter(|peer| peer.incarnation != JOINING_INCARNATION)
     }
 
     /// Fails if a node that can be reached within a short time belongs to a cluster. Unreachable
     /// nodes are ignored.
     pub(crate) async fn expect_no_cluster(&mut self) -> Result<(), ClusterError> {
-        if self.look().await == 0 {
+        if self.discover().await == 0 {
             return Ok(());
         }
         // Start the deadline only now, because DNS lookups can take longer.
         let until = Instant::now() + Duration::from_millis(2 * self.config.timing.peer_timeout_ms);
-        let (mut asked, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
-        while Instant::now() < until || !answers.is_empty() {
+        let (mut asked, mut responses) = (BTreeSet::new(), FuturesUnordered::new());
+        while Instant::now() < until || !responses.is_empty() {
             for peer in self.members().filter(|peer| asked.insert(*peer)) {
                 let calls = self.calls.clone();
-                answers.push(async move { (peer, calls.ask(peer, Request::Which, ANSWER).await) });
+                responses.push(async move {
+                    (peer, calls.ask(peer, Request::Which, REQUEST_TIMEOUT).await)
+                });
             }
             tokio::select! {
                 biased;
-                Some((peer, Ok(Reply::Cluster { cluster, .. }))) = answers.next() => {
+                Some((peer, Ok(Reply::Cluster { cluster, .. }))) = responses.next() => {
                     let address = format!("node {}", peer.node);
                     return Err(ClusterError::ClusterExists { cluster, address });
                 }
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         Ok(())
@@ -137,65 +139,67 @@ impl Asker {
         let timing = &self.config.timing;
         let limit_ms = timing.join_timeout_ms;
         // This node's previous process can count as up until its exit is detected.
-        let patience = Duration::from_millis(5 * timing.peer_timeout_ms);
+        let still_up_timeout = Duration::from_millis(5 * timing.peer_timeout_ms);
         let discovery = &self.config.discovery;
         let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
         let began = Instant::now();
-        let mut look_at = began;
-        let (mut last, mut told) = (String::new(), BTreeSet::new());
+        let mut discover_at = began;
+        let (mut last, mut logged) = (String::new(), BTreeSet::new());
         while began.elapsed() < Duration::from_millis(limit_ms) {
-            if Instant::now() >= look_at {
-                self.look().await;
+            if Instant::now() >= discover_at {
+                self.discover().await;
                 let jitter = self.env.entropy.next_u64() % (pause / 2 + 1);
-                look_at = Instant::now() + Duration::from_millis(pause + jitter);
+                discover_at = Instant::now() + Duration::from_millis(pause + jitter);
                 pause = (pause * 2).min(longest);
             }
             for peer in self.members() {
                 match self.ask(peer, token).await {
                     Ok(identity) => return Ok(identity),
-                    Err(Refusal::NotLeader { address: Some(address) }) => {
+                    Err(RejectReason::NotLeader { address: Some(address) }) => {
                         if self.reached.insert(address.clone()) {
                             self.transport.reach(&address);
                         }
                         last = format!("the cluster leader at {address} does not respond");
                     }
-                    Err(refusal @ Refusal::OtherCluster { .. }) => return Err(refusal.into()),
-                    Err(refusal @ Refusal::StillUp { .. }) if began.elapsed() > patience => {
+                    Err(refusal @ RejectReason::OtherCluster { .. }) => return Err(refusal.into()),
+                    Err(refusal @ RejectReason::StillUp { .. })
+                        if began.elapsed() > still_up_timeout =>
+                    {
                         return Err(refusal.into());
                     }
                     Err(refusal) => {
                         last = refusal.to_string();
-                        if told.insert(last.clone()) {
-                            tracing::info!(%peer, why = last, "this node has not been admitted to the cluster yet");
+                        if logged.insert(last.clone()) {
+                            tracing::info!(%peer, reason = last, "this node has not been admitted to the cluster yet");
                         }
                     }
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         if last.is_empty() {
-            last = self.nobody(connect);
+            last = self.no_response_reason(connect);
         }
         Err(ClusterError::TimedOut { what: "joining the cluster", after_ms: limit_ms, last })
     }
 
     /// Explains why joining failed when no member has responded.
-    fn nobody(&self, connect: &dyn Connect) -> String {
+    fn no_response_reason(&self, connect: &dyn Connect) -> String {
         let what = if self.transport.peers().is_empty() {
-            let why = |at: &String| Some(format!("; {at}: {}", connect.unreached(at)?));
-            let why: String = self.reached.iter().filter_map(why).collect();
-            format!("no other node can be reached{why}")
+            let reason = |at: &String| Some(format!("; {at}: {}", connect.unreached(at)?));
+            let reason: String = self.reached.iter().filter_map(reason).collect();
+            format!("no other node can be reached{reason}")
         } else {
             "all reachable nodes are also waiting to join".to_owned()
         };
         format!("{what}. If this cluster was never formed, start one node, once, with `bootstrap`")
     }
 
-    async fn ask(&self, peer: Member, token: u64) -> Result<Identity, Refusal> {
+    async fn ask(&self, peer: Member, token: u64) -> Result<Identity, RejectReason> {
         let (node, address) = (self.config.node_id(), self.address.clone());
-        let about = About::silent(Properties::of(&self.config), LEVEL);
+        let about = MemberReport::initial(Properties::of(&self.config), LEVEL);
         let request = Request::Join { node, address, token, about: Some(about) };
-        match self.calls.ask(peer, request, ANSWER).await? {
+        match self.calls.ask(peer, request, REQUEST_TIMEOUT).await? {
             Reply::Welcome { cluster_id, incarnation, shards, members } => {
                 let mut identity =
                     Identity::new(&self.config, cluster_id, incarnation, Stage::Member);
@@ -203,7 +207,9 @@ impl Asker {
                 identity.peers = members;
                 Ok(identity)
             }
-            _ => Err(Refusal::NotNow { reason: "unexpected response to the join request".into() }),
+            _ => Err(RejectReason::NotNow {
+                reason: "unexpected response to the join request".into(),
+            }),
         }
     }
 }

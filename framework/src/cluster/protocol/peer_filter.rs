@@ -19,44 +19,44 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Class, Event, Receiver, SendError},
+    transport::{Channel, Event, Priority, Receiver, SendError},
 };
 
 use crate::net::link::is_client;
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
-const EARLY: (usize, usize) = (1 << 20, 1_024);
+const EARLY_LIMITS: (usize, usize) = (1 << 20, 1_024);
 
 /// A transport that blocks peers that have not been admitted.
-pub(crate) struct Gate {
+pub(crate) struct PeerFilter {
     inner: Arc<dyn Transport>,
     /// The session in which each peer was admitted.
     admitted: RwLock<BTreeMap<Member, u64>>,
-    filters: Mutex<BTreeMap<Channel, Arc<Filter>>>,
-    me: Weak<Gate>,
+    filters: Mutex<BTreeMap<Channel, Arc<ChannelFilter>>>,
+    me: Weak<PeerFilter>,
 }
 
 /// A filter in front of one channel's receiver.
-struct Filter {
+struct ChannelFilter {
     channel: Channel,
-    gate: Weak<Gate>,
+    gate: Weak<PeerFilter>,
     receiver: Arc<dyn Receiver>,
     /// The sessions that are up on the inner transport. Locked while the receiver is passed `Up`,
     /// `Down` and buffered frames, to preserve their order.
-    sessions: RwLock<BTreeMap<Member, (u64, Standing)>>,
+    sessions: RwLock<BTreeMap<Member, (u64, Admission)>>,
 }
 
 /// The admission state of a live session on one channel.
-enum Standing {
+enum Admission {
     /// Not yet admitted. Holds the buffered frames.
-    Early(Vec<Event>),
+    Buffering(Vec<Event>),
     /// Admitted and reported to the receiver.
-    In,
+    Admitted,
     /// Expelled.
-    Out,
+    Expelled,
 }
 
-impl Gate {
+impl PeerFilter {
     pub(crate) fn new(inner: Arc<dyn Transport>) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
             inner,
@@ -92,11 +92,11 @@ impl Gate {
         admitted.get(&peer) == Some(&session) && may_use(peer, channel)
     }
 
-    fn filters(&self) -> Vec<Arc<Filter>> {
+    fn filters(&self) -> Vec<Arc<ChannelFilter>> {
         self.lock().values().cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Channel, Arc<Filter>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Channel, Arc<ChannelFilter>>> {
         self.filters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -106,7 +106,7 @@ fn may_use(peer: Member, channel: Channel) -> bool {
     !is_client(peer) || channel == Channel::Entities
 }
 
-impl Transport for Gate {
+impl Transport for PeerFilter {
     fn me(&self) -> Member {
         self.inner.me()
     }
@@ -119,7 +119,7 @@ impl Transport for Gate {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         if channel != Channel::Cluster && !(self.is_admitted(to) && may_use(to, channel)) {
@@ -133,7 +133,7 @@ impl Transport for Gate {
             return self.inner.listen(channel, receiver);
         }
         let (gate, sessions) = (self.me.clone(), RwLock::default());
-        let filter = Arc::new(Filter { channel, gate, receiver, sessions });
+        let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
         self.lock().insert(channel, filter.clone());
         self.inner.listen(channel, filter);
     }
@@ -157,22 +157,22 @@ impl Transport for Gate {
     }
 }
 
-impl Filter {
+impl ChannelFilter {
     fn open(&self, peer: Member, session: u64) {
         let mut sessions = self.write();
-        let Some((up, standing)) = sessions.get_mut(&peer) else { return };
-        if *up != session || matches!(standing, Standing::In) {
+        let Some((up, admission)) = sessions.get_mut(&peer) else { return };
+        if *up != session || matches!(admission, Admission::Admitted) {
             return;
         }
         self.receiver.event(Event::Up { peer, session });
-        if let Standing::Early(frames) = std::mem::replace(standing, Standing::In) {
+        if let Admission::Buffering(frames) = std::mem::replace(admission, Admission::Admitted) {
             frames.into_iter().for_each(|frame| self.receiver.event(frame));
         }
     }
 
     fn close(&self, peer: Member) {
-        if let Some((session, standing)) = self.write().get_mut(&peer)
-            && let Standing::In = std::mem::replace(standing, Standing::Out)
+        if let Some((session, admission)) = self.write().get_mut(&peer)
+            && let Admission::Admitted = std::mem::replace(admission, Admission::Expelled)
         {
             self.receiver.event(Event::Down { peer, session: *session });
         }
@@ -181,27 +181,32 @@ impl Filter {
     /// Returns whether to deliver a frame now. Otherwise buffers it, if its sender may still be
     /// admitted.
     fn passes(&self, from: Member, session: u64, frame: &[u8]) -> bool {
-        let is_in = |entry: Option<&(u64, Standing)>| {
-            entry.is_some_and(|(up, standing)| *up == session && matches!(standing, Standing::In))
+        let is_open = |entry: Option<&(u64, Admission)>| {
+            entry.is_some_and(|(up, admission)| {
+                *up == session && matches!(admission, Admission::Admitted)
+            })
         };
-        if is_in(self.sessions.read().unwrap_or_else(PoisonError::into_inner).get(&from)) {
+        if is_open(self.sessions.read().unwrap_or_else(PoisonError::into_inner).get(&from)) {
             return true;
         }
         let mut sessions = self.write();
-        if let Some((up, Standing::Early(frames))) = sessions.get_mut(&from)
+        if let Some((up, Admission::Buffering(frames))) = sessions.get_mut(&from)
             && *up == session
         {
             let bytes = frame.len() + frames.iter().map(bytes_of).sum::<usize>();
-            if bytes <= EARLY.0 && frames.len() < EARLY.1 && may_use(from, self.channel) {
+            if bytes <= EARLY_LIMITS.0
+                && frames.len() < EARLY_LIMITS.1
+                && may_use(from, self.channel)
+            {
                 // Copy the frame, because it is a slice of a buffer that may be much larger.
                 let frame = Bytes::copy_from_slice(frame);
                 frames.push(Event::Frame { from, session, frame });
             }
         }
-        is_in(sessions.get(&from))
+        is_open(sessions.get(&from))
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Member, (u64, Standing)>> {
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Member, (u64, Admission)>> {
         self.sessions.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -210,7 +215,7 @@ fn bytes_of(event: &Event) -> usize {
     if let Event::Frame { frame, .. } = event { frame.len() } else { 0 }
 }
 
-impl Receiver for Filter {
+impl Receiver for ChannelFilter {
     fn event(&self, event: Event) {
         match event {
             Event::Frame { from, session, ref frame } => {
@@ -220,7 +225,7 @@ impl Receiver for Filter {
             }
             Event::Up { peer, session } => {
                 self.close(peer);
-                self.write().insert(peer, (session, Standing::Early(Vec::new())));
+                self.write().insert(peer, (session, Admission::Buffering(Vec::new())));
                 if self.gate.upgrade().is_some_and(|gate| gate.admits(peer, session, self.channel))
                 {
                     self.open(peer, session);
@@ -229,7 +234,7 @@ impl Receiver for Filter {
             Event::Down { peer, session } => {
                 let mut sessions = self.write();
                 if sessions.get(&peer).is_some_and(|(up, _)| *up == session)
-                    && let Some((_, Standing::In)) = sessions.remove(&peer)
+                    && let Some((_, Admission::Admitted)) = sessions.remove(&peer)
                 {
                     self.receiver.event(event);
                 }
@@ -241,46 +246,46 @@ impl Receiver for Filter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::mock_transport::{PEER, StandIn, Wire};
+    use crate::net::mock_transport::{MockTransport, PEER, Wire};
 
     /// A mock inner transport that delivers events on demand.
     #[derive(Default)]
-    struct Below(Mutex<Option<Arc<dyn Receiver>>>);
+    struct MockInner(Mutex<Option<Arc<dyn Receiver>>>);
 
-    impl Below {
+    impl MockInner {
         fn event(&self, event: Event) {
             let receiver = self.0.lock().unwrap().clone();
             receiver.expect("a receiver is registered").event(event);
         }
     }
 
-    impl StandIn for Below {
+    impl MockTransport for MockInner {
         fn listen(&self, receiver: Arc<dyn Receiver>) {
             *self.0.lock().unwrap() = Some(receiver);
         }
     }
 
     #[derive(Default)]
-    struct Heard(Mutex<Vec<Event>>);
+    struct Recorder(Mutex<Vec<Event>>);
 
-    impl Receiver for Heard {
+    impl Receiver for Recorder {
         fn event(&self, event: Event) {
             self.0.lock().unwrap().push(event);
         }
     }
 
-    impl Heard {
+    impl Recorder {
         fn take(&self) -> Vec<Event> {
             std::mem::take(&mut self.0.lock().unwrap())
         }
     }
 
-    fn setup() -> (Arc<Wire<Below>>, Arc<Gate>, Arc<Heard>) {
-        let below = Wire::new(Below::default());
-        let gate = Gate::new(below.clone());
-        let heard = Arc::new(Heard::default());
-        gate.listen(Channel::Journal, heard.clone());
-        (below, gate, heard)
+    fn setup() -> (Arc<Wire<MockInner>>, Arc<PeerFilter>, Arc<Recorder>) {
+        let mock = Wire::new(MockInner::default());
+        let gate = PeerFilter::new(mock.clone());
+        let recorder = Arc::new(Recorder::default());
+        gate.listen(Channel::Journal, recorder.clone());
+        (mock, gate, recorder)
     }
 
     fn up(session: u64) -> Event {
@@ -297,22 +302,22 @@ mod tests {
 
     #[test]
     fn nothing_passes_before_the_peer_is_admitted() {
-        let (below, gate, heard) = setup();
-        let send = |channel| gate.send(PEER, channel, Class::Data, Bytes::new());
-        below.event(up(7));
-        below.event(frame(7));
-        assert_eq!(heard.take(), []);
+        let (mock, gate, recorder) = setup();
+        let send = |channel| gate.send(PEER, channel, Priority::Data, Bytes::new());
+        mock.event(up(7));
+        mock.event(frame(7));
+        assert_eq!(recorder.take(), []);
         assert_eq!(gate.peers(), []);
         assert_eq!(send(Channel::Journal), Err(SendError::NotConnected));
         assert_eq!(send(Channel::Cluster), Ok(()), "admission needs the cluster channel");
         gate.admit(PEER, 7);
-        assert_eq!(heard.take(), [up(7), frame(7)], "early frames are not lost");
+        assert_eq!(recorder.take(), [up(7), frame(7)], "early frames are not lost");
         gate.admit(PEER, 7);
-        below.event(frame(7));
-        assert_eq!(heard.take(), [frame(7)]);
+        mock.event(frame(7));
+        assert_eq!(recorder.take(), [frame(7)]);
         assert_eq!((gate.peers(), send(Channel::Journal)), (vec![PEER], Ok(())));
-        below.event(down(7));
-        assert_eq!(heard.take(), [down(7)]);
+        mock.event(down(7));
+        assert_eq!(recorder.take(), [down(7)]);
     }
 
     /// Cause: a peer sends as soon as it has admitted this node, on a different connection from its
@@ -321,55 +326,55 @@ mod tests {
     /// the peer is admitted, within limits that are safe for an unknown peer.
     #[test]
     fn early_frames_are_buffered_within_limits() {
-        let (below, gate, heard) = setup();
+        let (mock, gate, recorder) = setup();
         let sized = |bytes| {
             let frame = Bytes::from(vec![0; bytes]);
             Event::Frame { from: PEER, session: 7, frame }
         };
-        below.event(up(7));
-        below.event(sized(EARLY.0));
-        below.event(sized(1));
+        mock.event(up(7));
+        mock.event(sized(EARLY_LIMITS.0));
+        mock.event(sized(1));
         gate.admit(PEER, 7);
-        assert_eq!(heard.take(), [up(7), sized(EARLY.0)]);
-        below.event(up(8));
-        (0..=EARLY.1).for_each(|_| below.event(frame(8)));
+        assert_eq!(recorder.take(), [up(7), sized(EARLY_LIMITS.0)]);
+        mock.event(up(8));
+        (0..=EARLY_LIMITS.1).for_each(|_| mock.event(frame(8)));
         gate.admit(PEER, 8);
-        assert_eq!(heard.take().len(), 2 + EARLY.1, "down, up, and frames");
+        assert_eq!(recorder.take().len(), 2 + EARLY_LIMITS.1, "down, up, and frames");
         // Nothing is delivered from a session that ended before admission, or that was expelled.
-        below.event(up(9));
-        below.event(frame(9));
-        below.event(down(9));
-        below.event(up(10));
+        mock.event(up(9));
+        mock.event(frame(9));
+        mock.event(down(9));
+        mock.event(up(10));
         gate.admit(PEER, 10);
         gate.expel(PEER);
-        below.event(frame(10));
+        mock.event(frame(10));
         gate.admit(PEER, 10);
-        assert_eq!(heard.take(), [down(8), up(10), down(10), up(10)]);
+        assert_eq!(recorder.take(), [down(8), up(10), down(10), up(10)]);
     }
 
     #[test]
     fn admission_applies_to_one_session() {
-        let (below, gate, heard) = setup();
-        below.event(up(7));
+        let (mock, gate, recorder) = setup();
+        mock.event(up(7));
         gate.admit(PEER, 7);
-        below.event(down(7));
+        mock.event(down(7));
         // The cluster channel has not yet seen the session end.
-        below.event(up(8));
-        below.event(frame(8));
-        assert_eq!(heard.take(), [up(7), down(7)]);
+        mock.event(up(8));
+        mock.event(frame(8));
+        assert_eq!(recorder.take(), [up(7), down(7)]);
         gate.admit(PEER, 8);
-        assert_eq!(heard.take(), [up(8), frame(8)]);
+        assert_eq!(recorder.take(), [up(8), frame(8)]);
         // A late `Down` for an old session is ignored.
-        below.event(down(7));
-        assert_eq!(heard.take(), []);
+        mock.event(down(7));
+        assert_eq!(recorder.take(), []);
     }
 
     #[test]
     fn admission_can_precede_session_up() {
-        let (below, gate, heard) = setup();
+        let (mock, gate, recorder) = setup();
         gate.admit(PEER, 7);
-        below.event(up(7));
-        assert_eq!(heard.take(), [up(7)]);
+        mock.event(up(7));
+        assert_eq!(recorder.take(), [up(7)]);
     }
 
     /// Guards against admitting a client like a member, which would let it vote.
@@ -382,34 +387,34 @@ mod tests {
             (Channel::Leader, false),
             (Channel::Entities, true),
         ] {
-            let below = Wire::new(Below::default());
-            let gate = Gate::new(below.clone());
-            let heard = Arc::new(Heard::default());
-            gate.listen(channel, heard.clone());
-            below.event(Event::Up { peer: client, session: 7 });
+            let mock = Wire::new(MockInner::default());
+            let gate = PeerFilter::new(mock.clone());
+            let recorder = Arc::new(Recorder::default());
+            gate.listen(channel, recorder.clone());
+            mock.event(Event::Up { peer: client, session: 7 });
             gate.admit(client, 7);
             let frame = Bytes::from_static(b"x");
-            below.event(Event::Frame { from: client, session: 7, frame });
-            assert_eq!(!heard.take().is_empty(), passes, "{channel:?}");
-            assert_eq!(gate.send(client, channel, Class::Data, Bytes::new()).is_ok(), passes);
+            mock.event(Event::Frame { from: client, session: 7, frame });
+            assert_eq!(!recorder.take().is_empty(), passes, "{channel:?}");
+            assert_eq!(gate.send(client, channel, Priority::Data, Bytes::new()).is_ok(), passes);
             // The same holds if admission precedes the channel's `Up` event.
-            below.event(Event::Down { peer: client, session: 7 });
-            heard.take();
+            mock.event(Event::Down { peer: client, session: 7 });
+            recorder.take();
             gate.admit(client, 8);
-            below.event(Event::Up { peer: client, session: 8 });
-            assert_eq!(!heard.take().is_empty(), passes, "{channel:?}");
+            mock.event(Event::Up { peer: client, session: 8 });
+            assert_eq!(!recorder.take().is_empty(), passes, "{channel:?}");
         }
     }
 
     #[test]
     fn expelled_peer_is_reported_down() {
-        let (below, gate, heard) = setup();
-        below.event(up(7));
+        let (mock, gate, recorder) = setup();
+        mock.event(up(7));
         gate.admit(PEER, 7);
         gate.expel(PEER);
-        below.event(frame(7));
-        assert_eq!(heard.take(), [up(7), down(7)]);
-        below.event(down(7));
-        assert_eq!((heard.take(), gate.peers()), (vec![], vec![]));
+        mock.event(frame(7));
+        assert_eq!(recorder.take(), [up(7), down(7)]);
+        mock.event(down(7));
+        assert_eq!((recorder.take(), gate.peers()), (vec![], vec![]));
     }
 }

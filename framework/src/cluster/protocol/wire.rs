@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{
     model::{
-        error::Refusal,
+        error::RejectReason,
         load::ShardLoad,
-        properties::{About, Affinity, DrainMode, Times},
+        properties::{Affinity, DrainMode, MemberReport, Times},
         view::GroupReport,
     },
     planner::{
         balance_status::BalanceStatus,
-        dry_run::{Forecast, WhatIf},
+        dry_run::{RebalancePlan, WhatIf},
         safety_checks::DrainStatus,
     },
 };
@@ -48,7 +48,7 @@ pub(crate) enum Message {
         /// The id of the sender's cluster.
         cluster_id: u64,
         /// The reason, with the remedy.
-        refusal: Refusal,
+        refusal: RejectReason,
     },
     /// A request.
     Ask {
@@ -90,7 +90,7 @@ pub(crate) struct Report {
     pub(crate) groups: Vec<GroupReport>,
     /// The node's report about itself. `None` from releases that do not send one.
     #[serde(default)]
-    pub(crate) about: Option<About>,
+    pub(crate) about: Option<MemberReport>,
     /// The load on the shards that the node leads.
     #[serde(default)]
     pub(crate) loads: Vec<ShardLoad>,
@@ -121,7 +121,7 @@ pub(crate) enum Request {
         token: u64,
         /// The node's report about itself. `None` from releases that do not send one.
         #[serde(default)]
-        about: Option<About>,
+        about: Option<MemberReport>,
     },
     /// Reports the sender's current address.
     Moved {
@@ -212,7 +212,7 @@ impl Basis {
     }
 
     /// Checks that the group's term and members are unchanged.
-    pub(crate) fn check(&self, group: &GroupStatus) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, group: &GroupStatus) -> Result<(), RejectReason> {
         let reason = if group.term != self.term {
             format!(
                 "the group is in term {}, but the step was planned in {}",
@@ -223,7 +223,7 @@ impl Basis {
         } else {
             return Ok(());
         };
-        Err(Refusal::Stale { shard: group.shard, reason })
+        Err(RejectReason::Stale { shard: group.shard, reason })
     }
 }
 
@@ -325,10 +325,10 @@ pub(crate) enum Reply {
         /// Whether the probed member responded.
         answers: bool,
     },
-    /// The response to `Forecast`.
+    /// The response to `RebalancePlan`.
     Forecast {
         /// The moves that would be made.
-        forecast: Forecast,
+        forecast: RebalancePlan,
     },
     /// The response to `Draining`.
     Draining {
@@ -340,7 +340,7 @@ pub(crate) enum Reply {
     /// The request was rejected.
     Refused {
         /// The reason.
-        refusal: Refusal,
+        refusal: RejectReason,
     },
 }
 
@@ -408,7 +408,7 @@ mod tests {
         };
         let order = Order::Members { voters: vec![member], learners: vec![] };
         let times = Some(Times::of(&crate::config::Config::default()));
-        let refusal = Refusal::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
+        let refusal = RejectReason::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
         for message in [
             Message::Hello { cluster_id: u64::MAX, cluster: "c".into(), known: true, times },
             Message::Ask {
@@ -469,10 +469,10 @@ mod tests {
         for change in changes {
             let mut group = group.clone();
             change(&mut group);
-            let refused = basis.check(&group);
+            let result = basis.check(&group);
             assert!(
-                matches!(refused, Err(Refusal::Stale { shard: ShardId(4), .. })),
-                "{refused:?}"
+                matches!(result, Err(RejectReason::Stale { shard: ShardId(4), .. })),
+                "{result:?}"
             );
         }
     }
@@ -487,8 +487,8 @@ mod tests {
         let older = b"\x01{\"type\":\"report\",\"groups\":[]}";
         let less = Message::Report(Report { groups: Vec::new(), about: None, loads: Vec::new() });
         assert_eq!(decode(older).as_ref(), Ok(&less), "an older release may omit fields");
-        let turned = b"\x01{\"groups\":[],\"type\":\"report\"}";
-        assert_eq!(decode(turned), Ok(less), "the type need not come first");
+        let reordered = b"\x01{\"groups\":[],\"type\":\"report\"}";
+        assert_eq!(decode(reordered), Ok(less), "the type need not come first");
         let older = b"\x01{\"type\":\"ask\",\"id\":1,\"request\":{\"ask\":\"join\",\"node\":2,\
             \"address\":\"a:1\",\"token\":3}}";
         assert!(decode(older).is_ok(), "an older release may omit fields from a join request");

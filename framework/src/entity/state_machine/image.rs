@@ -11,13 +11,13 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::window::{Answered, Window};
+use super::window::{CompletedRequest, DedupWindow};
 use crate::{
     codec::write_state,
     entity::{
         erased::{BoxState, DynEntity},
         settings::EntitySettings,
-        system_state::{Meta, Packed},
+        system_state::{Packed, SystemState},
     },
 };
 
@@ -28,8 +28,8 @@ const WITH_META: u8 = 2;
 /// Encodes a snapshot.
 pub(crate) fn encode<S: Serialize>(
     state: &S,
-    window: &Window,
-    meta: &Meta,
+    window: &DedupWindow,
+    meta: &SystemState,
 ) -> Result<Bytes, String> {
     encode_with(|out| write_state(state, out), window, meta)
 }
@@ -37,11 +37,11 @@ pub(crate) fn encode<S: Serialize>(
 /// Encodes a snapshot. `append_state` appends the encoded state to the bytes that precede it.
 pub(crate) fn encode_with(
     append_state: impl FnOnce(Vec<u8>) -> Result<Bytes, String>,
-    window: &Window,
-    meta: &Meta,
+    window: &DedupWindow,
+    meta: &SystemState,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
-    let answered: Vec<&Answered> = window.iter().collect();
+    let answered: Vec<&CompletedRequest> = window.iter().collect();
     let format = if meta.is_empty() { PLAIN } else { WITH_META };
     let mut out = postcard::to_extend(&answered, vec![format]).map_err(text)?;
     if !meta.is_empty() {
@@ -58,7 +58,7 @@ pub(crate) fn decode(
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
-) -> Result<(BoxState, Window, Meta), String> {
+) -> Result<(BoxState, DedupWindow, SystemState), String> {
     read(entity, settings, (version, bytes), false)
 }
 
@@ -78,18 +78,22 @@ fn read(
     settings: &EntitySettings,
     (version, bytes): (u16, &[u8]),
     is_new: bool,
-) -> Result<(BoxState, Window, Meta), String> {
+) -> Result<(BoxState, DedupWindow, SystemState), String> {
     let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
         return Err("unknown snapshot format".to_owned());
     };
-    let (answered, rest): (Vec<Answered>, &[u8]) = postcard::take_from_bytes(rest)
+    let (answered, rest): (Vec<CompletedRequest>, &[u8]) = postcard::take_from_bytes(rest)
         .map_err(|e| format!("cannot decode the deduplication window: {e}"))?;
     let (meta, state) = if format == WITH_META {
         let taken = postcard::take_from_bytes::<Vec<Packed>>(rest);
         let (packed, state) = taken.map_err(|e| format!("cannot decode the system state: {e}"))?;
-        (Meta::unpack(packed).map_err(|e| format!("cannot decode the system state: {e}"))?, state)
+        (
+            SystemState::unpack(packed)
+                .map_err(|e| format!("cannot decode the system state: {e}"))?,
+            state,
+        )
     } else {
-        (Meta::default(), rest)
+        (SystemState::default(), rest)
     };
     if version > settings.state_version {
         // Decoding it as an older version might succeed and produce the wrong state.
@@ -105,7 +109,7 @@ fn read(
         let upgraded = entity.upgrade_state(version, state);
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
-    let mut window = Window::default();
+    let mut window = DedupWindow::default();
     answered.into_iter().for_each(|answered| window.insert(answered, settings));
     Ok((state, window, meta))
 }

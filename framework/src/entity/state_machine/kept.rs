@@ -2,13 +2,13 @@
 
 use duractor_journal::{JournalError, NewEvent, Request, Timestamp, check::bytes_of};
 
-use super::{Core, Halt, Rules, crash, pipeline::What, refuse};
+use super::{Halt, Rules, StateMachine, crash, pipeline::ReplyKind, refuse};
 use crate::{
     codec::event::Event,
     entity::{
         erased_effect::{BoxEnvelope, Envelope},
         error::AskError,
-        system_state::{Denied, Judgement, Origin, Reserved, Wish},
+        system_state::{DedupResult, Denied, Origin, Reserved, SystemRequest},
         txn_coordinator::COORDINATOR,
     },
 };
@@ -16,41 +16,41 @@ use crate::{
 /// A system event and its encoded form.
 pub(super) type Written = (Reserved, NewEvent);
 
-impl Core {
+impl StateMachine {
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
-    pub(super) fn answer_known(
+    pub(super) fn reply_if_duplicate(
         &self,
         rules: &Rules,
         now: Timestamp,
         envelope: &mut BoxEnvelope,
-    ) -> Option<What> {
+    ) -> Option<ReplyKind> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
         // The sender retried while the first attempt is stashed, and that attempt suffices.
         if self.stash.iter().any(|stashed| stashed.options().origin == options.origin) {
             let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
             envelope.refuse(AskError::Busy { entity, waiting });
-            return Some(What::Read);
+            return Some(ReplyKind::Read);
         }
-        match self.meta.judge(origin, now, &rules.settings) {
-            Judgement::New => {}
-            Judgement::Repeat(reply) => {
+        match self.meta.classify(origin, now, &rules.settings) {
+            DedupResult::New => {}
+            DedupResult::Repeat(reply) => {
                 envelope.repeat(reply);
-                return Some(What::Repeat);
+                return Some(ReplyKind::Repeat);
             }
-            Judgement::TooLate => {
+            DedupResult::TooLate => {
                 let entity = self.context.entity.clone();
                 envelope.refuse(AskError::Forgotten { entity });
-                return Some(What::Read);
+                return Some(ReplyKind::Read);
             }
             // Capacity will free up over time or with a higher setting. The sender retries until
             // then.
-            Judgement::Full => {
+            DedupResult::Full => {
                 let (entity, senders) = (self.context.entity.clone(), rules.settings.senders);
                 tracing::warn!(%entity, senders, "delivery delayed: the entity has reached its \
                                                   limit of tracked senders");
                 envelope.refuse(AskError::Busy { entity, waiting: self.stash.len() });
-                return Some(What::Read);
+                return Some(ReplyKind::Read);
             }
         }
         None
@@ -61,7 +61,7 @@ impl Core {
         &self,
         rules: &Rules,
         now: Timestamp,
-        wishes: Vec<Wish>,
+        wishes: Vec<SystemRequest>,
         origin: Option<&Origin>,
     ) -> Result<Vec<Reserved>, Halt> {
         if wishes.is_empty() {
@@ -82,7 +82,11 @@ impl Core {
     }
 
     /// Encodes one system event if it fits within the journal's limits. Changes nothing.
-    pub(super) fn write_down(&self, rules: &Rules, event: Reserved) -> Result<Written, Halt> {
+    pub(super) fn encode_system_event(
+        &self,
+        rules: &Rules,
+        event: Reserved,
+    ) -> Result<Written, Halt> {
         let payload = event.encode().map_err(|error| Halt::Refuse(AskError::Codec(error)))?;
         let (bytes, limit) = (payload.len(), rules.limits.max_payload_bytes);
         if bytes > limit {
@@ -112,7 +116,7 @@ impl Core {
 
     /// Like [`check_size`](Self::check_size), but also rejects a batch that the journal currently
     /// has no space for. Must be called before any state is changed.
-    pub(super) fn check_room<'a>(
+    pub(super) fn check_capacity<'a>(
         &self,
         rules: &Rules,
         events: impl IntoIterator<Item = &'a NewEvent>,
@@ -143,14 +147,14 @@ impl Core {
             return Ok(done);
         }
         let reply = envelope.encode_reply().map_err(crash)?;
-        match self.write_down(rules, origin.carried_out(Some(reply))) {
+        match self.encode_system_event(rules, origin.completion_event(Some(reply))) {
             Ok(whole) if bytes + whole.1.payload.len() <= rules.limits.max_batch_bytes => Ok(whole),
             _ => Ok(done),
         }
     }
 
     /// Applies one system event and appends it to the batch. Returns its size in bytes.
-    pub(super) fn keep(
+    pub(super) fn apply_system_event(
         &mut self,
         rules: &Rules,
         now: Timestamp,

@@ -22,26 +22,26 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    EntityId, JournalError, Limits, NewEvent, Request, Seq, Shortage, Timestamp,
+    Backpressure, EntityId, JournalError, Limits, NewEvent, Request, Seq, Timestamp,
     record::MAX_NAME_BYTES,
 };
 use tokio::time::Instant;
 
 pub(crate) use self::transact::{Offer, Undecided};
 use self::{
-    pipeline::{Held, Pipeline, Released, What},
-    transact::Considering,
-    window::{Answered, Window},
+    pipeline::{PendingReply, Pipeline, Released, ReplyKind},
+    transact::TentativeCommand,
+    window::{CompletedRequest, DedupWindow},
 };
 use crate::{
     codec::CodecError,
     entity::{
         context::Context,
         erased::{BoxEntity, BoxState, Events},
-        erased_effect::{After, BoxEnvelope, Intent, TimerChange, panic_text},
+        erased_effect::{BoxEnvelope, ErasedEffect, PostCommit, TimerChange, panic_text},
         error::AskError,
         settings::EntitySettings,
-        system_state::{Meta, Reserved},
+        system_state::{Reserved, SystemState},
     },
 };
 
@@ -68,17 +68,17 @@ impl Rules {
 }
 
 /// The state machine of one incarnation of an entity.
-pub(crate) struct Core {
+pub(crate) struct StateMachine {
     state: BoxState,
     /// The context passed to handlers. Its revision is that of the state.
     context: Context,
-    window: Window,
+    window: DedupWindow,
     /// Requests that wrote nothing but had side effects or timers. They are kept out of snapshots,
     /// because a replay would not find them, and they do not displace written requests.
-    unwritten: Window,
-    meta: Meta,
+    unwritten: DedupWindow,
+    meta: SystemState,
     /// The command tentatively evaluated for a single-shard transaction.
-    considering: Option<Considering>,
+    considering: Option<TentativeCommand>,
     pipeline: Pipeline,
     stash: VecDeque<BoxEnvelope>,
     /// The sequence number of the newest snapshot taken or loaded.
@@ -86,15 +86,15 @@ pub(crate) struct Core {
     /// Whether a snapshot is being saved. No other is taken until it finishes.
     saving: bool,
     /// Whether the entity requested a snapshot during that save. It is taken afterwards.
-    owed: bool,
+    snapshot_deferred: bool,
     /// The timers that will exist once everything is committed.
     timers: BTreeSet<String>,
     /// The journal's current backpressure, if any.
-    shortage: Option<Box<Shortage>>,
+    shortage: Option<Box<Backpressure>>,
 }
 
 /// A batch to submit to the journal.
-pub(crate) struct Draft {
+pub(crate) struct PendingBatch {
     pub(crate) expected: Seq,
     pub(crate) last: Seq,
     pub(crate) timestamp: Timestamp,
@@ -109,7 +109,7 @@ pub(crate) enum Decision {
     /// The reply is in the pipeline.
     Held,
     /// The reply is in the pipeline, and this batch must be submitted.
-    Submit(Draft),
+    Submit(PendingBatch),
     /// This must be written atomically with other entities' batches. The entity is locked until
     /// then.
     Considered(Offer),
@@ -119,17 +119,17 @@ pub(crate) enum Decision {
 
 /// The result of a successfully handled command.
 struct Outcome {
-    draft: Option<(Draft, usize)>,
-    intent: Intent,
+    draft: Option<(PendingBatch, usize)>,
+    intent: ErasedEffect,
     snapshot: Option<Bytes>,
 }
 
-impl Core {
+impl StateMachine {
     pub(crate) fn new(
         entity: EntityId,
         state: BoxState,
         seq: Seq,
-        (window, meta): (Window, Meta),
+        (window, meta): (DedupWindow, SystemState),
     ) -> Self {
         let now = Timestamp::default();
         let context = Context { entity, revision: seq, now, request_id: None, origin: None };
@@ -137,14 +137,14 @@ impl Core {
             state,
             context,
             window,
-            unwritten: Window::default(),
+            unwritten: DedupWindow::default(),
             meta,
             considering: None,
             pipeline: Pipeline::new(),
             stash: VecDeque::new(),
             snapshot_at: seq,
             saving: false,
-            owed: false,
+            snapshot_deferred: false,
             timers: BTreeSet::new(),
             shortage: None,
         }
@@ -175,12 +175,12 @@ impl Core {
     }
 
     /// Returns the entity's system state, including uncommitted changes.
-    pub(crate) fn meta(&self) -> &Meta {
+    pub(crate) fn meta(&self) -> &SystemState {
         &self.meta
     }
 
     /// Restores the request of a stored batch to the deduplication window during recovery.
-    pub(crate) fn replay_request(&mut self, answered: Answered, settings: &EntitySettings) {
+    pub(crate) fn replay_request(&mut self, answered: CompletedRequest, settings: &EntitySettings) {
         self.window.insert(answered, settings);
     }
 
@@ -189,8 +189,8 @@ impl Core {
     }
 
     /// Returns whether the pipeline has capacity for another command.
-    pub(crate) fn has_room(&self, settings: &EntitySettings) -> bool {
-        self.pipeline.has_room(settings.max_in_flight, settings.max_in_flight_bytes)
+    pub(crate) fn has_capacity(&self, settings: &EntitySettings) -> bool {
+        self.pipeline.has_capacity(settings.max_in_flight, settings.max_in_flight_bytes)
     }
 
     /// Returns whether no command is awaiting a commit, is stashed, or holds a transaction lock.
@@ -232,7 +232,7 @@ impl Core {
         expired
     }
 
-    pub(crate) fn timer_is_gone(&mut self, name: &str) {
+    pub(crate) fn forget_timer(&mut self, name: &str) {
         self.timers.remove(name);
     }
 
@@ -241,17 +241,17 @@ impl Core {
     }
 
     /// Takes the deferred snapshot, if any. There may be no further event to trigger it.
-    pub(crate) fn take_owed(&mut self) {
-        if mem::take(&mut self.owed)
+    pub(crate) fn take_deferred_snapshot(&mut self) {
+        if mem::take(&mut self.snapshot_deferred)
             && let Some(image) = self.snapshot()
         {
-            self.hold(What::Repeat, None, Intent::default(), Some(image));
+            self.hold(ReplyKind::Repeat, None, ErasedEffect::default(), Some(image));
         }
     }
 
     /// Sets the journal's current backpressure. Must be called before each command; a command that
     /// would write more than it allows is rejected.
-    pub(crate) fn short_of(&mut self, shortage: Option<Shortage>) {
+    pub(crate) fn set_backpressure(&mut self, shortage: Option<Backpressure>) {
         self.shortage = shortage.map(Box::new);
     }
 
@@ -265,7 +265,7 @@ impl Core {
     ) -> bool {
         self.context.now = now;
         (self.context.request_id, self.context.origin) = (None, None);
-        if self.refuse_mismatch(envelope) {
+        if self.reject_revision_mismatch(envelope) {
             return true;
         }
         let entity = self.context.entity.clone();
@@ -295,8 +295,8 @@ impl Core {
         if envelope.is_step() {
             return (self.step(rules, now, envelope), unstashed);
         }
-        if let Some(what) = self.answer_unhandled(rules, now, &mut envelope) {
-            self.hold(what, Some(envelope), Intent::default(), None);
+        if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
+            self.hold(what, Some(envelope), ErasedEffect::default(), None);
             return (Decision::Held, unstashed);
         }
         let lease_read = envelope.options().lease_read;
@@ -306,15 +306,15 @@ impl Core {
             Ok(Err(Halt::Crash(reason))) => Decision::Crashed(envelope, reason),
             Ok(Err(Halt::Refuse(error))) => {
                 envelope.refuse(error);
-                self.hold(What::Read, Some(envelope), Intent::default(), None);
+                self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
                 Decision::Held
             }
             Ok(Ok(Outcome { draft, intent, snapshot })) => {
                 if intent.unstash {
                     unstashed = self.take_stash();
                 }
-                let read = if lease_read { What::LeaseRead } else { What::Read };
-                let what = draft.as_ref().map_or(read, |(_, bytes)| What::Write(*bytes));
+                let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
+                let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
                 let mut envelope = Some(envelope);
                 if intent.stash {
                     self.stash.extend(envelope.take());
@@ -327,37 +327,40 @@ impl Core {
     }
 
     /// Replies to a command that does not need to reach its handler.
-    fn answer_unhandled(
+    fn reply_without_handler(
         &self,
         rules: &Rules,
         now: Timestamp,
         envelope: &mut BoxEnvelope,
-    ) -> Option<What> {
+    ) -> Option<ReplyKind> {
         if envelope.is_wake() {
-            return Some(What::Repeat);
+            return Some(ReplyKind::Repeat);
         }
         let options = envelope.options();
         if let Some(id) = &options.request_id {
-            let find = |window: &Window| {
+            let find = |window: &DedupWindow| {
                 window.find(id, now, &rules.settings).map(|answered| answered.reply.clone())
             };
-            let written = find(&self.window).map(|reply| (reply, What::Repeat));
-            let answered = written.or_else(|| Some((find(&self.unwritten)?, What::Read)));
+            let written = find(&self.window).map(|reply| (reply, ReplyKind::Repeat));
+            let answered = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
             if let Some((reply, what)) = answered {
                 envelope.recall(&reply);
                 return Some(what);
             }
         }
-        let known = self.answer_known(rules, now, envelope);
+        let known = self.reply_if_duplicate(rules, now, envelope);
         if known.is_some() {
             return known;
         }
-        self.refuse_mismatch(envelope.as_mut()).then_some(What::Read)
+        self.reject_revision_mismatch(envelope.as_mut()).then_some(ReplyKind::Read)
     }
 
     /// Rejects a command whose expected revision differs from the current one. Returns whether it
     /// was rejected.
-    fn refuse_mismatch(&self, envelope: &mut dyn crate::entity::erased_effect::Envelope) -> bool {
+    fn reject_revision_mismatch(
+        &self,
+        envelope: &mut dyn crate::entity::erased_effect::Envelope,
+    ) -> bool {
         let actual = self.seq();
         let wanted = envelope.options().expected_revision.filter(|wanted| *wanted != actual);
         let Some(expected) = wanted else { return false };
@@ -393,7 +396,7 @@ impl Core {
         // A stashed command has not been executed yet.
         let origin = envelope.options().origin.clone().filter(|_| !intent.stash);
         let kept = self.grant(rules, now, mem::take(&mut intent.wishes), origin.as_deref())?;
-        let kept = kept.into_iter().map(|event| self.write_down(rules, event));
+        let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if intent.events.is_empty() && kept.is_empty() && origin.is_none() {
             envelope.settle(&*self.state);
@@ -404,24 +407,26 @@ impl Core {
             return Ok(Outcome { draft: None, intent, snapshot: None });
         }
         // The reply is not known yet and is added later.
-        let done = origin.as_ref().map(|origin| self.write_down(rules, origin.carried_out(None)));
+        let done = origin
+            .as_ref()
+            .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
         let done = done.transpose()?;
         let events = mem::take(&mut intent.events);
-        let beside = kept.len() + usize::from(done.is_some());
-        let (mut encoded, mut bytes) = self.encode(rules, &events, beside)?;
+        let system_events = kept.len() + usize::from(done.is_some());
+        let (mut encoded, mut bytes) = self.encode(rules, &events, system_events)?;
         let reserved = kept.iter().chain(&done).map(|(_, event)| event);
-        let size = self.check_room(rules, encoded.iter().chain(reserved))?;
+        let size = self.check_capacity(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
         let mut wanted = self.apply(rules, &events);
         envelope.settle(&*self.state);
-        if beside > 0 {
+        if system_events > 0 {
             let done = done.zip(origin);
             let done = done.map(|(done, of)| self.add_reply(rules, envelope, &of, done, size));
             for event in kept.into_iter().chain(done.transpose()?) {
-                bytes += self.keep(rules, now, event, &mut encoded);
+                bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
             wanted |= self.wants_snapshot(&rules.settings);
-            intent.after.kept = Some(self.meta.given());
+            intent.after.kept = Some(self.meta.assigned_numbers());
         }
         let last = self.seq();
         // A stashed command has no reply yet.
@@ -430,7 +435,7 @@ impl Core {
         let snapshot = if wanted { self.snapshot() } else { None };
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
         let due = self.meta.due();
-        let draft = Draft { expected, last, timestamp: now, request, events: encoded, due };
+        let draft = PendingBatch { expected, last, timestamp: now, request, events: encoded, due };
         Ok(Outcome { draft: Some((draft, bytes)), intent, snapshot })
     }
 
@@ -439,11 +444,11 @@ impl Core {
         &self,
         rules: &Rules,
         events: &Events,
-        beside: usize,
+        system_events: usize,
     ) -> Result<(Vec<NewEvent>, usize), Halt> {
         let entity = || self.context.entity.clone();
         let Limits { max_payload_bytes, max_batch_events, max_batch_bytes } = rules.limits;
-        let count = events.len() + beside;
+        let count = events.len() + system_events;
         if count > max_batch_events {
             let reason =
                 format!("the batch has {count} events, but the limit is {max_batch_events}");
@@ -496,8 +501,8 @@ impl Core {
     /// Returns whether to take a snapshot now. One that the entity requests while another is being
     /// saved is deferred.
     fn takes_snapshot(&mut self, wanted: bool, settings: &EntitySettings) -> bool {
-        self.owed |= wanted;
-        (!self.saving && mem::take(&mut self.owed)) || self.wants_snapshot(settings)
+        self.snapshot_deferred |= wanted;
+        (!self.saving && mem::take(&mut self.snapshot_deferred)) || self.wants_snapshot(settings)
     }
 
     /// Returns whether enough events have accumulated since the last snapshot to take another.
@@ -517,9 +522,9 @@ impl Core {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(None) };
         let reply = envelope.encode_reply().map_err(crash)?;
         let request = Request { id, reply };
-        self.check_size(rules, Some(&request), events).map_err(late)?;
+        self.check_size(rules, Some(&request), events).map_err(into_crash)?;
         let Request { id, reply } = request.clone();
-        let answered = Answered { id, seq: self.seq(), at: now, reply };
+        let answered = CompletedRequest { id, seq: self.seq(), at: now, reply };
         self.window.insert(answered, &rules.settings);
         Ok(Some(request))
     }
@@ -534,7 +539,7 @@ impl Core {
     ) -> Result<(), Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
         let reply = envelope.encode_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
-        let answered = Answered { id, seq: self.seq(), at: now, reply };
+        let answered = CompletedRequest { id, seq: self.seq(), at: now, reply };
         self.unwritten.insert(answered, &rules.settings);
         Ok(())
     }
@@ -556,7 +561,7 @@ impl Core {
     /// would be too many.
     fn check_timers(
         &self,
-        after: &After,
+        after: &PostCommit,
         settings: &EntitySettings,
     ) -> Result<Option<BTreeSet<String>>, Halt> {
         if after.timers.is_empty() {
@@ -582,13 +587,20 @@ impl Core {
 
     fn hold(
         &mut self,
-        what: What,
+        what: ReplyKind,
         envelope: Option<BoxEnvelope>,
-        intent: Intent,
+        intent: ErasedEffect,
         snapshot: Option<Bytes>,
     ) {
-        let Intent { after, passivate, .. } = intent;
-        self.pipeline.push(Held { until: self.seq(), what, envelope, after, passivate, snapshot });
+        let ErasedEffect { after, passivate, .. } = intent;
+        self.pipeline.push(PendingReply {
+            until: self.seq(),
+            what,
+            envelope,
+            after,
+            passivate,
+            snapshot,
+        });
     }
 }
 
@@ -605,7 +617,7 @@ fn crash(error: impl ToString) -> Halt {
 }
 
 /// Turns a rejection into a crash, for failures after the state was changed.
-fn late(halt: Halt) -> Halt {
+fn into_crash(halt: Halt) -> Halt {
     match halt {
         Halt::Refuse(error) => crash(error),
         crashed @ Halt::Crash(_) => crashed,

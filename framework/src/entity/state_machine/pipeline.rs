@@ -3,10 +3,10 @@
 use std::{collections::VecDeque, mem};
 
 use bytes::Bytes;
-use duractor_journal::{Effect as TookEffect, JournalError, Seq};
+use duractor_journal::{CommitStatus, JournalError, Seq};
 
 use crate::entity::{
-    erased_effect::{After, BoxEnvelope},
+    erased_effect::{BoxEnvelope, PostCommit},
     error::AskError,
 };
 
@@ -14,13 +14,13 @@ use crate::entity::{
 const IDLE_CAPACITY: usize = 4;
 
 /// A handled command whose reply has not been sent yet.
-pub(crate) struct Held {
+pub(crate) struct PendingReply {
     /// The reply waits until all events up to this one are committed.
     pub(crate) until: Seq,
-    pub(crate) what: What,
+    pub(crate) what: ReplyKind,
     /// `None` for a stashed command. The rest of its effect still waits in the pipeline.
     pub(crate) envelope: Option<BoxEnvelope>,
-    pub(crate) after: After,
+    pub(crate) after: PostCommit,
     pub(crate) passivate: bool,
     /// The state at `until`, to be saved once that event is committed.
     pub(crate) snapshot: Option<Bytes>,
@@ -28,13 +28,13 @@ pub(crate) struct Held {
 
 /// What a command did, and therefore what its reply waits for.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum ReplyKind {
     /// The command read state that may be uncommitted.
     Read,
     /// Like `Read`, but the caller does not require confirmation that the state is current.
     LeaseRead,
     /// The command read state that this node could not confirm to be current.
-    Unsure(JournalError),
+    Unconfirmed(JournalError),
     /// The command duplicates a request whose events may be uncommitted.
     Repeat,
     /// The command submitted a batch of this many bytes.
@@ -45,25 +45,25 @@ pub(crate) enum What {
 
 /// A reply that is ready to send. `error`, if set, replaces the computed reply.
 pub(crate) struct Released {
-    pub(crate) held: Held,
+    pub(crate) held: PendingReply,
     pub(crate) error: Option<AskError>,
 }
 
 /// All commands that have been handled but not yet replied to.
 pub(crate) struct Pipeline {
-    entries: VecDeque<Held>,
+    entries: VecDeque<PendingReply>,
     batches: usize,
     bytes: usize,
     /// The first rejection. Nothing after it can be committed.
     failed: Option<JournalError>,
     /// The number of replies released, which is also the position of the first entry.
     popped: u64,
-    /// Reads at positions below this are confirmed. `u64::MAX` if reads never need confirmation.
+    /// Reads at positions below this are confirmed. `u64::MAX_ENTRIES` if reads never need confirmation.
     confirmed: u64,
     /// The requested confirmation rounds, each with the number of replies that it covers.
     asked: VecDeque<(u64, u64)>,
     /// Whether some reads are not covered by a requested confirmation.
-    unasked: bool,
+    confirmation_needed: bool,
 }
 
 impl Pipeline {
@@ -76,7 +76,7 @@ impl Pipeline {
             popped: 0,
             confirmed: u64::MAX,
             asked: VecDeque::new(),
-            unasked: false,
+            confirmation_needed: false,
         }
     }
 
@@ -92,23 +92,24 @@ impl Pipeline {
 
     /// Returns whether any batch was rejected, even one behind batches that are still in flight. If
     /// so, the speculative state will never be committed.
-    pub(crate) fn has_refused(&self) -> bool {
-        let refused = |held: &Held| matches!(held.what, What::Written(Err(_)));
-        self.failed.is_some() || self.entries.iter().any(refused)
+    pub(crate) fn has_rejected_batch(&self) -> bool {
+        let rejected = |held: &PendingReply| matches!(held.what, ReplyKind::Written(Err(_)));
+        self.failed.is_some() || self.entries.iter().any(rejected)
     }
 
     /// Returns whether another batch may be in flight.
-    pub(crate) fn has_room(&self, batches: usize, bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, batches: usize, bytes: usize) -> bool {
         self.failed.is_none() && self.batches < batches && (self.batches == 0 || self.bytes < bytes)
     }
 
     /// Adds a reply. [`pop`](Self::pop) returns it once it has nothing left to wait for.
-    pub(crate) fn push(&mut self, held: Held) {
-        if let What::Write(bytes) = held.what {
+    pub(crate) fn push(&mut self, held: PendingReply) {
+        if let ReplyKind::Write(bytes) = held.what {
             self.batches += 1;
             self.bytes += bytes;
         }
-        self.unasked |= self.confirmed != u64::MAX && matches!(held.what, What::Read);
+        self.confirmation_needed |=
+            self.confirmed != u64::MAX && matches!(held.what, ReplyKind::Read);
         self.entries.push_back(held);
     }
 
@@ -118,13 +119,13 @@ impl Pipeline {
     }
 
     /// Returns whether a confirmation must be requested for waiting reads.
-    pub(crate) fn has_unasked(&self) -> bool {
-        self.unasked && self.failed.is_none()
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        self.confirmation_needed && self.failed.is_none()
     }
 
     /// Records the start of a confirmation round that covers all queued reads.
     pub(crate) fn asked(&mut self, round: u64) {
-        self.unasked = false;
+        self.confirmation_needed = false;
         self.asked.push_back((round, self.popped + self.entries.len() as u64));
     }
 
@@ -136,42 +137,42 @@ impl Pipeline {
         };
         self.asked.retain(|(asked, _)| *asked > round);
         if let Err(error) = result {
-            self.refuse_reads(covered, &error);
+            self.reject_reads(covered, &error);
         }
         self.confirmed = self.confirmed.max(covered);
     }
 
     /// Marks all queued reads as confirmed.
     pub(crate) fn all_confirmed(&mut self) {
-        self.unasked = false;
+        self.confirmation_needed = false;
         self.confirmed = self.confirmed.max(self.popped + self.entries.len() as u64);
     }
 
     /// Rejects the reads that wait for a confirmation, because none can be requested.
     pub(crate) fn not_confirmed(&mut self, error: &JournalError) {
-        self.unasked = false;
-        self.refuse_reads(u64::MAX, error);
+        self.confirmation_needed = false;
+        self.reject_reads(u64::MAX, error);
     }
 
-    fn refuse_reads(&mut self, to: u64, error: &JournalError) {
-        let unsure = (self.popped..to).zip(&mut self.entries);
-        for (_, held) in unsure.filter(|(place, _)| *place >= self.confirmed) {
-            if matches!(held.what, What::Read) {
-                held.what = What::Unsure(error.clone());
+    fn reject_reads(&mut self, to: u64, error: &JournalError) {
+        let unconfirmed = (self.popped..to).zip(&mut self.entries);
+        for (_, held) in unconfirmed.filter(|(place, _)| *place >= self.confirmed) {
+            if matches!(held.what, ReplyKind::Read) {
+                held.what = ReplyKind::Unconfirmed(error.clone());
             }
         }
     }
 
     /// Fails all in-flight batches, whose outcomes will never be reported. Returns false if there
     /// are none.
-    pub(crate) fn give_up(&mut self, error: &JournalError) -> bool {
+    pub(crate) fn fail_in_flight(&mut self, error: &JournalError) -> bool {
         if mem::take(&mut self.batches) == 0 {
             return false;
         }
         self.bytes = 0;
         for held in &mut self.entries {
-            if matches!(held.what, What::Write(_)) {
-                held.what = What::Written(Err(error.clone()));
+            if matches!(held.what, ReplyKind::Write(_)) {
+                held.what = ReplyKind::Written(Err(error.clone()));
             }
         }
         true
@@ -183,29 +184,33 @@ impl Pipeline {
         // The batch's entry precedes the other entries that wait for the same sequence number.
         let at = self.entries.partition_point(|held| held.until < last);
         if let Some(held) = self.entries.get_mut(at)
-            && let What::Write(bytes) = held.what
+            && let ReplyKind::Write(bytes) = held.what
         {
             self.batches -= 1;
             self.bytes -= bytes;
-            held.what = What::Written(result);
+            held.what = ReplyKind::Written(result);
         }
     }
 
     /// Removes and returns the next reply if it is ready.
     pub(crate) fn pop(&mut self) -> Option<Released> {
         match self.entries.front()?.what {
-            What::Write(_) => return None,
-            What::Read if self.failed.is_none() && self.popped >= self.confirmed => return None,
+            ReplyKind::Write(_) => return None,
+            ReplyKind::Read if self.failed.is_none() && self.popped >= self.confirmed => {
+                return None;
+            }
             _ => {}
         }
         let held = self.entries.pop_front()?;
         self.popped += 1;
         let error = match &held.what {
-            What::Written(Err(error)) if self.failed.is_none() => {
+            ReplyKind::Written(Err(error)) if self.failed.is_none() => {
                 self.failed = Some(error.clone());
                 Some(AskError::journal(error.clone()))
             }
-            What::Unsure(error) if self.failed.is_none() => Some(AskError::journal(error.clone())),
+            ReplyKind::Unconfirmed(error) if self.failed.is_none() => {
+                Some(AskError::journal(error.clone()))
+            }
             _ => self.failed.as_ref().map(|first| aborted(first, &held.what)),
         };
         if self.entries.is_empty() {
@@ -215,21 +220,21 @@ impl Pipeline {
     }
 
     /// Removes all remaining entries, whose outcomes will never be reported.
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Held> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = PendingReply> {
         self.entries.drain(..)
     }
 }
 
 /// Returns the error for a command that follows the first rejected one.
-fn aborted(first: &JournalError, what: &What) -> AskError {
+fn aborted(first: &JournalError, what: &ReplyKind) -> AskError {
     let effect = match what {
-        What::Read | What::LeaseRead | What::Unsure(_) => TookEffect::None,
-        What::Repeat | What::Write(_) => first.effect(),
+        ReplyKind::Read | ReplyKind::LeaseRead | ReplyKind::Unconfirmed(_) => CommitStatus::None,
+        ReplyKind::Repeat | ReplyKind::Write(_) => first.commit_status(),
         // A commit after a rejection violates the journal's contract, so make the weakest claim.
-        What::Written(Ok(())) => TookEffect::Unknown,
-        What::Written(Err(error)) => error.effect(),
+        ReplyKind::Written(Ok(())) => CommitStatus::Unknown,
+        ReplyKind::Written(Err(error)) => error.commit_status(),
     };
-    if effect == TookEffect::None {
+    if effect == CommitStatus::None {
         // The command had no effect and the shard will soon be served again, so redirect the caller
         // or let it retry.
         match first {

@@ -1,6 +1,6 @@
 //! Tests of the state machine alone, without actors, a journal or a runtime.
 
-use duractor_journal::{Effect as TookEffect, RequestId, ShardId, check::bytes_of};
+use duractor_journal::{CommitStatus, RequestId, ShardId, check::bytes_of};
 use tokio::sync::oneshot;
 
 use super::*;
@@ -12,7 +12,7 @@ use crate::{
         erased::{erase, erase_state},
         erased_effect::Options,
         event_sourced::EventSourced,
-        system_state::{Judgement, Origin},
+        system_state::{DedupResult, Origin},
     },
 };
 
@@ -100,22 +100,26 @@ impl Handle<Get> for Sum {
 }
 
 /// A test harness around the state machine.
-struct Bench {
-    core: Core,
+struct Harness {
+    core: StateMachine,
     rules: Rules,
 }
 
-type Answer = oneshot::Receiver<Result<u64, AskError>>;
+type ReplyReceiver = oneshot::Receiver<Result<u64, AskError>>;
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         let id = EntityId::new("sum", "one").unwrap();
-        let core =
-            Core::new(id, erase_state::<Sum>(0), Seq::ZERO, (Window::default(), Meta::default()));
+        let core = StateMachine::new(
+            id,
+            erase_state::<Sum>(0),
+            Seq::ZERO,
+            (DedupWindow::default(), SystemState::default()),
+        );
         Self { core, rules: Rules::new(erase(Arc::new(Sum)), Limits::default()) }
     }
 
-    fn command<C>(&mut self, command: C, options: Options) -> (Decision, Answer)
+    fn command<C>(&mut self, command: C, options: Options) -> (Decision, ReplyReceiver)
     where
         C: Command<Reply = u64>,
         Sum: Handle<C>,
@@ -125,14 +129,14 @@ impl Bench {
         (self.core.command(&self.rules, Timestamp(7), envelope).0, answer)
     }
 
-    fn add(&mut self, by: u8) -> (Draft, Answer) {
+    fn add(&mut self, by: u8) -> (PendingBatch, ReplyReceiver) {
         let (Decision::Submit(draft), answer) = self.command(Add(by), Options::default()) else {
             panic!("expected a batch")
         };
         (draft, answer)
     }
 
-    fn get(&mut self) -> Answer {
+    fn get(&mut self) -> ReplyReceiver {
         self.command(Get, Options::default()).1
     }
 
@@ -149,7 +153,7 @@ impl Bench {
     }
 }
 
-fn value(answer: &mut Answer) -> u64 {
+fn value(answer: &mut ReplyReceiver) -> u64 {
     answer.try_recv().unwrap().unwrap()
 }
 
@@ -157,7 +161,7 @@ fn decode_image(
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
-) -> Result<(u64, Window, Meta), String> {
+) -> Result<(u64, DedupWindow, SystemState), String> {
     let (state, window, meta) = image::decode(&*erase(Arc::new(Sum)), settings, version, bytes)?;
     Ok((*state.typed::<Sum>(), window, meta))
 }
@@ -168,21 +172,21 @@ fn full() -> JournalError {
 
 #[test]
 fn read_waits_only_for_events_it_saw() {
-    let mut bench = Bench::new();
-    let mut before = bench.get();
-    assert_eq!((bench.release(), value(&mut before)), (1, 0), "nothing is in flight");
-    let (first, mut one) = bench.add(1);
-    let mut read = bench.get();
-    let (second, mut two) = bench.add(2);
+    let mut harness = Harness::new();
+    let mut before = harness.get();
+    assert_eq!((harness.release(), value(&mut before)), (1, 0), "nothing is in flight");
+    let (first, mut one) = harness.add(1);
+    let mut read = harness.get();
+    let (second, mut two) = harness.add(2);
     assert_eq!((first.expected, first.last), (Seq(0), Seq(1)));
     assert_eq!((second.expected, second.last), (Seq(1), Seq(2)));
-    assert_eq!(bench.release(), 0);
-    bench.core.resolve(Seq(1), Ok(()));
-    assert_eq!(bench.release(), 2, "the first write and the read after it");
+    assert_eq!(harness.release(), 0);
+    harness.core.resolve(Seq(1), Ok(()));
+    assert_eq!(harness.release(), 2, "the first write and the read after it");
     assert_eq!((value(&mut one), value(&mut read)), (1, 1));
     assert!(two.try_recv().is_err());
-    bench.core.resolve(Seq(2), Ok(()));
-    assert_eq!((bench.release(), value(&mut two)), (1, 3));
+    harness.core.resolve(Seq(2), Ok(()));
+    assert_eq!((harness.release(), value(&mut two)), (1, 3));
 }
 
 /// Cause: an entity joined a confirmation round that had not started, then joined it again for a
@@ -190,36 +194,39 @@ fn read_waits_only_for_events_it_saw() {
 /// read waited until another read arrived or its caller timed out. Fix: the last join counts.
 #[test]
 fn round_joined_twice_covers_both_reads() {
-    let mut bench = Bench::new();
-    bench.core.pipeline().confirm_reads();
-    let mut one = bench.get();
-    bench.core.pipeline().asked(7);
-    let mut two = bench.get();
-    bench.core.pipeline().asked(7);
-    assert_eq!(bench.release(), 0);
-    bench.core.pipeline().confirmed(7, Ok(()));
-    assert_eq!((bench.release(), value(&mut one), value(&mut two)), (2, 0, 0));
+    let mut harness = Harness::new();
+    harness.core.pipeline().confirm_reads();
+    let mut one = harness.get();
+    harness.core.pipeline().asked(7);
+    let mut two = harness.get();
+    harness.core.pipeline().asked(7);
+    assert_eq!(harness.release(), 0);
+    harness.core.pipeline().confirmed(7, Ok(()));
+    assert_eq!((harness.release(), value(&mut one), value(&mut two)), (2, 0, 0));
 }
 
 #[test]
 fn early_rejection_does_not_fail_earlier_batches() {
-    let mut bench = Bench::new();
-    let (_, mut one) = bench.add(1);
-    let (_, mut two) = bench.add(2);
-    let mut read = bench.get();
-    assert!(!bench.core.pipeline().has_refused());
-    bench.core.resolve(Seq(2), Err(full()));
-    assert_eq!(bench.release(), 0, "the first batch is still in flight");
-    assert!(bench.core.pipeline().failed().is_none());
-    assert!(bench.core.pipeline().has_refused(), "the speculative state will never be committed");
-    bench.core.resolve(Seq(1), Ok(()));
-    assert_eq!((bench.release(), value(&mut one)), (3, 1));
-    let refused = two.try_recv().unwrap().unwrap_err();
-    assert!(matches!(refused, AskError::Journal(JournalError::DiskFull { .. })), "{refused}");
+    let mut harness = Harness::new();
+    let (_, mut one) = harness.add(1);
+    let (_, mut two) = harness.add(2);
+    let mut read = harness.get();
+    assert!(!harness.core.pipeline().has_rejected_batch());
+    harness.core.resolve(Seq(2), Err(full()));
+    assert_eq!(harness.release(), 0, "the first batch is still in flight");
+    assert!(harness.core.pipeline().failed().is_none());
+    assert!(
+        harness.core.pipeline().has_rejected_batch(),
+        "the speculative state will never be committed"
+    );
+    harness.core.resolve(Seq(1), Ok(()));
+    assert_eq!((harness.release(), value(&mut one)), (3, 1));
+    let rejected = two.try_recv().unwrap().unwrap_err();
+    assert!(matches!(rejected, AskError::Journal(JournalError::DiskFull { .. })), "{rejected}");
     let aborted = read.try_recv().unwrap().unwrap_err();
-    assert!(matches!(aborted, AskError::Aborted { effect: TookEffect::None, .. }), "{aborted}");
-    assert!(bench.core.pipeline().failed().is_some());
-    assert!(!bench.core.has_room(&bench.rules.settings), "no further commands are handled");
+    assert!(matches!(aborted, AskError::Aborted { effect: CommitStatus::None, .. }), "{aborted}");
+    assert!(harness.core.pipeline().failed().is_some());
+    assert!(!harness.core.has_capacity(&harness.rules.settings), "no further commands are handled");
 }
 
 /// Cause: commands that certainly had no effect, queued behind a deposed leader's in-flight write,
@@ -227,16 +234,16 @@ fn early_rejection_does_not_fail_earlier_batches() {
 /// rejected as temporarily unavailable.
 #[test]
 fn unexecuted_commands_are_retryable_after_leadership_loss() {
-    let mut bench = Bench::new();
-    let (_, mut one) = bench.add(1);
-    let (_, mut two) = bench.add(2);
-    let mut read = bench.get();
+    let mut harness = Harness::new();
+    let (_, mut one) = harness.add(1);
+    let (_, mut two) = harness.add(2);
+    let mut read = harness.get();
     let shard = ShardId(0);
     let reason = "planted".to_owned();
-    bench.core.resolve(Seq(2), Err(JournalError::NotLeader { shard, leader: None }));
-    bench.core.resolve(Seq(1), Err(JournalError::OutcomeUnknown { shard, reason }));
-    assert_eq!(bench.release(), 3);
-    assert_eq!(one.try_recv().unwrap().unwrap_err().effect(), TookEffect::Unknown);
+    harness.core.resolve(Seq(2), Err(JournalError::NotLeader { shard, leader: None }));
+    harness.core.resolve(Seq(1), Err(JournalError::OutcomeUnknown { shard, reason }));
+    assert_eq!(harness.release(), 3);
+    assert_eq!(one.try_recv().unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
     for answer in [&mut two, &mut read] {
         let error = answer.try_recv().unwrap().unwrap_err();
         assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
@@ -245,35 +252,35 @@ fn unexecuted_commands_are_retryable_after_leadership_loss() {
 
 #[test]
 fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let options =
         || Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
-    let (Decision::Submit(draft), mut first) = bench.command(Add(1), options()) else {
+    let (Decision::Submit(draft), mut first) = harness.command(Add(1), options()) else {
         panic!("expected a batch")
     };
     assert!(draft.request.is_some_and(|request| request.id.as_str() == "r"));
-    let (Decision::Held, mut repeat) = bench.command(Add(1), options()) else {
+    let (Decision::Held, mut repeat) = harness.command(Add(1), options()) else {
         panic!("expected a duplicate")
     };
     let lost = JournalError::FailedUnderWay { cause: "planted".into() };
-    bench.core.resolve(Seq(1), Err(lost));
-    assert_eq!(bench.release(), 2);
+    harness.core.resolve(Seq(1), Err(lost));
+    assert_eq!(harness.release(), 2);
     for answer in [&mut first, &mut repeat] {
-        assert_eq!(answer.try_recv().unwrap().unwrap_err().effect(), TookEffect::Unknown);
+        assert_eq!(answer.try_recv().unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
     }
 }
 
 #[test]
 fn in_flight_batches_are_bounded_by_bytes() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let settings = EntitySettings::default().max_in_flight(100).max_in_flight_bytes(2);
-    assert!(bench.core.has_room(&settings));
-    bench.add(1);
-    assert!(bench.core.has_room(&settings), "one byte is in flight");
-    bench.add(1);
-    assert!(!bench.core.has_room(&settings));
-    bench.core.resolve(Seq(1), Ok(()));
-    assert!(bench.core.has_room(&settings));
+    assert!(harness.core.has_capacity(&settings));
+    harness.add(1);
+    assert!(harness.core.has_capacity(&settings), "one byte is in flight");
+    harness.add(1);
+    assert!(!harness.core.has_capacity(&settings));
+    harness.core.resolve(Seq(1), Ok(()));
+    assert!(harness.core.has_capacity(&settings));
 }
 
 /// Cause: an entity applied a command's events, and the journal then rejected them for lack of disk
@@ -281,20 +288,20 @@ fn in_flight_batches_are_bounded_by_bytes() {
 /// next one. Fix: such a write is rejected before any state is changed.
 #[test]
 fn write_rejected_for_disk_space_changes_nothing() {
-    let mut bench = Bench::new();
-    let (draft, mut one) = bench.add(1);
-    let bytes = bytes_of(&bench.core.context.entity, None, &draft.events);
-    bench.core.short_of(Some(Shortage { bytes: bytes - 1, error: full() }));
-    let (Decision::Held, mut refused) = bench.command(Add(2), Options::default()) else {
+    let mut harness = Harness::new();
+    let (draft, mut one) = harness.add(1);
+    let bytes = bytes_of(&harness.core.context.entity, None, &draft.events);
+    harness.core.set_backpressure(Some(Backpressure { bytes: bytes - 1, error: full() }));
+    let (Decision::Held, mut rejected) = harness.command(Add(2), Options::default()) else {
         panic!("expected a rejection for lack of disk space")
     };
-    let mut read = bench.get();
-    bench.core.resolve(Seq(1), Ok(()));
-    assert_eq!((bench.release(), value(&mut one), value(&mut read)), (3, 1, 1));
-    let refused = refused.try_recv().unwrap().unwrap_err();
-    assert!(matches!(refused, AskError::Journal(JournalError::DiskFull { .. })), "{refused}");
-    bench.core.short_of(Some(Shortage { bytes, error: full() }));
-    assert_eq!(bench.add(2).0.expected, Seq(1), "the batch fits exactly");
+    let mut read = harness.get();
+    harness.core.resolve(Seq(1), Ok(()));
+    assert_eq!((harness.release(), value(&mut one), value(&mut read)), (3, 1, 1));
+    let rejected = rejected.try_recv().unwrap().unwrap_err();
+    assert!(matches!(rejected, AskError::Journal(JournalError::DiskFull { .. })), "{rejected}");
+    harness.core.set_backpressure(Some(Backpressure { bytes, error: full() }));
+    assert_eq!(harness.add(2).0.expected, Seq(1), "the batch fits exactly");
 }
 
 /// Cause: the reply to a delivery is stored in an event whose size was checked after the state had
@@ -302,7 +309,7 @@ fn write_rejected_for_disk_space_changes_nothing() {
 /// delivery was abandoned. Fix: the reply is sent but not stored.
 #[test]
 fn oversized_delivery_reply_is_not_stored() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let from = EntityId::new("sum", "two").unwrap();
     let origin = |number| Origin::Delivery {
         from: from.clone(),
@@ -311,22 +318,22 @@ fn oversized_delivery_reply_is_not_stored() {
         wants_reply: true,
     };
     let options = |number| Options { origin: Some(Box::new(origin(number))), ..Options::default() };
-    let (Decision::Submit(draft), _) = bench.command(Add(1), options(1)) else {
+    let (Decision::Submit(draft), _) = harness.command(Add(1), options(1)) else {
         panic!("expected a batch")
     };
-    let judge = |bench: &Bench, number| {
-        bench.core.meta.judge(&origin(number), Timestamp(7), &bench.rules.settings)
+    let judge = |harness: &Harness, number| {
+        harness.core.meta.classify(&origin(number), Timestamp(7), &harness.rules.settings)
     };
-    assert!(matches!(judge(&bench, 1), Judgement::Repeat(Some(_))));
-    bench.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
-    let (Decision::Submit(draft), mut answer) = bench.command(Add(1), options(2)) else {
+    assert!(matches!(judge(&harness, 1), DedupResult::Repeat(Some(_))));
+    harness.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
+    let (Decision::Submit(draft), mut answer) = harness.command(Add(1), options(2)) else {
         panic!("expected a batch despite the oversized reply")
     };
     assert_eq!((draft.expected, draft.last), (Seq(2), Seq(4)));
-    assert_eq!(judge(&bench, 2), Judgement::Repeat(None));
-    bench.core.resolve(Seq(2), Ok(()));
-    bench.core.resolve(Seq(4), Ok(()));
-    assert_eq!((bench.release(), value(&mut answer)), (2, 2));
+    assert_eq!(judge(&harness, 2), DedupResult::Repeat(None));
+    harness.core.resolve(Seq(2), Ok(()));
+    harness.core.resolve(Seq(4), Ok(()));
+    assert_eq!((harness.release(), value(&mut answer)), (2, 2));
 }
 
 /// Cause: the reply to a request is written with its events, and only the journal checked their
@@ -334,43 +341,44 @@ fn oversized_delivery_reply_is_not_stored() {
 /// Fix: the size is checked before submitting.
 #[test]
 fn request_with_oversized_reply_is_not_submitted() {
-    let mut bench = Bench::new();
-    let (draft, mut before) = bench.add(1);
-    bench.rules.limits.max_batch_bytes = bytes_of(&bench.core.context.entity, None, &draft.events);
+    let mut harness = Harness::new();
+    let (draft, mut before) = harness.add(1);
+    harness.rules.limits.max_batch_bytes =
+        bytes_of(&harness.core.context.entity, None, &draft.events);
     let options = Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
-    let (Decision::Crashed(_, reason), _) = bench.command(Add(1), options) else {
+    let (Decision::Crashed(_, reason), _) = harness.command(Add(1), options) else {
         panic!("expected the batch with its reply to be too large")
     };
     assert!(reason.contains("batch"), "{reason}");
-    bench.core.resolve(Seq(1), Ok(()));
-    assert_eq!((bench.release(), value(&mut before)), (1, 1));
+    harness.core.resolve(Seq(1), Ok(()));
+    assert_eq!((harness.release(), value(&mut before)), (1, 1));
 }
 
 #[test]
 fn panic_in_apply_ends_incarnation() {
-    let mut bench = Bench::new();
-    let (decision, _) = bench.command(Add(13), Options::default());
+    let mut harness = Harness::new();
+    let (decision, _) = harness.command(Add(13), Options::default());
     let Decision::Crashed(_, reason) = decision else { panic!("expected a crash") };
     assert!(reason.contains("unlucky"), "{reason}");
 }
 
 #[test]
 fn snapshot_excludes_later_speculative_events() {
-    let mut bench = Bench::new();
-    bench.rules.settings = EntitySettings::default().snapshot_every(2);
+    let mut harness = Harness::new();
+    harness.rules.settings = EntitySettings::default().snapshot_every(2);
     for by in 1..=3 {
-        bench.add(by);
+        harness.add(by);
     }
     for seq in 1..=3 {
-        bench.core.resolve(Seq(seq), Ok(()));
+        harness.core.resolve(Seq(seq), Ok(()));
     }
     let mut images = Vec::new();
-    while let Some(Released { held, .. }) = bench.core.release() {
+    while let Some(Released { held, .. }) = harness.core.release() {
         images.push(held.snapshot);
     }
     let Some(image) = &images[1] else { panic!("expected a snapshot after the second event") };
     assert!(images[0].is_none() && images[2].is_none());
-    let (state, _, _) = decode_image(&bench.rules.settings, 1, image).unwrap();
+    let (state, _, _) = decode_image(&harness.rules.settings, 1, image).unwrap();
     assert_eq!(
         state, 3,
         "the snapshot excludes the third event, which was handled before the second was committed"
@@ -380,15 +388,15 @@ fn snapshot_excludes_later_speculative_events() {
 #[test]
 fn snapshot_decodes_completely_or_not_at_all() {
     let settings = EntitySettings::default();
-    let mut window = Window::default();
-    let answered = Answered {
+    let mut window = DedupWindow::default();
+    let answered = CompletedRequest {
         id: RequestId::new("r").unwrap(),
         seq: Seq(5),
         at: Timestamp(7),
         reply: Bytes::from_static(b"reply"),
     };
     window.insert(answered.clone(), &settings);
-    let image = image::encode(&300u64, &window, &Meta::default()).unwrap();
+    let image = image::encode(&300u64, &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
     assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&answered]));
     for cut in 0..image.len() {
@@ -405,10 +413,10 @@ fn snapshot_decodes_completely_or_not_at_all() {
 #[test]
 fn snapshot_encoding_is_stable() {
     let settings = EntitySettings::default();
-    let mut window = Window::default();
+    let mut window = DedupWindow::default();
     let (id, reply) = (RequestId::new("r").unwrap(), Bytes::from_static(&[9]));
-    window.insert(Answered { id, seq: Seq(5), at: Timestamp(7), reply }, &settings);
-    let image = image::encode(&300u64, &window, &Meta::default()).unwrap();
+    window.insert(CompletedRequest { id, seq: Seq(5), at: Timestamp(7), reply }, &settings);
+    let image = image::encode(&300u64, &window, &SystemState::default()).unwrap();
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }
 
@@ -418,13 +426,13 @@ fn snapshot_encoding_is_stable() {
 #[test]
 fn idempotency_key_is_stable_across_retries() {
     let key = |origin: Option<Origin>, request: Option<&str>| {
-        let mut bench = Bench::new();
+        let mut harness = Harness::new();
         let request_id = request.map(|id| RequestId::new(id).unwrap());
         let options = Options { request_id, origin: origin.map(Box::new), ..Options::default() };
-        drop(bench.command(Add(1), options));
-        let key = bench.core.context.idempotency_key();
-        bench.add(1);
-        assert_eq!(bench.core.context.idempotency_key(), None, "the next command has no key");
+        drop(harness.command(Add(1), options));
+        let key = harness.core.context.idempotency_key();
+        harness.add(1);
+        assert_eq!(harness.core.context.idempotency_key(), None, "the next command has no key");
         key
     };
     let (from, since) = (EntityId::new("sum", "two").unwrap(), Timestamp(7));
@@ -434,7 +442,7 @@ fn idempotency_key_is_stable_across_retries() {
         assert_eq!(key.as_deref(), Some("delivery 3 of sum/two"));
     }
     assert_eq!(key(None, Some("r")).as_deref(), Some("r"));
-    let mut context = Bench::new().core.context.clone();
+    let mut context = Harness::new().core.context.clone();
     context.origin = Some(Box::new(Origin::Reminder { id: 2, given_up: None }));
     assert_eq!(context.idempotency_key().as_deref(), Some("reminder 2 of sum/one"));
 }

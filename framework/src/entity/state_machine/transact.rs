@@ -6,7 +6,7 @@
 //! of the state, made by serializing it as for a snapshot.
 //!
 //! In a two-phase commit, the preparation is stored in the journal and in the
-//! [`Meta`](crate::entity::system_state::Meta), so it outlives the incarnation. In a single-shard transaction, the
+//! [`SystemState`](crate::entity::system_state::SystemState), so it outlives the incarnation. In a single-shard transaction, the
 //! tentative events exist only in memory until one log entry writes them together with those of the
 //! other participants. If the incarnation ends before it learns the outcome, the next one reads it
 //! from the journal.
@@ -19,21 +19,24 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::check_batch};
 
-use super::{Core, Decision, Draft, Halt, Rules, crash, pipeline::What, refuse, window::Answered};
+use super::{
+    Decision, Halt, PendingBatch, Rules, StateMachine, crash, pipeline::ReplyKind, refuse,
+    window::CompletedRequest,
+};
 use crate::{
     codec::{CodecError, event::Event},
     entity::{
         erased::{BoxState, Events},
-        erased_effect::{BoxEnvelope, Intent, Step, panic_text},
+        erased_effect::{BoxEnvelope, ErasedEffect, Step, panic_text},
         error::AskError,
         system_state::{Reserved, StoredEvent},
-        txn::{Decide, Prepare, Promise, Readies, Settled, Stopped, TxId},
+        txn::{Decide, Prepare, Promise, ReadySender, Settled, Stopped, TxId},
         txn_envelope::answer,
     },
 };
 
 /// A command evaluated for a single-shard transaction, awaiting the transaction's outcome.
-pub(super) struct Considering {
+pub(super) struct TentativeCommand {
     events: Events,
     request: Option<Request>,
     at: Timestamp,
@@ -51,19 +54,19 @@ enum Proposal {
 /// An entity's tentative batch, for the transaction to write together with the others.
 pub(crate) struct Offer {
     /// `None` if there is nothing to write.
-    pub(crate) draft: Option<Draft>,
+    pub(crate) draft: Option<PendingBatch>,
     pub(crate) reply: Bytes,
-    pub(crate) ready: Readies,
+    pub(crate) ready: ReadySender,
 }
 
 /// A prepared transaction, and how long to wait before querying its decision.
 pub(crate) struct Undecided {
     pub(crate) tx: TxId,
     pub(crate) number: u64,
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
-impl Core {
+impl StateMachine {
     /// Returns whether a transaction has locked the entity.
     pub(crate) fn is_held(&self) -> bool {
         self.considering.is_some() || self.meta.held().is_some()
@@ -108,7 +111,7 @@ impl Core {
         rules: &Rules,
         now: Timestamp,
         mut envelope: BoxEnvelope,
-        (mut command, ready): (BoxEnvelope, Readies),
+        (mut command, ready): (BoxEnvelope, ReadySender),
     ) -> Decision {
         if let Some(id) = &envelope.options().request_id
             && let Some(answered) = self.window.find(id, now, &rules.settings)
@@ -116,7 +119,7 @@ impl Core {
             // The transaction was committed, because only committed ones enter the window.
             let reply = answered.reply.clone();
             answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
-            self.hold(What::Repeat, Some(envelope), Intent::default(), None);
+            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
         }
         if self.is_held() {
@@ -136,7 +139,7 @@ impl Core {
         let expected = self.seq();
         let last = expected.plus(encoded.len() as u64);
         let due = self.meta.due();
-        let draft = (!encoded.is_empty()).then(|| Draft {
+        let draft = (!encoded.is_empty()).then(|| PendingBatch {
             expected,
             last,
             timestamp: now,
@@ -144,7 +147,7 @@ impl Core {
             events: encoded,
             due,
         });
-        let held = Considering { events, request, at: now, reply: reply.clone(), envelope };
+        let held = TentativeCommand { events, request, at: now, reply: reply.clone(), envelope };
         self.considering = Some(held);
         Decision::Considered(Offer { draft, reply, ready })
     }
@@ -153,7 +156,7 @@ impl Core {
     /// in which case this incarnation must end.
     pub(crate) fn settle(&mut self, rules: &Rules, settled: Settled) -> bool {
         let Some(considering) = self.considering.take() else { return false };
-        let Considering { events, request, at, reply, mut envelope } = considering;
+        let TentativeCommand { events, request, at, reply, mut envelope } = considering;
         match settled {
             Settled::Committed { last } => {
                 let wrote = last.is_some();
@@ -163,24 +166,24 @@ impl Core {
                     "the batch was committed at the expected sequence number"
                 );
                 if let (true, Some(Request { id, reply })) = (wrote, request) {
-                    let answered = Answered { id, seq: self.seq(), at, reply };
+                    let answered = CompletedRequest { id, seq: self.seq(), at, reply };
                     self.window.insert(answered, &rules.settings);
                 }
                 let snapshot = if wanted { self.snapshot() } else { None };
                 answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
                 // A read-only participant waits for confirmation that no other node has written.
-                let what = if wrote { What::Repeat } else { What::Read };
-                self.hold(what, Some(envelope), Intent::default(), snapshot);
+                let what = if wrote { ReplyKind::Repeat } else { ReplyKind::Read };
+                self.hold(what, Some(envelope), ErasedEffect::default(), snapshot);
                 false
             }
             Settled::Aborted => {
                 answer::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
-                self.hold(What::Read, Some(envelope), Intent::default(), None);
+                self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
                 false
             }
             Settled::Unknown(error) => {
                 envelope.refuse(AskError::journal(error));
-                self.hold(What::Repeat, Some(envelope), Intent::default(), None);
+                self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
                 true
             }
         }
@@ -204,7 +207,7 @@ impl Core {
             }
             let (number, reply) = (held.number, held.reply.clone());
             answer::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
-            self.hold(What::Repeat, Some(envelope), Intent::default(), None);
+            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
         }
         if self.considering.is_some() {
@@ -250,7 +253,7 @@ impl Core {
         let Some(held) = held else {
             // The attempt has already ended here or never began. In the latter case it can no
             // longer begin and commit.
-            self.hold(What::Repeat, Some(envelope), Intent::default(), None);
+            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
         };
         let number = held.number;
@@ -278,12 +281,12 @@ impl Core {
         let mut encoded: Vec<_> = stored.into_iter().map(NewEvent::from).collect();
         // The batch that unlocks the entity may use the last free space, because the entity cannot
         // be read until then.
-        let frees = matches!(event, Reserved::Decided { .. });
-        let event = self.write_down(rules, event).and_then(|event| {
+        let unlocks = matches!(event, Reserved::Decided { .. });
+        let event = self.encode_system_event(rules, event).and_then(|event| {
             let all = encoded.iter().chain([&event.1]);
-            let checked = match frees {
+            let checked = match unlocks {
                 true => self.check_size(rules, None, all),
-                false => self.check_room(rules, all),
+                false => self.check_capacity(rules, all),
             };
             checked.map(|_| event)
         });
@@ -303,8 +306,9 @@ impl Core {
                     wanted | rules.entity.wants_snapshot(&*self.state, event, self.seq())
                 });
             }
-            let beside = self.keep(rules, now, event, &mut encoded);
-            let bytes = beside + encoded.iter().map(|event| event.payload.len()).sum::<usize>();
+            let system_bytes = self.apply_system_event(rules, now, event, &mut encoded);
+            let bytes =
+                system_bytes + encoded.iter().map(|event| event.payload.len()).sum::<usize>();
             (bytes, self.takes_snapshot(wanted, &rules.settings))
         }));
         let (bytes, wanted) = match written {
@@ -313,8 +317,8 @@ impl Core {
         };
         let snapshot = if wanted { self.snapshot() } else { None };
         let (last, due) = (self.seq(), self.meta.due());
-        self.hold(What::Write(bytes), Some(envelope), Intent::default(), snapshot);
-        Decision::Submit(Draft {
+        self.hold(ReplyKind::Write(bytes), Some(envelope), ErasedEffect::default(), snapshot);
+        Decision::Submit(PendingBatch {
             expected,
             last,
             timestamp: now,
@@ -342,7 +346,7 @@ impl Core {
                 command.settle(&*self.state);
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));
             }
-            self.check_fit(&intent)?;
+            self.check_allowed_in_transaction(&intent)?;
             let events = intent.events;
             let (encoded, _) = self.encode(rules, &events, 1)?;
             if events.is_empty() {
@@ -360,13 +364,13 @@ impl Core {
 
     /// Rejects an effect with anything other than events and a reply. The rest is allowed only
     /// outside transactions.
-    fn check_fit(&self, intent: &Intent) -> Result<(), Halt> {
+    fn check_allowed_in_transaction(&self, intent: &ErasedEffect) -> Result<(), Halt> {
         let parts = [
             (intent.stash, "stash"),
             (intent.unstash, "unstash"),
             (intent.passivate, "passivate"),
             (!intent.wishes.is_empty(), "deliveries or reminders"),
-            (!intent.after.sides.is_empty(), "side effects"),
+            (!intent.after.side_effects.is_empty(), "side effects"),
             (!intent.after.timers.is_empty(), "timers"),
         ];
         let Some((_, what)) = parts.into_iter().find(|(is, _)| *is) else { return Ok(()) };
@@ -403,15 +407,15 @@ impl Core {
         check_batch(&batch, &rules.limits).map_err(refuse)
     }
 
-    fn stop(&mut self, mut envelope: BoxEnvelope, why: Stopped) -> Decision {
-        answer::<Prepare>(&mut envelope, &Promise::Stopped(why));
-        self.hold(What::Read, Some(envelope), Intent::default(), None);
+    fn stop(&mut self, mut envelope: BoxEnvelope, reason: Stopped) -> Decision {
+        answer::<Prepare>(&mut envelope, &Promise::Stopped(reason));
+        self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
         Decision::Held
     }
 
     fn refuse(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
         envelope.refuse(error);
-        self.hold(What::Read, Some(envelope), Intent::default(), None);
+        self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
         Decision::Held
     }
 
@@ -426,8 +430,8 @@ impl Core {
     pub(crate) fn undecided(&self) -> Option<Undecided> {
         let held = self.meta.held()?;
         let tx = TxId { id: held.id.clone(), attempt: held.attempt };
-        let patience = Duration::from_millis(held.patience_ms);
-        Some(Undecided { tx, number: held.number, patience })
+        let timeout = Duration::from_millis(held.patience_ms);
+        Some(Undecided { tx, number: held.number, timeout })
     }
 
     #[cfg(feature = "planted")]

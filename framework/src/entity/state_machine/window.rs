@@ -13,7 +13,7 @@ use crate::entity::settings::EntitySettings;
 
 /// A request that took effect, and its reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answered {
+pub(crate) struct CompletedRequest {
     pub(crate) id: RequestId,
     /// The sequence number of the last event in the request's batch.
     pub(crate) seq: Seq,
@@ -25,7 +25,7 @@ pub(crate) struct Answered {
 /// An entity's most recent requests, bounded by count and age. Allocates nothing until the first
 /// request.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct DedupWindow {
     inner: Option<Box<Inner>>,
 }
 
@@ -33,27 +33,27 @@ pub(crate) struct Window {
 /// count from the first request ever inserted; `dropped` requests have since left the queue.
 #[derive(Debug, Default)]
 struct Inner {
-    queue: VecDeque<Answered>,
-    places: HashMap<RequestId, u64>,
+    queue: VecDeque<CompletedRequest>,
+    positions: HashMap<RequestId, u64>,
     dropped: u64,
 }
 
-impl Window {
+impl DedupWindow {
     /// Returns the record of this request, if it is still in the window at `now`.
     pub(crate) fn find(
         &self,
         id: &RequestId,
         now: Timestamp,
         settings: &EntitySettings,
-    ) -> Option<&Answered> {
+    ) -> Option<&CompletedRequest> {
         let inner = self.inner.as_ref()?;
-        let place = inner.places.get(id)?.checked_sub(inner.dropped)?;
-        let answered = inner.queue.get(usize::try_from(place).ok()?)?;
+        let position = inner.positions.get(id)?.checked_sub(inner.dropped)?;
+        let answered = inner.queue.get(usize::try_from(position).ok()?)?;
         (answered.at >= oldest(now, settings.dedup_age)).then_some(answered)
     }
 
     /// Adds a request, and evicts those that exceed the count limit or are too old as of its time.
-    pub(crate) fn insert(&mut self, answered: Answered, settings: &EntitySettings) {
+    pub(crate) fn insert(&mut self, answered: CompletedRequest, settings: &EntitySettings) {
         if settings.dedup_count == 0 {
             return;
         }
@@ -64,8 +64,8 @@ impl Window {
         {
             inner.drop_first();
         }
-        let place = inner.dropped + inner.queue.len() as u64;
-        inner.places.insert(answered.id.clone(), place);
+        let position = inner.dropped + inner.queue.len() as u64;
+        inner.positions.insert(answered.id.clone(), position);
         inner.queue.push_back(answered);
     }
 
@@ -73,12 +73,12 @@ impl Window {
     /// queue entry remains until it is evicted.
     pub(crate) fn forget(&mut self, id: &RequestId) {
         if let Some(inner) = &mut self.inner {
-            inner.places.remove(id);
+            inner.positions.remove(id);
         }
     }
 
     /// Iterates from oldest to newest.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Answered> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &CompletedRequest> {
         self.inner.iter().flat_map(|inner| &inner.queue)
     }
 
@@ -92,8 +92,8 @@ impl Inner {
     fn drop_first(&mut self) {
         let Some(first) = self.queue.pop_front() else { return };
         // An id that was reused after it expired maps to its newer position.
-        if self.places.get(&first.id) == Some(&self.dropped) {
-            self.places.remove(&first.id);
+        if self.positions.get(&first.id) == Some(&self.dropped) {
+            self.positions.remove(&first.id);
         }
         self.dropped += 1;
     }
@@ -111,26 +111,31 @@ mod tests {
         RequestId::new(&format!("r{n}")).unwrap()
     }
 
-    fn answered(n: u64, at: u64) -> Answered {
-        Answered { id: id(n), seq: Seq(n), at: Timestamp(at), reply: Bytes::from(vec![n as u8]) }
+    fn answered(n: u64, at: u64) -> CompletedRequest {
+        CompletedRequest {
+            id: id(n),
+            seq: Seq(n),
+            at: Timestamp(at),
+            reply: Bytes::from(vec![n as u8]),
+        }
     }
 
     #[test]
     fn window_is_bounded_by_count() {
         let settings = EntitySettings::default().dedup_count(3);
-        let mut window = Window::default();
+        let mut window = DedupWindow::default();
         for n in 1..=5 {
             window.insert(answered(n, 0), &settings);
         }
         let known = |n| window.find(&id(n), Timestamp(0), &settings).map(|a| a.seq.0);
         assert_eq!([known(1), known(2), known(3), known(5)], [None, None, Some(3), Some(5)]);
-        assert_eq!(window.inner.as_ref().unwrap().places.len(), 3);
+        assert_eq!(window.inner.as_ref().unwrap().positions.len(), 3);
     }
 
     #[test]
     fn window_is_bounded_by_age() {
         let settings = EntitySettings::default().dedup_age(Duration::from_millis(10));
-        let mut window = Window::default();
+        let mut window = DedupWindow::default();
         window.insert(answered(1, 100), &settings);
         window.insert(answered(2, 105), &settings);
         let known = |n, now| window.find(&id(n), Timestamp(now), &settings).is_some();
@@ -142,9 +147,9 @@ mod tests {
     #[test]
     fn expired_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
-        let mut window = Window::default();
+        let mut window = DedupWindow::default();
         window.insert(answered(1, 0), &settings);
-        window.insert(Answered { seq: Seq(9), ..answered(1, 5) }, &settings);
+        window.insert(CompletedRequest { seq: Seq(9), ..answered(1, 5) }, &settings);
         window.insert(answered(2, 6), &settings);
         let found = window.find(&id(1), Timestamp(6), &settings).unwrap();
         assert_eq!(found.seq, Seq(9), "the newer entry survives the eviction of the older one");
@@ -153,11 +158,11 @@ mod tests {
     #[test]
     fn forgotten_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
-        let mut window = Window::default();
+        let mut window = DedupWindow::default();
         window.insert(answered(1, 0), &settings);
         window.forget(&id(1));
         assert!(window.find(&id(1), Timestamp(0), &settings).is_none());
-        window.insert(Answered { seq: Seq(9), ..answered(1, 1) }, &settings);
+        window.insert(CompletedRequest { seq: Seq(9), ..answered(1, 1) }, &settings);
         window.insert(answered(2, 2), &settings);
         let found = window.find(&id(1), Timestamp(2), &settings).unwrap();
         assert_eq!(found.seq, Seq(9));
@@ -166,7 +171,7 @@ mod tests {
     #[test]
     fn disabled_window_stores_nothing() {
         let settings = EntitySettings::default().dedup_count(0);
-        let mut window = Window::default();
+        let mut window = DedupWindow::default();
         window.insert(answered(1, 0), &settings);
         assert!(window.inner.is_none());
     }

@@ -21,7 +21,7 @@ impl Call {
 
     /// Encodes a command for storage and verifies that it decodes. Otherwise its receiver could
     /// never execute it.
-    pub(crate) fn to_keep<C: Command>(command: &C) -> Result<Self, CodecError> {
+    pub(crate) fn for_storage<C: Command>(command: &C) -> Result<Self, CodecError> {
         let call = Self::of(command)?;
         match C::decode(C::VERSION, &call.payload) {
             Ok(_) => Ok(call),

@@ -32,7 +32,7 @@ impl From<StoredEvent> for NewEvent {
 
 /// A prepared command. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct Preparation {
     /// The number of this preparation within the entity.
     pub(crate) number: u64,
     /// The transaction's id, followed by the attempt number.
@@ -48,11 +48,11 @@ pub(crate) struct Held {
 #[derive(Debug, Default)]
 pub(crate) struct Preparations {
     last: u64,
-    held: Option<Held>,
+    held: Option<Preparation>,
 }
 
 impl Preparations {
-    pub(super) fn new(last: u64, held: Option<Held>) -> Self {
+    pub(super) fn new(last: u64, held: Option<Preparation>) -> Self {
         Self { last, held }
     }
 
@@ -65,11 +65,11 @@ impl Preparations {
         self.last
     }
 
-    pub(super) fn held(&self) -> Option<&Held> {
+    pub(super) fn held(&self) -> Option<&Preparation> {
         self.held.as_ref()
     }
 
-    pub(super) fn prepared(&mut self, held: Held) {
+    pub(super) fn prepared(&mut self, held: Preparation) {
         self.last = self.last.max(held.number);
         self.held = Some(held);
     }

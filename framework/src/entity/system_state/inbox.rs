@@ -22,7 +22,7 @@ const QUIET_MS: u64 = 2 * 60 * 60 * 1000;
 
 /// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Last {
+pub(crate) struct LastDelivery {
     pub(crate) number: u64,
     /// When the delivery was executed.
     pub(crate) at: Timestamp,
@@ -32,7 +32,7 @@ pub(crate) struct Last {
 
 /// The classification of an incoming delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum DedupResult {
     New,
     /// The delivery was already executed. Contains the reply if it was stored.
     Repeat(Option<Bytes>),
@@ -45,7 +45,7 @@ pub(crate) enum Judgement {
 /// The known senders.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    senders: BTreeMap<EntityId, Last>,
+    senders: BTreeMap<EntityId, LastDelivery>,
     /// The senders ordered by last activity, oldest first, because a full inbox is queried
     /// repeatedly.
     by_age: BTreeSet<(Timestamp, EntityId)>,
@@ -54,7 +54,7 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn new(senders: Vec<(EntityId, Last)>, forgotten: Timestamp) -> Self {
+    pub(super) fn new(senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp) -> Self {
         let senders: BTreeMap<_, _> = senders.into_iter().collect();
         let by_age = senders.iter().map(|(id, last)| (last.at, id.clone())).collect();
         Self { senders, by_age, forgotten }
@@ -66,38 +66,40 @@ impl Inbox {
     }
 
     /// Classifies a delivery.
-    pub(crate) fn judge(
+    pub(crate) fn classify(
         &self,
         from: &EntityId,
         number: u64,
         now: Timestamp,
         settings: &EntitySettings,
-    ) -> Judgement {
+    ) -> DedupResult {
         #[cfg(feature = "planted")]
         if crate::support::planted::is(crate::support::planted::Planted::DeliveryRepeated) {
-            return Judgement::New;
+            return DedupResult::New;
         }
         let is_old = decided_at(number) <= self.forgotten && self.forgotten.0 > 0;
         match self.senders.get(from) {
-            Some(last) if number == last.number => Judgement::Repeat(last.reply.clone()),
-            Some(last) if number < last.number => Judgement::Repeat(None),
-            Some(_) => Judgement::New,
-            None if is_old => Judgement::TooLate,
-            None if self.senders.len() < settings.senders || self.may_forget(now) => Judgement::New,
-            None => Judgement::Full,
+            Some(last) if number == last.number => DedupResult::Repeat(last.reply.clone()),
+            Some(last) if number < last.number => DedupResult::Repeat(None),
+            Some(_) => DedupResult::New,
+            None if is_old => DedupResult::TooLate,
+            None if self.senders.len() < settings.senders || self.can_evict(now) => {
+                DedupResult::New
+            }
+            None => DedupResult::Full,
         }
     }
 
     /// Returns whether the sender that has been quiet longest may be evicted.
-    fn may_forget(&self, now: Timestamp) -> bool {
+    fn can_evict(&self, now: Timestamp) -> bool {
         self.by_age.first().is_some_and(|(at, _)| at.0.saturating_add(QUIET_MS) < now.0)
     }
 
-    pub(super) fn add(&mut self, from: EntityId, last: Last, settings: &EntitySettings) {
+    pub(super) fn add(&mut self, from: EntityId, last: LastDelivery, settings: &EntitySettings) {
         if let Some(before) = self.senders.get(&from) {
             self.by_age.remove(&(before.at, from.clone()));
         } else {
-            while self.senders.len() >= settings.senders && self.may_forget(last.at) {
+            while self.senders.len() >= settings.senders && self.can_evict(last.at) {
                 self.forget();
             }
         }
@@ -108,11 +110,11 @@ impl Inbox {
     /// Evicts the sender that has been quiet longest.
     fn forget(&mut self) {
         let Some((at, id)) = self.by_age.pop_first() else { return };
-        let Some(gone) = self.senders.remove(&id) else { return };
+        let Some(evicted) = self.senders.remove(&id) else { return };
         // If this sender's clock was far ahead, all other senders' deliveries would otherwise look
         // too old.
         let latest = Timestamp(at.0.saturating_add(QUIET_MS));
-        let decided = decided_at(gone.number).clamp(Timestamp(1), latest);
+        let decided = decided_at(evicted.number).clamp(Timestamp(1), latest);
         self.forgotten = self.forgotten.max(decided);
     }
 }

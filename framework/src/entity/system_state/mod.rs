@@ -4,7 +4,7 @@
 //! It changes through *reserved events*, which are system events in the entity's own stream whose
 //! names start with [`RESERVED`]. They are written in the batch of the command that caused them, so
 //! they commit atomically with its events. The user's `apply` never sees them. Replay folds them
-//! into the [`Meta`], and snapshots store it alongside the state.
+//! into the [`SystemState`], and snapshots store it alongside the state.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | `held` | the preparation of an undecided transaction |
 //!
 //! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
-//! [`Wish`] through which a command requests it.
+//! [`SystemRequest`] through which a command requests it.
 
 mod call;
 mod held;
@@ -29,13 +29,13 @@ use duractor_journal::{EntityId, Timestamp};
 
 pub(crate) use self::{
     call::{Call, Then},
-    held::{Held, StoredEvent},
-    inbox::Judgement,
-    requests::{Denied, Errand, Origin, When, Wish},
+    held::{Preparation, StoredEvent},
+    inbox::DedupResult,
+    requests::{Denied, Origin, SystemRequest, When, WorkItem},
 };
 use self::{
     held::Preparations,
-    inbox::{Inbox, Last},
+    inbox::{Inbox, LastDelivery},
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
 };
@@ -95,11 +95,11 @@ enum Section {
     #[event(name = "outbox")]
     Outbox { last: u64, pending: Vec<(u64, Pending)>, dead: u64, letters: Vec<DeadLetter> },
     #[event(name = "inbox")]
-    Inbox { senders: Vec<(EntityId, Last)>, forgotten: Timestamp },
+    Inbox { senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp },
     #[event(name = "reminders")]
     Reminders { last: u64, reminders: Vec<(String, Reminder)> },
     #[event(name = "prepared")]
-    Prepared { last: u64, held: Option<Held> },
+    Prepared { last: u64, held: Option<Preparation> },
 }
 
 /// An encoded section: its name, version and fields.
@@ -108,14 +108,14 @@ pub(crate) type Packed = (String, u16, Bytes);
 /// The highest delivery and reminder numbers assigned. If these are committed, so are all lower
 /// ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct AssignedNumbers {
     pub(crate) delivery: u64,
     pub(crate) reminder: u64,
 }
 
 /// An entity's system state. Allocates nothing until it has content.
 #[derive(Debug, Default)]
-pub(crate) struct Meta {
+pub(crate) struct SystemState {
     parts: Option<Box<Parts>>,
 }
 
@@ -127,7 +127,7 @@ struct Parts {
     prepared: Preparations,
 }
 
-impl Meta {
+impl SystemState {
     /// Returns whether nothing has ever been stored.
     pub(crate) fn is_empty(&self) -> bool {
         self.parts.is_none()
@@ -145,8 +145,8 @@ impl Meta {
         self.parts.as_ref().map(|parts| &parts.reminders)
     }
 
-    pub(crate) fn given(&self) -> Given {
-        let last = |parts: &Parts| Given {
+    pub(crate) fn assigned_numbers(&self) -> AssignedNumbers {
+        let last = |parts: &Parts| AssignedNumbers {
             delivery: parts.outbox.last(),
             reminder: parts.reminders.last(),
         };
@@ -154,7 +154,7 @@ impl Meta {
     }
 
     /// Returns the preparation of an undecided transaction, if any.
-    pub(crate) fn held(&self) -> Option<&Held> {
+    pub(crate) fn held(&self) -> Option<&Preparation> {
         self.parts.as_ref()?.prepared.held()
     }
 
@@ -177,8 +177,8 @@ impl Meta {
     pub(crate) fn due(&self) -> Option<Timestamp> {
         let parts = self.parts.as_ref()?;
         // A prepared entity must query the decision if it receives none.
-        let at_once = !parts.outbox.is_empty() || parts.prepared.held().is_some();
-        if at_once { Some(Timestamp(0)) } else { parts.reminders.due() }
+        let due_now = !parts.outbox.is_empty() || parts.prepared.held().is_some();
+        if due_now { Some(Timestamp(0)) } else { parts.reminders.due() }
     }
 
     /// Applies an event that was written at `at`.
@@ -190,9 +190,9 @@ impl Meta {
                 outbox.add(number, Pending { to, call, then, since: at });
             }
             Reserved::Delivered { number } => outbox.done(number),
-            Reserved::Undelivered { number, reason } => outbox.give_up(number, reason),
+            Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
             Reserved::Received { from, number, reply } => {
-                inbox.add(from, Last { number, at, reply }, settings);
+                inbox.add(from, LastDelivery { number, at, reply }, settings);
             }
             Reserved::Remind { name, id, due, every_ms, call } => {
                 reminders.set(name, Reminder { id, due, every_ms, call });
@@ -200,7 +200,7 @@ impl Meta {
             Reserved::ReminderCancelled { name } => reminders.cancel(&name),
             Reserved::Reminded { id, .. } => reminders.fired(id, at),
             Reserved::Prepared { number, id, attempt, patience_ms, events, reply } => {
-                prepared.prepared(Held { number, id, attempt, patience_ms, events, reply });
+                prepared.prepared(Preparation { number, id, attempt, patience_ms, events, reply });
             }
             Reserved::Decided { number, .. } => prepared.decided(number),
         }
@@ -223,7 +223,7 @@ impl Meta {
 
     /// Decodes the system state from a snapshot.
     pub(crate) fn unpack(packed: Vec<Packed>) -> Result<Self, CodecError> {
-        let mut meta = Meta::default();
+        let mut meta = SystemState::default();
         for (name, version, fields) in packed {
             for section in Section::decode(&name, version, &fields)? {
                 let parts = meta.parts.get_or_insert_default();

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The number of recent dead letters kept for inspection. All are counted.
-pub(crate) const LETTERS: usize = 16;
+pub(crate) const MAX_DEAD_LETTERS: usize = 16;
 
 /// Returns the lower bound for numbers assigned at `now`. Earlier numbers do not exceed it unless
 /// 256 were assigned per millisecond. An entity that restarts after losing its stream therefore
@@ -109,10 +109,10 @@ impl Outbox {
         self.pending.remove(&number);
     }
 
-    pub(super) fn give_up(&mut self, number: u64, reason: String) {
+    pub(super) fn dead_letter(&mut self, number: u64, reason: String) {
         let Some(pending) = self.pending.remove(&number) else { return };
         self.dead += 1;
-        if self.letters.len() == LETTERS {
+        if self.letters.len() == MAX_DEAD_LETTERS {
             self.letters.pop_front();
         }
         self.letters.push_back(DeadLetter { number, pending, reason });

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
 
 use super::{
-    Call, Meta, Reserved, Then,
-    inbox::Judgement,
+    Call, Reserved, SystemState, Then,
+    inbox::DedupResult,
     outbox::{Outbox, floor},
     reminders::Reminders,
 };
@@ -16,7 +16,7 @@ use crate::entity::{error::AskError, settings::EntitySettings};
 
 /// A change to the system state that an effect requests.
 #[derive(Debug, Clone)]
-pub(crate) enum Wish {
+pub(crate) enum SystemRequest {
     Deliver {
         to: EntityId,
         call: Call,
@@ -59,7 +59,7 @@ pub(crate) enum Origin {
 
 /// An item of an entity's background work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Errand {
+pub(crate) enum WorkItem {
     /// The next delivery to this receiver.
     To(EntityId),
     /// The reminder with this id.
@@ -79,53 +79,53 @@ pub(crate) enum Denied {
 }
 
 /// The limit on deliveries or reminders.
-struct Room {
+struct Quota {
     what: &'static str,
     limit: usize,
     /// The number before the command.
     before: usize,
     /// The number that the command requests.
-    asked: usize,
+    requested: usize,
 }
 
-impl Room {
+impl Quota {
     fn check(&self, count: usize) -> Result<(), Denied> {
-        let Self { what, limit, before, asked } = *self;
+        let Self { what, limit, before, requested } = *self;
         // If the limit was lowered, a process in which each step requests the next can still
         // continue.
         if count <= limit.max(before) {
             return Ok(());
         }
-        Err(if asked > limit { Denied::Limit(what, limit) } else { Denied::Full(what, limit) })
+        Err(if requested > limit { Denied::Limit(what, limit) } else { Denied::Full(what, limit) })
     }
 }
 
-impl Meta {
+impl SystemState {
     /// Classifies a command from this origin, for example as new or as a duplicate.
-    pub(crate) fn judge(
+    pub(crate) fn classify(
         &self,
         origin: &Origin,
         now: Timestamp,
         settings: &EntitySettings,
-    ) -> Judgement {
+    ) -> DedupResult {
         let is_open = match origin {
             Origin::Delivery { from, number, .. } => {
-                let known = self.inbox().map(|it| it.judge(from, *number, now, settings));
-                return known.unwrap_or(Judgement::New);
+                let known = self.inbox().map(|it| it.classify(from, *number, now, settings));
+                return known.unwrap_or(DedupResult::New);
             }
             Origin::Outcome { number, .. } => {
                 self.outbox().is_some_and(|outbox| outbox.pending().contains_key(number))
             }
             Origin::Reminder { id, .. } => self.reminders().is_some_and(|it| it.get(*id).is_some()),
         };
-        if is_open { Judgement::New } else { Judgement::Repeat(None) }
+        if is_open { DedupResult::New } else { DedupResult::Repeat(None) }
     }
 
     /// Returns the events for the requested changes, without applying them. `origin` is the work
     /// that the command completes, which frees capacity.
     pub(crate) fn grant(
         &self,
-        wishes: Vec<Wish>,
+        requests: Vec<SystemRequest>,
         origin: Option<&Origin>,
         now: Timestamp,
         settings: &EntitySettings,
@@ -135,17 +135,23 @@ impl Meta {
         let mut id = self.reminders().map_or(0, Reminders::last).max(floor(now));
         let known = self.reminders().into_iter().flat_map(|it| it.by_name().keys().cloned());
         let mut names: BTreeSet<String> = known.collect();
-        let deliveries = Room {
+        let deliveries = Quota {
             what: "pending deliveries",
             limit: settings.outbox,
             before: pending,
-            asked: wishes.iter().filter(|wish| matches!(wish, Wish::Deliver { .. })).count(),
+            requested: requests
+                .iter()
+                .filter(|request| matches!(request, SystemRequest::Deliver { .. }))
+                .count(),
         };
-        let reminders = Room {
+        let reminders = Quota {
             what: "reminders",
             limit: settings.reminders,
             before: names.len(),
-            asked: wishes.iter().filter(|wish| matches!(wish, Wish::Remind { .. })).count(),
+            requested: requests
+                .iter()
+                .filter(|request| matches!(request, SystemRequest::Remind { .. }))
+                .count(),
         };
         match origin {
             Some(Origin::Outcome { number, .. }) => {
@@ -160,16 +166,16 @@ impl Meta {
             }
             Some(Origin::Delivery { .. }) | None => {}
         }
-        let mut events = Vec::with_capacity(wishes.len());
-        for wish in wishes {
-            events.push(match wish {
-                Wish::Deliver { to, call, then } => {
+        let mut events = Vec::with_capacity(requests.len());
+        for request in requests {
+            events.push(match request {
+                SystemRequest::Deliver { to, call, then } => {
                     pending += 1;
                     number += 1;
                     deliveries.check(pending)?;
                     Reserved::Deliver { number, to, call, then }
                 }
-                Wish::Remind { name, when, every_ms, call } => {
+                SystemRequest::Remind { name, when, every_ms, call } => {
                     if name.len() > MAX_NAME {
                         return Err(Denied::Limit("bytes in a reminder's name", MAX_NAME));
                     }
@@ -182,10 +188,10 @@ impl Meta {
                     };
                     Reserved::Remind { name, id, due, every_ms, call }
                 }
-                Wish::CancelReminder { name } if !names.remove(&name) => continue,
-                Wish::CancelReminder { name } => Reserved::ReminderCancelled { name },
-                Wish::Write(event) => event,
-                Wish::Invalid(error) => return Err(Denied::Error(error)),
+                SystemRequest::CancelReminder { name } if !names.remove(&name) => continue,
+                SystemRequest::CancelReminder { name } => Reserved::ReminderCancelled { name },
+                SystemRequest::Write(event) => event,
+                SystemRequest::Invalid(error) => return Err(Denied::Error(error)),
             });
         }
         Ok(events)
@@ -195,7 +201,7 @@ impl Meta {
 impl Origin {
     /// Returns the event that records the command's execution in the batch of its events. `reply`
     /// is the command's reply.
-    pub(crate) fn carried_out(&self, reply: Option<Bytes>) -> Reserved {
+    pub(crate) fn completion_event(&self, reply: Option<Bytes>) -> Reserved {
         match self {
             Origin::Delivery { from, number, .. } => {
                 Reserved::Received { from: from.clone(), number: *number, reply }

@@ -18,8 +18,8 @@ fn stored() -> StoredEvent {
     StoredEvent { name, schema_version: 2, tags, payload: Bytes::from_static(b"p") }
 }
 
-fn held() -> Held {
-    Held {
+fn held() -> Preparation {
+    Preparation {
         number: 7,
         id: "t".into(),
         attempt: 300,
@@ -103,7 +103,7 @@ fn event_encodings_are_stable() {
 fn section_encodings_are_stable() {
     let pending = || Pending { to: id("1"), call: call(), then: None, since: Timestamp(3) };
     let letter = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
-    let last = Last { number: 7, at: Timestamp(3), reply: None };
+    let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
     golden::<Section>(&[
         (
@@ -138,8 +138,8 @@ fn section_encodings_are_stable() {
     ]);
 }
 
-fn full() -> Meta {
-    let mut meta = Meta::default();
+fn full() -> SystemState {
+    let mut meta = SystemState::default();
     let events = [
         deliver(1, "a"),
         deliver(2, "b"),
@@ -159,11 +159,11 @@ fn full() -> Meta {
 fn system_state_round_trips_through_snapshot() {
     let meta = full();
     let packed = meta.pack().unwrap();
-    let back = Meta::unpack(packed.clone()).unwrap();
+    let back = SystemState::unpack(packed.clone()).unwrap();
     assert_eq!(format!("{back:?}"), format!("{meta:?}"));
     let newer = (String::from("from-the-future"), 1, Bytes::new());
     assert!(
-        Meta::unpack([packed, vec![newer]].concat()).is_err(),
+        SystemState::unpack([packed, vec![newer]].concat()).is_err(),
         "unknown sections are never skipped"
     );
 }
@@ -181,7 +181,7 @@ fn deliveries_are_due_before_reminders() {
 
 #[test]
 fn recurring_reminder_skips_missed_occurrences() {
-    let mut meta = Meta::default();
+    let mut meta = SystemState::default();
     let remind = |id| Reserved::Remind {
         name: "n".into(),
         id,
@@ -193,11 +193,12 @@ fn recurring_reminder_skips_missed_occurrences() {
     meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(135), &settings());
     assert_eq!(meta.due(), Some(Timestamp(140)));
     // The second occurrence has a new id, so a duplicate of the first does not trigger it.
-    let old = meta.judge(&Origin::Reminder { id: 1, given_up: None }, Timestamp(140), &settings());
-    assert_eq!(old, Judgement::Repeat(None));
+    let old =
+        meta.classify(&Origin::Reminder { id: 1, given_up: None }, Timestamp(140), &settings());
+    assert_eq!(old, DedupResult::Repeat(None));
     assert_eq!(
-        meta.judge(&Origin::Reminder { id: 2, given_up: None }, Timestamp(140), &settings()),
-        Judgement::New
+        meta.classify(&Origin::Reminder { id: 2, given_up: None }, Timestamp(140), &settings()),
+        DedupResult::New
     );
 }
 
@@ -207,10 +208,13 @@ fn duplicate_delivery_is_detected() {
     let judge = |from: &str, number| {
         let origin =
             Origin::Delivery { from: id(from), number, since: Timestamp(9), wants_reply: false };
-        meta.judge(&origin, Timestamp(11), &settings())
+        meta.classify(&origin, Timestamp(11), &settings())
     };
-    assert_eq!([judge("s", 4), judge("s", 5)], [Judgement::Repeat(None), Judgement::Repeat(None)]);
-    assert_eq!([judge("s", 6), judge("t", 1)], [Judgement::New, Judgement::New]);
+    assert_eq!(
+        [judge("s", 4), judge("s", 5)],
+        [DedupResult::Repeat(None), DedupResult::Repeat(None)]
+    );
+    assert_eq!([judge("s", 6), judge("t", 1)], [DedupResult::New, DedupResult::New]);
 }
 
 /// After a sender is evicted, a delivery that it may already have sent is rejected instead of
@@ -220,40 +224,40 @@ fn old_delivery_from_evicted_sender_is_rejected() {
     let minutes = |n: u64| n * 60 * 1000;
     let settings = settings().senders(1);
     let number = |decided: u64| outbox::floor(Timestamp(decided)) + 1;
-    let receive = |meta: &mut Meta, from: &str, decided: u64, at: u64| {
+    let receive = |meta: &mut SystemState, from: &str, decided: u64, at: u64| {
         let received = Reserved::Received { from: id(from), number: number(decided), reply: None };
         meta.apply(received, Timestamp(at), &settings);
     };
-    let judge = |meta: &Meta, from: &str, decided: u64, now: u64| {
+    let judge = |meta: &SystemState, from: &str, decided: u64, now: u64| {
         let (number, since) = (number(decided), Timestamp(decided));
         let origin = Origin::Delivery { from: id(from), number, since, wants_reply: false };
-        meta.judge(&origin, Timestamp(now), &settings)
+        meta.classify(&origin, Timestamp(now), &settings)
     };
     let (at, later, last) = (minutes(6000), minutes(6121), minutes(6242));
-    let mut meta = Meta::default();
+    let mut meta = SystemState::default();
     receive(&mut meta, "a", at, at);
-    assert_eq!(judge(&meta, "b", at + 1, at + minutes(119)), Judgement::Full);
+    assert_eq!(judge(&meta, "b", at + 1, at + minutes(119)), DedupResult::Full);
     assert_eq!(
         judge(&meta, "b", at + 1, later),
-        Judgement::New,
+        DedupResult::New,
         "the oldest sender can now be evicted"
     );
     receive(&mut meta, "b", at + 1, later);
-    assert_eq!(judge(&meta, "a", at, last), Judgement::TooLate);
-    assert_eq!(judge(&meta, "a", at + 1, last), Judgement::New);
+    assert_eq!(judge(&meta, "a", at, last), DedupResult::TooLate);
+    assert_eq!(judge(&meta, "a", at + 1, last), DedupResult::New);
     // A sender whose clock was far ahead does not make other deliveries look too old.
-    let mut meta = Meta::default();
+    let mut meta = SystemState::default();
     receive(&mut meta, "a", at + minutes(6000), at);
     receive(&mut meta, "b", later, later);
-    assert_eq!(judge(&meta, "c", last, last), Judgement::New);
+    assert_eq!(judge(&meta, "c", last, last), DedupResult::New);
 }
 
 #[test]
 fn outbox_and_reminder_limits_are_enforced() {
     let settings = settings().outbox(1).reminders(1);
-    let meta = Meta::default();
-    let wish = || Wish::Deliver { to: id("a"), call: call(), then: None };
-    let remind = |name: &str| Wish::Remind {
+    let meta = SystemState::default();
+    let wish = || SystemRequest::Deliver { to: id("a"), call: call(), then: None };
+    let remind = |name: &str| SystemRequest::Remind {
         name: name.into(),
         when: When::After(5),
         every_ms: 0,
@@ -263,7 +267,7 @@ fn outbox_and_reminder_limits_are_enforced() {
     assert_eq!(grant(vec![wish()]), Ok(vec![deliver(1, "a")]));
     assert!(grant(vec![wish(), wish()]).is_err());
     assert!(grant(vec![remind("a"), remind("b")]).is_err());
-    let cancel = || Wish::CancelReminder { name: "a".into() };
+    let cancel = || SystemRequest::CancelReminder { name: "a".into() };
     assert_eq!(grant(vec![cancel()]), Ok(vec![]), "there is nothing to cancel");
     let moved = grant(vec![remind("a"), cancel(), remind("b")]).unwrap();
     assert_eq!(moved.len(), 3);
@@ -282,14 +286,14 @@ fn completed_work_frees_capacity() {
         every_ms,
         call: call(),
     };
-    let mut meta = Meta::default();
+    let mut meta = SystemState::default();
     meta.apply(deliver(1, "a"), Timestamp(10), &settings);
     meta.apply(remind("a", 1, 0), Timestamp(10), &settings);
     let outcome = |number| Origin::Outcome { number, given_up: None };
     let reminder = |id| Origin::Reminder { id, given_up: None };
-    let next = || vec![Wish::Deliver { to: id("b"), call: call(), then: None }];
+    let next = || vec![SystemRequest::Deliver { to: id("b"), call: call(), then: None }];
     let later = |names: &[&str]| {
-        let wish = |name: &&str| Wish::Remind {
+        let wish = |name: &&str| SystemRequest::Remind {
             name: (*name).into(),
             when: When::After(5),
             every_ms: 0,
@@ -297,7 +301,7 @@ fn completed_work_frees_capacity() {
         };
         names.iter().map(wish).collect::<Vec<_>>()
     };
-    let grant = |meta: &Meta, wishes, origin: Origin| {
+    let grant = |meta: &SystemState, wishes, origin: Origin| {
         meta.grant(wishes, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
     };
     assert_eq!(grant(&meta, next(), outcome(1)), Ok(vec![deliver(2, "b")]));
@@ -321,37 +325,41 @@ fn completed_work_frees_capacity() {
 #[test]
 fn recreated_entity_does_not_reuse_numbers() {
     let given = |count: usize, at: u64| {
-        let deliver = || Wish::Deliver { to: id("r"), call: call(), then: None };
-        let remind =
-            || Wish::Remind { name: "n".into(), when: When::After(5), every_ms: 0, call: call() };
+        let deliver = || SystemRequest::Deliver { to: id("r"), call: call(), then: None };
+        let remind = || SystemRequest::Remind {
+            name: "n".into(),
+            when: When::After(5),
+            every_ms: 0,
+            call: call(),
+        };
         let wishes = (0..count).flat_map(|_| [deliver(), remind()]).collect();
-        let mut meta = Meta::default();
+        let mut meta = SystemState::default();
         let Ok(events) = meta.grant(wishes, None, Timestamp(at), &settings()) else { panic!() };
         events.into_iter().for_each(|event| meta.apply(event, Timestamp(at), &settings()));
-        meta.given()
+        meta.assigned_numbers()
     };
-    let (before, anew) = (given(412, 1_000), given(1, 2_000));
-    assert!(anew.reminder > before.reminder);
-    let mut receiver = Meta::default();
+    let (before, recreated) = (given(412, 1_000), given(1, 2_000));
+    assert!(recreated.reminder > before.reminder);
+    let mut receiver = SystemState::default();
     let received = Reserved::Received { from: id("s"), number: before.delivery, reply: None };
     receiver.apply(received, Timestamp(1_000), &settings());
-    let (number, since) = (anew.delivery, Timestamp(2_000));
+    let (number, since) = (recreated.delivery, Timestamp(2_000));
     let delivery = Origin::Delivery { from: id("s"), number, since, wants_reply: false };
-    assert_eq!(receiver.judge(&delivery, since, &settings()), Judgement::New);
+    assert_eq!(receiver.classify(&delivery, since, &settings()), DedupResult::New);
 }
 
 #[test]
 fn preparation_persists_until_decided() {
-    let Held { number, id, attempt, patience_ms, events, reply } = held();
+    let Preparation { number, id, attempt, patience_ms, events, reply } = held();
     let mut meta = full();
     let prepared = Reserved::Prepared { number, id, attempt, patience_ms, events, reply };
     meta.apply(prepared, Timestamp(3), &settings());
-    let back = Meta::unpack(meta.pack().unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!(back.held(), Some(&held()));
     meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());
     assert!(meta.held().is_some(), "a different preparation was decided");
     meta.apply(Reserved::Decided { number: 7, committed: true }, Timestamp(4), &settings());
     assert_eq!((meta.held(), meta.last_held()), (None, 7));
-    let back = Meta::unpack(meta.pack().unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!((back.held(), back.last_held()), (None, 7), "numbers are never reused");
 }

@@ -1,7 +1,7 @@
 //! Data types for the steps that a transaction performs on its entities.
 //!
 //! The steps themselves are [`Step`](crate::entity::erased_effect::Step)s, delivered in a
-//! [`Stepping`](crate::entity::txn_envelope::Stepping) envelope.
+//! [`StepEnvelope`](crate::entity::txn_envelope::StepEnvelope) envelope.
 
 mod wire;
 
@@ -61,11 +61,11 @@ impl Drop for Settle {
 ///
 /// If nothing is to be written, the channel is unused and the step replies directly: with
 /// [`Promise::Stopped`], or with [`Promise::Prepared`] if the request was already executed.
-pub(crate) type Readies = oneshot::Sender<Ready>;
+pub(crate) type ReadySender = oneshot::Sender<Ready>;
 
 /// A step whose command is not decoded yet, independent of the entity kind.
 pub(crate) enum RawStep {
-    Consider { part: Part, ready: Readies },
+    Consider { part: Part, ready: ReadySender },
     Prepare { part: Part, tx: TxId, patience_ms: u64 },
     Decide { tx: TxId, number: Option<u64>, commit: bool },
 }

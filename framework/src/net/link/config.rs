@@ -108,33 +108,33 @@ impl LinkConfig {
     }
 
     pub(super) fn check(&self) -> Result<(), LinkError> {
-        let wrong = |key, allowed| Err(LinkError::Config { key, allowed });
+        let invalid = |key, allowed| Err(LinkError::Config { key, allowed });
         if !is_name(&self.cluster) {
-            return wrong("cluster", "1 to 64 characters from a-z A-Z 0-9 - _ .");
+            return invalid("cluster", "1 to 64 characters from a-z A-Z 0-9 - _ .");
         }
         if self.me.node.0 == 0 || self.me.incarnation == 0 {
-            return wrong("me", "a node number and an incarnation of 1 or more");
+            return invalid("me", "a node number and an incarnation of 1 or more");
         }
         if !(1..=24_000).contains(&self.heartbeat_ms) {
-            return wrong("heartbeat_ms", "1 to 24000");
+            return invalid("heartbeat_ms", "1 to 24000");
         }
         if self.silence_ms < 2 * self.heartbeat_ms {
-            return wrong("silence_ms", "at least twice heartbeat_ms");
+            return invalid("silence_ms", "at least twice heartbeat_ms");
         }
         if self.handshake_ms == 0 || self.connect_ms == 0 {
-            return wrong("handshake_ms, connect_ms", "1 or more");
+            return invalid("handshake_ms, connect_ms", "1 or more");
         }
         if self.backoff_min_ms == 0 || self.backoff_max_ms < self.backoff_min_ms {
-            return wrong("backoff_min_ms, backoff_max_ms", "1 or more, and min <= max");
+            return invalid("backoff_min_ms, backoff_max_ms", "1 or more, and min <= max");
         }
         if self.max_strangers == 0 || self.max_strangers_per_address == 0 {
-            return wrong("max_strangers, max_strangers_per_address", "1 or more");
+            return invalid("max_strangers, max_strangers_per_address", "1 or more");
         }
         if !(4096..=MAX_CONTROL_BYTES).contains(&self.control_window_bytes) {
-            return wrong("control_window_bytes", "4096 to 4194304");
+            return invalid("control_window_bytes", "4096 to 4194304");
         }
         if !(64 << 20..=1 << 30).contains(&self.max_frame_bytes) {
-            return wrong("max_frame_bytes", "67108864 to 1073741824");
+            return invalid("max_frame_bytes", "67108864 to 1073741824");
         }
         if matches!(self.security, Security::Insecure)
             && !self.listen.ip().is_loopback()

@@ -19,9 +19,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{
     peer_identity::Certified,
-    rejection::{Refusal, Refused},
+    rejection::{ConnectionRejectReason, Rejection},
     tls::Tls,
-    wire::broken,
+    wire::classify_io_error,
 };
 
 /// A TLS connection, or a plain TCP one if links are insecure.
@@ -70,22 +70,24 @@ impl Gate {
 }
 
 /// The idle time before the first TCP keepalive probe.
-const IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// The interval between TCP keepalive probes.
-const AGAIN: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Enables TCP keepalive, so that the OS closes a connection that dies silently, such as one
 /// dropped by a firewall. Heartbeats cover only the session's connection.
-fn end_when_dead(stream: &TcpStream, silence_ms: u64) -> io::Result<()> {
+fn enable_keepalive(stream: &TcpStream, silence_ms: u64) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE).with_interval(AGAIN))?;
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL),
+    )?;
     // A paused peer accepts no data either, so allow it as long as it may be silent. The OS does
     // not accept arbitrarily large timeouts.
-    let patience = Duration::from_millis(silence_ms.clamp(10_000, 3_600_000));
+    let user_timeout = Duration::from_millis(silence_ms.clamp(10_000, 3_600_000));
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(patience))?;
+    socket.set_tcp_user_timeout(Some(user_timeout))?;
     #[cfg(not(target_os = "linux"))]
-    let _ = patience;
+    let _ = user_timeout;
     Ok(())
 }
 
@@ -96,22 +98,22 @@ pub(crate) async fn secure(
     tls: Option<&Tls>,
     silence_ms: u64,
     dials: bool,
-) -> Result<Secured, Refused> {
-    stream.set_nodelay(true).map_err(broken)?;
-    end_when_dead(&stream, silence_ms).map_err(broken)?;
+) -> Result<Secured, Rejection> {
+    stream.set_nodelay(true).map_err(classify_io_error)?;
+    enable_keepalive(&stream, silence_ms).map_err(classify_io_error)?;
     let Some(tls) = tls else {
         return Ok(Secured { wire: Box::new(stream), certified: None, insecure: true });
     };
     let (wire, certified): (Wire, _) = if dials {
         let name = ServerName::try_from("node.duractor.invalid")
-            .map_err(|error| Refused::new(Refusal::Tls, error))?;
+            .map_err(|error| Rejection::new(ConnectionRejectReason::Tls, error))?;
         let connector = TlsConnector::from(tls.client.clone());
-        let stream = connector.connect(name, stream).await.map_err(broken)?;
+        let stream = connector.connect(name, stream).await.map_err(classify_io_error)?;
         let certified = Certified::of(stream.get_ref().1.peer_certificates());
         (Box::new(stream), certified)
     } else {
         let acceptor = TlsAcceptor::from(tls.server.clone());
-        let stream = acceptor.accept(stream).await.map_err(broken)?;
+        let stream = acceptor.accept(stream).await.map_err(classify_io_error)?;
         let certified = Certified::of(stream.get_ref().1.peer_certificates());
         (Box::new(stream), certified)
     };
@@ -136,8 +138,8 @@ mod tests {
             let socket = SockRef::from(&stream).try_clone().unwrap();
             assert!(secure(stream, None, 60_000, dials).await.is_ok());
             assert!(socket.keepalive().unwrap());
-            assert_eq!(socket.tcp_keepalive_time().unwrap(), IDLE);
-            assert_eq!(socket.tcp_keepalive_interval().unwrap(), AGAIN);
+            assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_IDLE);
+            assert_eq!(socket.tcp_keepalive_interval().unwrap(), KEEPALIVE_INTERVAL);
             assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(60)));
         }
     }

@@ -3,9 +3,9 @@
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 
 /// Records for the gateway, prefixed with the token of their session.
-pub(crate) struct Parcel(pub(crate) Vec<u8>);
+pub(crate) struct ControlFrame(pub(crate) Vec<u8>);
 
-impl ractor::Message for Parcel {
+impl ractor::Message for ControlFrame {
     fn serializable() -> bool {
         true
     }

@@ -15,19 +15,19 @@ use tokio::task::AbortHandle;
 
 use super::{
     config::LinkConfig,
-    control_frame::Parcel,
-    handshake::Met,
+    control_frame::ControlFrame,
+    handshake::PeerInfo,
     hub::Hub,
     peer::Link,
     peer_identity::{FIRST_CLIENT, is_client},
-    rejection::{Book, Refusal, Refused},
+    rejection::{ConnectionRejectReason, Rejection, RejectionLog},
     tls::Tls,
-    wire::{Purpose, Speaker, Token},
+    wire::{Purpose, SenderIdentity, Token},
 };
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.
-const LOST: usize = 4;
+const MAX_LOST_SESSIONS: usize = 4;
 
 #[derive(Default)]
 struct Table {
@@ -48,37 +48,37 @@ impl Table {
     }
 }
 
-fn named(met: &Met) -> &str {
+fn client_name(met: &PeerInfo) -> &str {
     met.name.as_deref().unwrap_or("a client without a certificate")
 }
 
 /// State shared by all link components.
-pub(crate) struct Core {
+pub(crate) struct LinkContext {
     pub(crate) config: LinkConfig,
     pub(crate) tls: Option<Tls>,
     /// A random id generated at process start, which distinguishes a restarted node from one that
     /// redials.
     pub(crate) boot: u64,
-    pub(crate) book: Book,
+    pub(crate) book: RejectionLog,
     pub(crate) hub: Hub,
-    pub(crate) gateway: OnceLock<ActorRef<Parcel>>,
+    pub(crate) gateway: OnceLock<ActorRef<ControlFrame>>,
     /// The parent of all link supervisors.
-    pub(crate) overseer: OnceLock<ActorCell>,
+    pub(crate) root_supervisor: OnceLock<ActorCell>,
     table: Mutex<Table>,
     next_number: AtomicU64,
 }
 
-impl Core {
+impl LinkContext {
     pub(crate) fn new(config: LinkConfig, tls: Option<Tls>) -> Arc<Self> {
         let boot = config.env.entropy.next_u64();
         Arc::new(Self {
             config,
             tls,
             boot,
-            book: Book::default(),
+            book: RejectionLog::default(),
             hub: Hub::default(),
             gateway: OnceLock::new(),
-            overseer: OnceLock::new(),
+            root_supervisor: OnceLock::new(),
             table: Mutex::default(),
             next_number: AtomicU64::new(1),
         })
@@ -88,8 +88,8 @@ impl Core {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn speaker(&self) -> Speaker {
-        Speaker {
+    pub(crate) fn speaker(&self) -> SenderIdentity {
+        SenderIdentity {
             cluster: self.config.cluster.clone(),
             member: self.config.me,
             boot: self.boot,
@@ -118,33 +118,42 @@ impl Core {
 
     /// Starts a link for an outgoing session whose peer has been identified. Also returns the lost
     /// sessions with that peer.
-    pub(crate) fn begin_dialled(&self, met: &Met) -> Result<(Arc<Link>, Vec<Token>), Refused> {
+    pub(crate) fn begin_dialled(
+        &self,
+        met: &PeerInfo,
+    ) -> Result<(Arc<Link>, Vec<Token>), Rejection> {
         let link = self.begin(met, true)?;
         let lost = self.table().lost.get(&met.peer.node).cloned().unwrap_or_default();
         Ok((link, lost))
     }
 
     /// Starts a link for an incoming session.
-    pub(crate) fn begin_accepted(&self, met: &Met) -> Result<Arc<Link>, Refused> {
+    pub(crate) fn begin_accepted(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
         self.begin(met, false)
     }
 
-    fn begin(&self, met: &Met, dialled: bool) -> Result<Arc<Link>, Refused> {
+    fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
         let mut table = self.table();
         if table.closed {
-            return Err(Refused::new(Refusal::Closing, "no new links are accepted"));
+            return Err(Rejection::new(
+                ConnectionRejectReason::Closing,
+                "no new links are accepted",
+            ));
         }
         let old = table.links.get(&met.peer).cloned();
         if let Some(old) = &old {
-            let there = There { boot: old.boot, token: old.token, dialled: old.dialled };
-            if !takes_over(self.config.me.node, &there, met, dialled) {
-                return Err(Refused::new(Refusal::Duplicate, format!("with {}", met.peer)));
+            let existing = ExistingLink { boot: old.boot, token: old.token, dialled: old.dialled };
+            if !replaces_existing(self.config.me.node, &existing, met, dialled) {
+                return Err(Rejection::new(
+                    ConnectionRejectReason::Duplicate,
+                    format!("with {}", met.peer),
+                ));
             }
         }
         if is_client(met.peer) && old.is_none() && table.clients() >= self.config.max_clients {
             let detail =
-                format!("{} are connected, so {} is rejected", table.clients(), named(met));
-            return Err(Refused::new(Refusal::Clients, detail));
+                format!("{} are connected, so {} is rejected", table.clients(), client_name(met));
+            return Err(Rejection::new(ConnectionRejectReason::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
         let link = Link::new(met, number, dialled, &self.config, self.hub.receivers.clone());
@@ -152,7 +161,7 @@ impl Core {
         table.by_token.insert(link.token, link.clone());
         drop(table);
         if is_client(met.peer) {
-            tracing::info!(peer = %met.peer, name = named(met), number, "client connected");
+            tracing::info!(peer = %met.peer, name = client_name(met), number, "client connected");
         }
         if let Some(old) = old {
             let restarted = old.boot != met.boot;
@@ -163,10 +172,10 @@ impl Core {
     }
 
     /// Returns the link to which a lane's connection belongs.
-    pub(crate) fn lane_of(&self, met: &Met) -> Result<Arc<Link>, Refused> {
+    pub(crate) fn lane_of(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
         let (Purpose::Data(token) | Purpose::Bulk(token)) = met.purpose else {
-            return Err(Refused::new(
-                Refusal::Protocol,
+            return Err(Rejection::new(
+                ConnectionRejectReason::Protocol,
                 "expected a lane connection, but got a session",
             ));
         };
@@ -175,7 +184,9 @@ impl Core {
                 (link.peer, link.boot, link.dialled) == (met.peer, met.boot, false)
                     && link.is_forming()
             })
-            .ok_or_else(|| Refused::new(Refusal::NoSession, format!("of {}", met.peer)))
+            .ok_or_else(|| {
+                Rejection::new(ConnectionRejectReason::NoSession, format!("of {}", met.peer))
+            })
     }
 
     /// Ends a link: announces its end after all of its frames, and frees its resources.
@@ -186,7 +197,7 @@ impl Core {
         {
             let mut table = self.table();
             table.by_token.remove(&link.token);
-            if table.links.get(&link.peer).is_some_and(|there| Arc::ptr_eq(there, link)) {
+            if table.links.get(&link.peer).is_some_and(|existing| Arc::ptr_eq(existing, link)) {
                 table.links.remove(&link.peer);
             }
             // Only the dialing side needs these. Clients are never dialed, and their number is
@@ -194,11 +205,11 @@ impl Core {
             if !is_client(link.peer) {
                 let lost = table.lost.entry(link.peer.node).or_default();
                 lost.push(link.token);
-                let surplus = lost.len().saturating_sub(LOST);
+                let surplus = lost.len().saturating_sub(MAX_LOST_SESSIONS);
                 lost.drain(..surplus);
             }
         }
-        link.dismantle();
+        link.tear_down();
     }
 
     /// Starts and registers the task that maintains a link to an address. Returns false if one
@@ -238,13 +249,13 @@ impl Core {
 }
 
 /// A guard that ends a link unless its setup completes.
-pub(crate) struct Begun {
-    core: Arc<Core>,
+pub(crate) struct SetupGuard {
+    core: Arc<LinkContext>,
     link: Mutex<Option<Arc<Link>>>,
 }
 
-impl Begun {
-    pub(crate) fn new(core: &Arc<Core>) -> Self {
+impl SetupGuard {
+    pub(crate) fn new(core: &Arc<LinkContext>) -> Self {
         Self { core: core.clone(), link: Mutex::default() }
     }
 
@@ -261,7 +272,7 @@ impl Begun {
     }
 }
 
-impl Drop for Begun {
+impl Drop for SetupGuard {
     fn drop(&mut self) {
         let link = self.slot().take();
         if let Some(link) = link {
@@ -271,7 +282,7 @@ impl Drop for Begun {
 }
 
 /// The existing link to a peer.
-struct There {
+struct ExistingLink {
     boot: u64,
     token: Token,
     dialled: bool,
@@ -285,20 +296,20 @@ struct There {
 /// * If the peer reports the old session as lost, the new one wins.
 /// * If both sides dialed at once, the session dialed by the lower-numbered node wins.
 /// * If the peer dialed twice, the later session wins.
-fn takes_over(me: NodeId, there: &There, new: &Met, dialled: bool) -> bool {
-    if there.boot != new.boot {
+fn replaces_existing(me: NodeId, existing: &ExistingLink, new: &PeerInfo, dialled: bool) -> bool {
+    if existing.boot != new.boot {
         return true;
     }
     if dialled {
         return false;
     }
-    new.lost.contains(&there.token) || !there.dialled || new.peer.node < me
+    new.lost.contains(&existing.token) || !existing.dialled || new.peer.node < me
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use duractor_journal::transport::{Channel, Class};
+    use duractor_journal::transport::{Channel, Priority};
     use ractor_cluster::ClusterBidiStream;
     use tokio::{
         io::{AsyncReadExt, copy, join, repeat, sink},
@@ -314,8 +325,8 @@ mod tests {
         wire::{Head, Kind},
     };
 
-    fn met(peer: u32, boot: u64, lost: Vec<Token>) -> Met {
-        Met {
+    fn met(peer: u32, boot: u64, lost: Vec<Token>) -> PeerInfo {
+        PeerInfo {
             peer: Member::new(peer, 1),
             boot,
             gateway: 0,
@@ -338,9 +349,9 @@ mod tests {
 
     #[test]
     fn both_sides_keep_same_duplicate_session() {
-        let there = |dialled| There { boot: 7, token: [1; 16], dialled };
-        let takes = |me, dialled_there, new: &Met, dialled| {
-            takes_over(NodeId(me), &there(dialled_there), new, dialled)
+        let existing = |dialled| ExistingLink { boot: 7, token: [1; 16], dialled };
+        let takes = |me, existing_dialled, new: &PeerInfo, dialled| {
+            replaces_existing(NodeId(me), &existing(existing_dialled), new, dialled)
         };
         // Nodes 1 and 2 dialed at once. Each has its own session and then learns of the other's.
         assert!(
@@ -366,9 +377,9 @@ mod tests {
         let link = link(2);
         let parcel = Bytes::from(vec![0; config().control_window_bytes]);
         link.parcel(parcel.clone());
-        assert_eq!(link.closed_because(), None, "one window of data is allowed");
+        assert_eq!(link.close_reason(), None, "one window of data is allowed");
         link.parcel(parcel);
-        assert!(link.closed_because().is_some());
+        assert!(link.close_reason().is_some());
     }
 
     /// Cause: all sessions feed one gateway, and a client's session was read as fast as the client
@@ -377,13 +388,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn client_cannot_flood_gateway() {
         for (peer, waits) in [(2, false), (FIRST_CLIENT, true)] {
-            let said = repeat(0).take(3 * CLIENT_BYTES);
-            let wire: Wire = Box::new(join(said, sink()));
+            let input = repeat(0).take(3 * CLIENT_BYTES);
+            let wire: Wire = Box::new(join(input, sink()));
             let (mut read, _write) = Box::new(SessionStream { wire, link: link(peer) }).split();
-            let begun = Instant::now();
+            let started = Instant::now();
             let bytes = copy(&mut read, &mut sink()).await.unwrap();
             assert_eq!(bytes, 3 * CLIENT_BYTES);
-            assert_eq!(begun.elapsed() > Duration::from_secs(1), waits, "{:?}", begun.elapsed());
+            assert_eq!(
+                started.elapsed() > Duration::from_secs(1),
+                waits,
+                "{:?}",
+                started.elapsed()
+            );
         }
     }
 
@@ -392,20 +408,20 @@ mod tests {
         for (peer, ends) in [(2, false), (FIRST_CLIENT, true)] {
             let link = link(peer);
             *link.phase() = Phase::Up;
-            let say = |kind| {
+            let send_record = |kind| {
                 let head = Head { kind, channel: Channel::Cluster as u8, length: 0 };
                 link.parcel(Bytes::copy_from_slice(&head.encode()));
-                link.closed_because().is_some()
+                link.close_reason().is_some()
             };
-            assert!(!say(Kind::Beat));
-            assert_eq!(say(Kind::Frame(Class::Control)), ends);
+            assert!(!send_record(Kind::Beat));
+            assert_eq!(send_record(Kind::Frame(Priority::Control)), ends);
         }
     }
 
     #[test]
     fn large_commands_and_replies_do_not_block_snapshots() {
         let link = link(2);
-        let send = |channel| link.send(channel, Class::Bulk, Bytes::from(vec![0; 1 << 20]));
+        let send = |channel| link.send(channel, Priority::Bulk, Bytes::from(vec![0; 1 << 20]));
         for channel in [Channel::Entities, Channel::Leader] {
             while send(channel).is_ok() {}
         }

@@ -18,7 +18,7 @@ pub(crate) struct Credit {
     /// The bytes from the peer that have been passed to a receiver.
     taken: AtomicU64,
     /// The value of `taken` last reported to the peer.
-    told: AtomicU64,
+    reported: AtomicU64,
 }
 
 /// Counters of the bytes sent.
@@ -28,15 +28,15 @@ struct Sent {
     /// The total bytes that the peer has acknowledged.
     acked: u64,
     /// The bytes in flight that are charged to the secondary window.
-    apart: u64,
+    secondary: u64,
     /// The frames in the secondary window, each with its end offset in the total sent and its size.
-    frames_apart: VecDeque<(u64, u64)>,
+    secondary_frames: VecDeque<(u64, u64)>,
 }
 
 /// Returns whether a frame may be sent. A frame larger than the window may be sent while at most
 /// half of the window is in use.
-fn fits(under_way: u64, bytes: u64, window: u64) -> bool {
-    under_way + bytes <= window || under_way <= window / 2
+fn fits(in_flight: u64, bytes: u64, window: u64) -> bool {
+    in_flight + bytes <= window || in_flight <= window / 2
 }
 
 impl Credit {
@@ -45,7 +45,7 @@ impl Credit {
             window: window_bytes as u64,
             sent: Mutex::default(),
             taken: AtomicU64::new(0),
-            told: AtomicU64::new(0),
+            reported: AtomicU64::new(0),
         }
     }
 
@@ -57,37 +57,38 @@ impl Credit {
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
         let mut sent = self.sent();
-        let goes = fits((sent.all - sent.acked).saturating_sub(sent.apart), bytes, self.window);
-        if goes {
+        let allowed =
+            fits((sent.all - sent.acked).saturating_sub(sent.secondary), bytes, self.window);
+        if allowed {
             sent.all += bytes;
         }
-        goes
+        allowed
     }
 
     /// Like `spend`, but for a frame that must not consume the main window. Such frames share a
     /// secondary window of half the size.
-    pub(crate) fn spend_apart(&self, bytes: usize) -> bool {
+    pub(crate) fn spend_secondary(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
         let mut sent = self.sent();
-        let goes = fits(sent.apart, bytes, self.window / 2);
-        if goes {
+        let allowed = fits(sent.secondary, bytes, self.window / 2);
+        if allowed {
             sent.all += bytes;
-            sent.apart += bytes;
+            sent.secondary += bytes;
             let end = sent.all;
-            sent.frames_apart.push_back((end, bytes));
+            sent.secondary_frames.push_back((end, bytes));
         }
-        goes
+        allowed
     }
 
     /// Records the total number of bytes that the peer has consumed.
     pub(crate) fn ack(&self, taken: u64) {
         let mut sent = self.sent();
         sent.acked = sent.acked.max(taken.min(sent.all));
-        while let Some((end, bytes)) = sent.frames_apart.front().copied()
+        while let Some((end, bytes)) = sent.secondary_frames.front().copied()
             && end <= sent.acked
         {
-            sent.frames_apart.pop_front();
-            sent.apart -= bytes;
+            sent.secondary_frames.pop_front();
+            sent.secondary -= bytes;
         }
     }
 
@@ -96,13 +97,13 @@ impl Credit {
     /// the next heartbeat.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let taken = self.taken.fetch_add(bytes as u64 + FRAME_COST, SeqCst) + bytes as u64;
-        taken.saturating_sub(self.told.load(SeqCst)) >= self.window / 8
+        taken.saturating_sub(self.reported.load(SeqCst)) >= self.window / 8
     }
 
     /// Returns the total to acknowledge, and whether it has changed since the last acknowledgement.
-    pub(crate) fn tell(&self) -> (u64, bool) {
+    pub(crate) fn report(&self) -> (u64, bool) {
         let taken = self.taken.load(SeqCst);
-        (taken, self.told.swap(taken, SeqCst) != taken)
+        (taken, self.reported.swap(taken, SeqCst) != taken)
     }
 }
 
@@ -116,10 +117,10 @@ mod tests {
         let sent = (0..100).filter(|_| us.spend(68)).count();
         assert_eq!(sent, 10, "each frame costs 100 bytes with its overhead");
         assert!(!us.spend(0));
-        let told = (0..sent).filter(|_| peer.take(68)).count();
-        assert_eq!(told, 9, "an acknowledgement is due after an eighth of the window");
-        us.ack(peer.tell().0);
-        assert_eq!(peer.tell(), (1000, false));
+        let reported = (0..sent).filter(|_| peer.take(68)).count();
+        assert_eq!(reported, 9, "an acknowledgement is due after an eighth of the window");
+        us.ack(peer.report().0);
+        assert_eq!(peer.report(), (1000, false));
         assert!(us.spend(68));
     }
 
@@ -141,13 +142,13 @@ mod tests {
     fn journal_frames_are_sent_when_entity_window_is_full() {
         let us = Credit::new(1000);
         let spend = |how: fn(&Credit, usize) -> bool| (0..100).filter(|_| how(&us, 68)).count();
-        assert_eq!(spend(Credit::spend_apart), 5);
+        assert_eq!(spend(Credit::spend_secondary), 5);
         assert_eq!(spend(Credit::spend), 10);
         us.ack(100);
         assert_eq!(spend(Credit::spend), 0, "the acknowledged frame was an entity's");
-        assert_eq!(spend(Credit::spend_apart), 1);
+        assert_eq!(spend(Credit::spend_secondary), 1);
         us.ack(u64::MAX);
-        assert!(us.spend_apart(50_000), "an oversized reply");
+        assert!(us.spend_secondary(50_000), "an oversized reply");
         assert_eq!(spend(Credit::spend), 10);
     }
 }

@@ -155,11 +155,11 @@ impl DevCa {
         self.paths(&format!("node-{node}"))
     }
 
-    fn paths(&self, whose: &str) -> TlsFiles {
+    fn paths(&self, stem: &str) -> TlsFiles {
         TlsFiles {
             ca: self.dir.join("ca.pem"),
-            certificate: self.dir.join(format!("{whose}.pem")),
-            key: self.dir.join(format!("{whose}.key")),
+            certificate: self.dir.join(format!("{stem}.pem")),
+            key: self.dir.join(format!("{stem}.key")),
         }
     }
 }
@@ -212,9 +212,9 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
 fn free_listener() -> io::Result<TcpListener> {
     const FIRST: u16 = 20_000;
     const PORTS: u16 = 10_000;
-    static GIVEN: AtomicU16 = AtomicU16::new(0);
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
     for _ in 0..PORTS {
-        let port = FIRST + GIVEN.fetch_add(1, Ordering::Relaxed) % PORTS;
+        let port = FIRST + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % PORTS;
         match TcpListener::bind((own_loopback(), port)) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
             // Some systems have only 127.0.0.1.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, transport::Class};
+use duractor_journal::{Member, transport::Priority};
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -15,52 +15,52 @@ use tokio::{
 
 use super::{
     connection::{Wire, secure},
-    core::{Begun, Core},
+    core::{LinkContext, SetupGuard},
     forming::attach,
-    handshake::{Met, dial},
+    handshake::{PeerInfo, dial},
     peer::Link,
-    rejection::{Refusal, Refused},
+    rejection::{ConnectionRejectReason, Rejection},
     supervisor,
     wire::Purpose,
 };
 
 /// The reason why a dial failed.
-enum Failed {
+enum DialError {
     /// Nothing is listening at the address. This is normal while a peer is down.
     Unreachable(String),
-    Refused(Refused),
+    Refused(Rejection),
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(error) => f.write_str(error),
-            Self::Refused(refused) => fmt::Display::fmt(refused, f),
+            Self::Refused(rejection) => fmt::Display::fmt(rejection, f),
         }
     }
 }
 
-impl From<Refused> for Failed {
-    fn from(refused: Refused) -> Self {
-        Self::Refused(refused)
+impl From<Rejection> for DialError {
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(rejection)
     }
 }
 
 /// Dials an address whenever there is no link to the node at that address. Aborting the task closes
 /// the link that it dialed.
-pub(crate) async fn keep(core: Arc<Core>, address: String) {
+pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
     let mut backoff = Backoff::new(&core);
     // The member last seen at this address.
-    let mut there: Option<Member> = None;
+    let mut last_peer: Option<Member> = None;
     let mut failures = 0_u64;
-    let mut myself = false;
+    let mut dialled_self = false;
     loop {
-        if let Some(link) = there.and_then(|peer| core.link(peer)) {
+        if let Some(link) = last_peer.and_then(|peer| core.link(peer)) {
             link.ended().await;
             failures = 0;
             backoff = Backoff::new(&core);
         } else {
-            let dialled = session(&core, &address, &mut there).await;
+            let dialled = session(&core, &address, &mut last_peer).await;
             core.book.dialled(&address, dialled.as_ref().err().map(ToString::to_string));
             match dialled {
                 Ok(dialled) => {
@@ -68,7 +68,7 @@ pub(crate) async fn keep(core: Arc<Core>, address: String) {
                     failures = 0;
                     backoff = Backoff::new(&core);
                 }
-                Err(Failed::Unreachable(error)) if failures == 0 => {
+                Err(DialError::Unreachable(error)) if failures == 0 => {
                     tracing::warn!(
                         address,
                         error,
@@ -76,14 +76,14 @@ pub(crate) async fn keep(core: Arc<Core>, address: String) {
                     );
                     failures += 1;
                 }
-                Err(Failed::Unreachable(error)) => {
+                Err(DialError::Unreachable(error)) => {
                     tracing::debug!(address, error, failures, "peer address is still unreachable");
                     failures += 1;
                 }
-                Err(Failed::Refused(refused)) => {
-                    core.book.note(&refused, &format_args!("dialed {address}"));
-                    if refused.is_myself() {
-                        if !std::mem::replace(&mut myself, true) {
+                Err(DialError::Refused(rejection)) => {
+                    core.book.note(&rejection, &format_args!("dialed {address}"));
+                    if rejection.is_myself() {
+                        if !std::mem::replace(&mut dialled_self, true) {
                             tracing::info!(
                                 address,
                                 "peer address resolves to this node; will retry later"
@@ -113,58 +113,67 @@ impl Drop for Dialled {
 
 /// Dials a session and its lanes.
 async fn session(
-    core: &Arc<Core>,
+    core: &Arc<LinkContext>,
     address: &str,
-    there: &mut Option<Member>,
-) -> Result<Dialled, Failed> {
-    let (stream, resolved) = connect(core, address).await.map_err(Failed::Unreachable)?;
+    last_peer: &mut Option<Member>,
+) -> Result<Dialled, DialError> {
+    let (stream, resolved) = connect(core, address).await.map_err(DialError::Unreachable)?;
     let limit = Duration::from_millis(core.config.handshake_ms);
-    let late = |_| Refused::new(Refusal::Deadline, format!("more than {} ms", limit.as_millis()));
-    let begun = Begun::new(core);
-    let seen = Mutex::new(*there);
-    let decide = |met: &Met| {
+    let timed_out = |_| {
+        Rejection::new(
+            ConnectionRejectReason::Deadline,
+            format!("more than {} ms", limit.as_millis()),
+        )
+    };
+    let guard = SetupGuard::new(core);
+    let seen = Mutex::new(*last_peer);
+    let decide = |met: &PeerInfo| {
         *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(met.peer);
         let (link, lost) = core.begin_dialled(met)?;
-        begun.set(&link);
+        guard.set(&link);
         Ok((link, lost))
     };
-    let meeting = async {
+    let handshake = async {
         let secured = secure(stream, core.tls.as_ref(), core.config.silence_ms, true).await?;
         let entropy = &*core.config.env.entropy;
         dial(secured, &core.speaker(), Purpose::Session, entropy, &decide).await
     };
-    let met = timeout(limit, meeting).await.map_err(late).flatten();
-    *there = *seen.lock().unwrap_or_else(PoisonError::into_inner);
+    let met = timeout(limit, handshake).await.map_err(timed_out).flatten();
+    *last_peer = *seen.lock().unwrap_or_else(PoisonError::into_inner);
     let (wire, _, link) = met?;
     supervisor::start(core, &link, wire);
 
-    let bulk = join(core, resolved, &link, Class::Bulk);
-    let data = join(core, resolved, &link, Class::Data);
+    let bulk = join(core, resolved, &link, Priority::Bulk);
+    let data = join(core, resolved, &link, Priority::Data);
     let lanes = async { futures_util::future::try_join(bulk, data).await };
-    timeout(limit, lanes).await.map_err(late).flatten()?;
-    begun.keep();
+    timeout(limit, lanes).await.map_err(timed_out).flatten()?;
+    guard.keep();
     Ok(Dialled(link))
 }
 
 /// Dials one lane of a session.
 async fn join(
-    core: &Arc<Core>,
+    core: &Arc<LinkContext>,
     address: SocketAddr,
     link: &Arc<Link>,
-    class: Class,
-) -> Result<(), Refused> {
-    let stream =
-        TcpStream::connect(address).await.map_err(|error| Refused::new(Refusal::Closed, error))?;
+    class: Priority,
+) -> Result<(), Rejection> {
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| Rejection::new(ConnectionRejectReason::Closed, error))?;
     let secured = secure(stream, core.tls.as_ref(), core.config.silence_ms, true).await?;
     let purpose = match class {
-        Class::Bulk => Purpose::Bulk(link.token),
-        Class::Data | Class::Control => Purpose::Data(link.token),
+        Priority::Bulk => Purpose::Bulk(link.token),
+        Priority::Data | Priority::Control => Purpose::Data(link.token),
     };
-    let decide = |met: &Met| {
+    let decide = |met: &PeerInfo| {
         if (met.peer, met.boot) == (link.peer, link.boot) {
             return Ok(((), Vec::new()));
         }
-        Err(Refused::new(Refusal::Node, format!("{} has replaced {}", met.peer, link.peer)))
+        Err(Rejection::new(
+            ConnectionRejectReason::Node,
+            format!("{} has replaced {}", met.peer, link.peer),
+        ))
     };
     let entropy = &*core.config.env.entropy;
     let (wire, _, ()): (Wire, _, _) =
@@ -173,17 +182,17 @@ async fn join(
     Ok(())
 }
 
-async fn connect(core: &Core, address: &str) -> Result<(TcpStream, SocketAddr), String> {
+async fn connect(core: &LinkContext, address: &str) -> Result<(TcpStream, SocketAddr), String> {
     let limit = Duration::from_millis(core.config.connect_ms);
-    let late = |_| format!("no response within {} ms", limit.as_millis());
-    let found = timeout(limit, tokio::net::lookup_host(address)).await.map_err(late)?;
+    let timed_out = |_| format!("no response within {} ms", limit.as_millis());
+    let found = timeout(limit, tokio::net::lookup_host(address)).await.map_err(timed_out)?;
     let mut last = "the host name resolves to no address".to_owned();
     for resolved in found.map_err(|error| error.to_string())? {
         if !core.may_dial(resolved.ip()) {
             last = "insecure links can dial only loopback addresses".to_owned();
             continue;
         }
-        match timeout(limit, TcpStream::connect(resolved)).await.map_err(late) {
+        match timeout(limit, TcpStream::connect(resolved)).await.map_err(timed_out) {
             Ok(Ok(stream)) => return Ok((stream, resolved)),
             Ok(Err(error)) => last = error.to_string(),
             Err(error) => last = error,
@@ -194,12 +203,12 @@ async fn connect(core: &Core, address: &str) -> Result<(TcpStream, SocketAddr), 
 
 /// Exponential backoff with jitter. Each delay is drawn from the upper half of the current limit.
 struct Backoff<'c> {
-    core: &'c Core,
+    core: &'c LinkContext,
     next_ms: u64,
 }
 
 impl<'c> Backoff<'c> {
-    fn new(core: &'c Core) -> Self {
+    fn new(core: &'c LinkContext) -> Self {
         Self { core, next_ms: core.config.backoff_min_ms }
     }
 

@@ -6,33 +6,33 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::transport::Class;
+use duractor_journal::transport::Priority;
 use tokio::time::MissedTickBehavior;
 
 use super::{
     config::LinkConfig,
     connection::Wire,
-    core::Core,
+    core::LinkContext,
     lane,
     peer::{Forming, Link},
     phi::THRESHOLD,
 };
 
 /// Attaches a lane's connection to its link.
-pub(crate) fn attach(core: &Core, link: &Arc<Link>, class: Class, wire: Wire) {
+pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire: Wire) {
     {
         let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
         match class {
-            Class::Data => forming.data = Some(wire),
-            Class::Bulk => forming.bulk = Some(wire),
-            Class::Control => return,
+            Priority::Data => forming.data = Some(wire),
+            Priority::Bulk => forming.bulk = Some(wire),
+            Priority::Control => return,
         }
     }
-    announce_if_whole(core, link);
+    announce_if_complete(core, link);
 }
 
 /// Announces a link if all of its connections are established.
-pub(crate) fn announce_if_whole(core: &Core, link: &Arc<Link>) {
+pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
     let (data, bulk) = {
         let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
         if !forming.session || forming.data.is_none() || forming.bulk.is_none() {
@@ -44,7 +44,7 @@ pub(crate) fn announce_if_whole(core: &Core, link: &Arc<Link>) {
     if !core.hub.up(link) {
         return;
     }
-    for (class, wire) in [(Class::Data, data), (Class::Bulk, bulk)] {
+    for (class, wire) in [(Priority::Data, data), (Priority::Bulk, bulk)] {
         if let Some(wire) = wire {
             lane::start(link, class, wire);
         }
@@ -52,7 +52,7 @@ pub(crate) fn announce_if_whole(core: &Core, link: &Arc<Link>) {
     watch_for_silence(&core.config, link);
     // The link may have ended before these tasks were registered with it.
     if !link.is_up() {
-        link.dismantle();
+        link.tear_down();
     }
 }
 
@@ -68,7 +68,7 @@ fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
         // in the meantime before the count gets high.
         loop {
             ticks.tick().await;
-            watched.beat();
+            watched.send_heartbeat();
             if watched.pulse.count_silence(step_ms) >= limit_ms {
                 return watched.close("the peer exceeded the silence timeout");
             }

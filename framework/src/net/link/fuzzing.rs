@@ -19,18 +19,18 @@ use tokio::io::{join, sink};
 use super::{
     config::{LinkConfig, Security},
     connection::Secured,
-    handshake::{Met, accept, dial},
+    handshake::{PeerInfo, accept, dial},
     lane::next_record,
     peer::{Link, Phase},
     peer_identity::Certified,
     receivers::Receivers,
-    wire::{Purpose, Speaker},
+    wire::{Purpose, SenderIdentity},
 };
 
 /// A constant entropy source, so that a recorded handshake is valid.
-struct Same;
+struct ConstantEntropy;
 
-impl Entropy for Same {
+impl Entropy for ConstantEntropy {
     fn next_u64(&self) -> u64 {
         0x0101_0101_0101_0101
     }
@@ -39,23 +39,24 @@ impl Entropy for Same {
 /// Fuzzes the handshake. The first byte selects the dialing side and the certificate, and the rest
 /// is what the peer sends.
 pub(crate) fn handshake(data: &[u8]) {
-    let Some((how, said)) = data.split_first() else { return };
+    let Some((how, input)) = data.split_first() else { return };
     let member = Member::new(1, 1);
-    let me = Speaker { cluster: "shop".into(), member, boot: 7, gateway: 3 };
+    let me = SenderIdentity { cluster: "shop".into(), member, boot: 7, gateway: 3 };
     let certified = match how >> 1 {
         1 => Some(Certified::node("shop", NodeId(2))),
         2 => Some(Certified::client("shop", "web")),
         _ => None,
     };
-    let wire = Box::new(join(Cursor::new(said.to_vec()), sink()));
+    let wire = Box::new(join(Cursor::new(input.to_vec()), sink()));
     let secured = Secured { wire, insecure: certified.is_none(), certified: certified.clone() };
     let met = if how & 1 == 0 {
-        accept(secured, &me, &Same, &|_: &Met| Ok(())).now_or_never()
+        accept(secured, &me, &ConstantEntropy, &|_: &PeerInfo| Ok(())).now_or_never()
     } else {
-        dial(secured, &me, Purpose::Session, &Same, &|_: &Met| Ok(((), Vec::new()))).now_or_never()
+        dial(secured, &me, Purpose::Session, &ConstantEntropy, &|_: &PeerInfo| Ok(((), Vec::new())))
+            .now_or_never()
     };
     let met = met.expect("all of the peer's input is available");
-    if let Ok((_, Met { peer, .. }, ())) = met {
+    if let Ok((_, PeerInfo { peer, .. }, ())) = met {
         assert_ne!(peer.node, member.node);
         assert!(
             certified.is_none_or(|name| name.may_be(peer)),
@@ -71,9 +72,9 @@ pub(crate) fn certificate(data: &[u8]) {
 
 /// A receiver that counts the bytes that it gets.
 #[derive(Default)]
-struct Taken(Mutex<usize>);
+struct CountingReceiver(Mutex<usize>);
 
-impl Receiver for Taken {
+impl Receiver for CountingReceiver {
     fn event(&self, event: Event) {
         if let Event::Frame { frame, .. } = event {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) += frame.len();
@@ -90,7 +91,7 @@ pub(crate) fn records(data: &[u8]) {
     assert_eq!(in_steps, lane([records].into_iter(), limit));
 
     let receivers = Arc::new(Receivers::default());
-    let taken = Arc::new(Taken::default());
+    let taken = Arc::new(CountingReceiver::default());
     receivers.set(Channel::Journal, taken.clone());
     let link = link(receivers);
     *link.phase() = Phase::Up;
@@ -120,7 +121,7 @@ fn link(receivers: Arc<Receivers>) -> Arc<Link> {
     let me = Member::new(1, 1);
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let config = LinkConfig::new(me, "shop", address, Security::Insecure);
-    let met = Met {
+    let met = PeerInfo {
         peer: Member::new(2, 1),
         boot: 0,
         gateway: 0,

@@ -8,28 +8,28 @@ use std::sync::Weak;
 use bytes::{Buf, Bytes};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
-use super::{control_frame::Parcel, core::Core, wire::Token};
+use super::{control_frame::ControlFrame, core::LinkContext, wire::Token};
 
 pub(crate) struct Gateway;
 
 impl Actor for Gateway {
-    type Msg = Parcel;
-    type State = Weak<Core>;
-    type Arguments = Weak<Core>;
+    type Msg = ControlFrame;
+    type State = Weak<LinkContext>;
+    type Arguments = Weak<LinkContext>;
 
     async fn pre_start(
         &self,
-        _: ActorRef<Parcel>,
-        core: Weak<Core>,
-    ) -> Result<Weak<Core>, ActorProcessingErr> {
+        _: ActorRef<ControlFrame>,
+        core: Weak<LinkContext>,
+    ) -> Result<Weak<LinkContext>, ActorProcessingErr> {
         Ok(core)
     }
 
     async fn handle(
         &self,
-        _: ActorRef<Parcel>,
-        Parcel(bytes): Parcel,
-        core: &mut Weak<Core>,
+        _: ActorRef<ControlFrame>,
+        ControlFrame(bytes): ControlFrame,
+        core: &mut Weak<LinkContext>,
     ) -> Result<(), ActorProcessingErr> {
         let mut bytes = Bytes::from(bytes);
         let token: Option<Token> = bytes.get(..16).and_then(|token| token.try_into().ok());

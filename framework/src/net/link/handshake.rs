@@ -10,13 +10,16 @@ use duractor_journal::{Member, env::Entropy};
 use super::{
     connection::{Secured, Wire},
     peer_identity::{Certified, is_client},
-    rejection::{MYSELF, Refusal, Refused},
-    wire::{Answer, Confirm, Hello, Nonce, Purpose, Speaker, Token, Welcome, hear, refuse, say},
+    rejection::{ConnectionRejectReason, MYSELF, Rejection},
+    wire::{
+        Answer, Confirm, Hello, Nonce, Purpose, SenderIdentity, Token, Welcome, read_message,
+        send_message, send_rejection,
+    },
 };
 
 /// The result of a handshake: the peer's identity and the agreed parameters.
 #[derive(Debug, Clone)]
-pub(crate) struct Met {
+pub(crate) struct PeerInfo {
     pub(crate) peer: Member,
     pub(crate) boot: u64,
     pub(crate) gateway: u64,
@@ -32,7 +35,7 @@ pub(crate) struct Met {
 }
 
 /// A callback that decides whether to accept a connection once the peer is authenticated.
-pub(crate) type Decide<'a, T> = dyn Fn(&Met) -> Result<T, Refused> + Send + Sync + 'a;
+pub(crate) type Decide<'a, T> = dyn Fn(&PeerInfo) -> Result<T, Rejection> + Send + Sync + 'a;
 
 pub(crate) fn nonce(entropy: &dyn Entropy) -> Nonce {
     let (high, low) = (entropy.next_u64(), entropy.next_u64());
@@ -43,10 +46,10 @@ pub(crate) fn nonce(entropy: &dyn Entropy) -> Nonce {
 /// returned after the peer has been notified.
 pub(crate) async fn accept<T>(
     mut secured: Secured,
-    me: &Speaker,
+    me: &SenderIdentity,
     entropy: &dyn Entropy,
     decide: &Decide<'_, T>,
-) -> Result<(Wire, Met, T), Refused> {
+) -> Result<(Wire, PeerInfo, T), Rejection> {
     let done = accept_on(&mut secured, me, entropy, decide).await;
     finish(secured, done).await
 }
@@ -55,11 +58,11 @@ pub(crate) async fn accept<T>(
 /// is confirmed to it.
 pub(crate) async fn dial<T>(
     mut secured: Secured,
-    me: &Speaker,
+    me: &SenderIdentity,
     purpose: Purpose,
     entropy: &dyn Entropy,
     decide: &Decide<'_, (T, Vec<Token>)>,
-) -> Result<(Wire, Met, T), Refused> {
+) -> Result<(Wire, PeerInfo, T), Rejection> {
     let hello = Hello { speaker: me.clone(), nonce: nonce(entropy), purpose, own_data: true };
     let done = dial_on(&mut secured, me, &hello, decide).await;
     finish(secured, done).await
@@ -67,79 +70,91 @@ pub(crate) async fn dial<T>(
 
 async fn finish<T>(
     mut secured: Secured,
-    done: Result<(Met, T), Refused>,
-) -> Result<(Wire, Met, T), Refused> {
+    done: Result<(PeerInfo, T), Rejection>,
+) -> Result<(Wire, PeerInfo, T), Rejection> {
     match done {
         Ok((met, decided)) => Ok((secured.wire, met, decided)),
-        Err(refused) => {
-            if !refused.by_peer && refused.reason != Refusal::Closed {
-                refuse(&mut secured.wire, &refused).await;
+        Err(rejection) => {
+            if !rejection.by_peer && rejection.reason != ConnectionRejectReason::Closed {
+                send_rejection(&mut secured.wire, &rejection).await;
             }
-            Err(refused)
+            Err(rejection)
         }
     }
 }
 
 async fn accept_on<T>(
     secured: &mut Secured,
-    me: &Speaker,
+    me: &SenderIdentity,
     entropy: &dyn Entropy,
     decide: &Decide<'_, T>,
-) -> Result<(Met, T), Refused> {
+) -> Result<(PeerInfo, T), Rejection> {
     // Check the certificate before reading anything from the peer.
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
-    let hello: Hello = hear(wire).await?;
+    let hello: Hello = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &hello.speaker, me)?;
     if !hello.own_data {
-        return Err(Refused::new(Refusal::Protocol, "Data frames require a dedicated connection"));
+        return Err(Rejection::new(
+            ConnectionRejectReason::Protocol,
+            "Data frames require a dedicated connection",
+        ));
     }
     let mine = nonce(entropy);
-    say(wire, &Answer { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
-    let confirm: Confirm = hear(wire).await?;
+    send_message(wire, &Answer { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
+    let confirm: Confirm = read_message(wire).await?;
     if confirm.echo != mine {
-        return Err(Refused::new(Refusal::Replay, format!("by {}", hello.speaker.member)));
+        return Err(Rejection::new(
+            ConnectionRejectReason::Replay,
+            format!("by {}", hello.speaker.member),
+        ));
     }
-    let mut met = meet(&hello, &hello.speaker, hello.nonce, mine);
+    let mut met = peer_info(&hello, &hello.speaker, hello.nonce, mine);
     met.lost = confirm.lost;
     met.name = secured.certified.as_ref().map(Certified::uri);
     let decided = decide(&met)?;
-    say(wire, &Welcome { echo: hello.nonce }).await?;
+    send_message(wire, &Welcome { echo: hello.nonce }).await?;
     Ok((met, decided))
 }
 
 async fn dial_on<T>(
     secured: &mut Secured,
-    me: &Speaker,
+    me: &SenderIdentity,
     hello: &Hello,
     decide: &Decide<'_, (T, Vec<Token>)>,
-) -> Result<(Met, T), Refused> {
+) -> Result<(PeerInfo, T), Rejection> {
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
-    say(wire, hello).await?;
-    let answer: Answer = hear(wire).await?;
+    send_message(wire, hello).await?;
+    let answer: Answer = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &answer.speaker, me)?;
     if is_client(answer.speaker.member) {
-        return Err(Refused::new(Refusal::Role, "the dialed peer is a client"));
+        return Err(Rejection::new(ConnectionRejectReason::Role, "the dialed peer is a client"));
     }
     if answer.echo != hello.nonce {
-        return Err(Refused::new(Refusal::Replay, format!("by {}", answer.speaker.member)));
+        return Err(Rejection::new(
+            ConnectionRejectReason::Replay,
+            format!("by {}", answer.speaker.member),
+        ));
     }
-    let met = meet(hello, &answer.speaker, hello.nonce, answer.nonce);
+    let met = peer_info(hello, &answer.speaker, hello.nonce, answer.nonce);
     let (decided, lost) = decide(&met)?;
-    say(wire, &Confirm { echo: answer.nonce, lost }).await?;
-    let welcome: Welcome = hear(wire).await?;
+    send_message(wire, &Confirm { echo: answer.nonce, lost }).await?;
+    let welcome: Welcome = read_message(wire).await?;
     if welcome.echo != hello.nonce {
-        return Err(Refused::new(Refusal::Replay, format!("by {}", answer.speaker.member)));
+        return Err(Rejection::new(
+            ConnectionRejectReason::Replay,
+            format!("by {}", answer.speaker.member),
+        ));
     }
     Ok((met, decided))
 }
 
-fn meet(hello: &Hello, peer: &Speaker, diallers: Nonce, acceptors: Nonce) -> Met {
+fn peer_info(hello: &Hello, peer: &SenderIdentity, diallers: Nonce, acceptors: Nonce) -> PeerInfo {
     let token = u128::from_le_bytes(diallers) ^ u128::from_le_bytes(acceptors);
     let cookie =
         format!("{:032x}{:032x}", u128::from_le_bytes(diallers), u128::from_le_bytes(acceptors));
-    Met {
+    PeerInfo {
         peer: peer.member,
         boot: peer.boot,
         gateway: peer.gateway,
@@ -154,15 +169,16 @@ fn meet(hello: &Hello, peer: &Speaker, diallers: Nonce, acceptors: Nonce) -> Met
 fn check_certificate(
     certified: Option<&Certified>,
     insecure: bool,
-    me: &Speaker,
-) -> Result<(), Refused> {
+    me: &SenderIdentity,
+) -> Result<(), Rejection> {
     match certified {
         None if insecure => Ok(()),
-        None => {
-            Err(Refused::new(Refusal::Node, "the certificate names neither a node nor a client"))
-        }
-        Some(name) if name.cluster != me.cluster => Err(Refused::new(
-            Refusal::Cluster,
+        None => Err(Rejection::new(
+            ConnectionRejectReason::Node,
+            "the certificate names neither a node nor a client",
+        )),
+        Some(name) if name.cluster != me.cluster => Err(Rejection::new(
+            ConnectionRejectReason::Cluster,
             format!("the certificate belongs to {}", name.uri()),
         )),
         Some(_) => Ok(()),
@@ -171,29 +187,33 @@ fn check_certificate(
 
 fn check_claim(
     certified: Option<&Certified>,
-    speaker: &Speaker,
-    me: &Speaker,
-) -> Result<(), Refused> {
+    speaker: &SenderIdentity,
+    me: &SenderIdentity,
+) -> Result<(), Rejection> {
     if speaker.cluster != me.cluster {
         let detail = format!("the peer belongs to cluster {:?}", speaker.cluster);
-        return Err(Refused::new(Refusal::Cluster, detail));
+        return Err(Rejection::new(ConnectionRejectReason::Cluster, detail));
     }
     let client = is_client(speaker.member);
     if let Some(name) = certified.filter(|name| !name.may_be(speaker.member)) {
-        let reason = if name.is_clients() == client { Refusal::Node } else { Refusal::Role };
+        let reason = if name.is_client_certificate() == client {
+            ConnectionRejectReason::Node
+        } else {
+            ConnectionRejectReason::Role
+        };
         let detail = format!(
             "the peer claims to be {}, but its certificate names {}",
             speaker.member,
             name.uri()
         );
-        return Err(Refused::new(reason, detail));
+        return Err(Rejection::new(reason, detail));
     }
     if client && is_client(me.member) {
-        return Err(Refused::new(Refusal::Role, "both sides are clients"));
+        return Err(Rejection::new(ConnectionRejectReason::Role, "both sides are clients"));
     }
     if speaker.member.node.0 == 0 || speaker.member.incarnation == 0 {
-        return Err(Refused::new(
-            Refusal::Node,
+        return Err(Rejection::new(
+            ConnectionRejectReason::Node,
             format!("{} is not a valid member id", speaker.member),
         ));
     }
@@ -203,7 +223,7 @@ fn check_claim(
         } else {
             "another process uses this node's number"
         };
-        return Err(Refused::new(Refusal::Myself, detail));
+        return Err(Rejection::new(ConnectionRejectReason::Myself, detail));
     }
     Ok(())
 }
@@ -218,8 +238,13 @@ mod tests {
     use super::*;
     use crate::net::link::peer_identity::FIRST_CLIENT;
 
-    fn speaker(member: Member) -> Speaker {
-        Speaker { cluster: "shop".into(), member, boot: u64::from(member.node.0), gateway: 0 }
+    fn speaker(member: Member) -> SenderIdentity {
+        SenderIdentity {
+            cluster: "shop".into(),
+            member,
+            boot: u64::from(member.node.0),
+            gateway: 0,
+        }
     }
 
     /// A certificate's identity and its holder's claim are independent. If they were not compared,
@@ -230,19 +255,19 @@ mod tests {
         let (of_node, of_client) =
             (Certified::node("shop", NodeId(2)), Certified::client("shop", "web"));
         let me = speaker(Member::new(1, 1));
-        let check = |name: &Certified, claim, me: &Speaker| {
-            check_claim(Some(name), &speaker(claim), me).map_err(|refused| refused.reason)
+        let check = |name: &Certified, claim, me: &SenderIdentity| {
+            check_claim(Some(name), &speaker(claim), me).map_err(|rejection| rejection.reason)
         };
         assert_eq!(check(&of_node, node, &me), Ok(()));
         assert_eq!(check(&of_client, client, &me), Ok(()));
-        assert_eq!(check(&of_client, node, &me), Err(Refusal::Role));
-        assert_eq!(check(&of_node, client, &me), Err(Refusal::Role));
-        assert_eq!(check(&of_node, Member::new(3, 1), &me), Err(Refusal::Node));
+        assert_eq!(check(&of_client, node, &me), Err(ConnectionRejectReason::Role));
+        assert_eq!(check(&of_node, client, &me), Err(ConnectionRejectReason::Role));
+        assert_eq!(check(&of_node, Member::new(3, 1), &me), Err(ConnectionRejectReason::Node));
         // A client accepts only nodes as its peers.
         let me = speaker(Member::new(FIRST_CLIENT + 1, 1));
         assert_eq!(check(&of_node, node, &me), Ok(()));
-        assert_eq!(check(&of_client, node, &me), Err(Refusal::Role));
-        assert_eq!(check(&of_client, client, &me), Err(Refusal::Role));
+        assert_eq!(check(&of_client, node, &me), Err(ConnectionRejectReason::Role));
+        assert_eq!(check(&of_client, client, &me), Err(ConnectionRejectReason::Role));
     }
 
     #[tokio::test]
@@ -250,12 +275,15 @@ mod tests {
         let dialler = speaker(Member::new(2, 1));
         let (nonce, purpose) = ([9; 16], Purpose::Session);
         let hello = Hello { speaker: dialler, nonce, purpose, own_data: false };
-        let mut said = Vec::new();
-        say(&mut said, &hello).await.ok().unwrap();
-        let wire = Box::new(join(Cursor::new(said), sink()));
+        let mut input = Vec::new();
+        send_message(&mut input, &hello).await.ok().unwrap();
+        let wire = Box::new(join(Cursor::new(input), sink()));
         let secured = Secured { wire, certified: None, insecure: true };
         let (me, entropy) = (speaker(Member::new(1, 1)), Env::production().entropy);
-        let met = accept(secured, &me, &*entropy, &|_: &Met| Ok(())).await;
-        assert_eq!(met.err().map(|refused| refused.reason), Some(Refusal::Protocol));
+        let met = accept(secured, &me, &*entropy, &|_: &PeerInfo| Ok(())).await;
+        assert_eq!(
+            met.err().map(|rejection| rejection.reason),
+            Some(ConnectionRejectReason::Protocol)
+        );
     }
 }

@@ -10,19 +10,19 @@ use tokio::time::Instant;
 use super::{config::LinkConfig, phi::Arrivals};
 
 /// Tracks when data and heartbeats arrived from a peer.
-pub(crate) struct Pulse {
-    heard: AtomicBool,
+pub(crate) struct HeartbeatMonitor {
+    saw_activity: AtomicBool,
     /// The current silence in milliseconds, counted in local ticks.
     silent_ms: AtomicU64,
     /// The heartbeat intervals and the time of the last heartbeat.
     arrivals: Mutex<(Arrivals, Option<Instant>)>,
 }
 
-impl Pulse {
+impl HeartbeatMonitor {
     pub(crate) fn new(config: &LinkConfig) -> Self {
         let arrivals = Arrivals::new(config.heartbeat_ms, config.silence_ms);
         Self {
-            heard: AtomicBool::new(true),
+            saw_activity: AtomicBool::new(true),
             silent_ms: AtomicU64::new(0),
             arrivals: Mutex::new((arrivals, None)),
         }
@@ -33,14 +33,14 @@ impl Pulse {
     }
 
     /// Records that data arrived from the peer.
-    pub(crate) fn heard(&self) {
-        if !self.heard.load(SeqCst) {
-            self.heard.store(true, SeqCst);
+    pub(crate) fn saw_activity(&self) {
+        if !self.saw_activity.load(SeqCst) {
+            self.saw_activity.store(true, SeqCst);
         }
     }
 
     /// Records a heartbeat.
-    pub(crate) fn beats(&self) {
+    pub(crate) fn record_heartbeat(&self) {
         let now = Instant::now();
         let mut arrivals = self.arrivals();
         if let Some(last) = arrivals.1.replace(now) {
@@ -51,7 +51,7 @@ impl Pulse {
     /// Adds `ms` to the silence, or resets it if data has arrived since the last call. Returns the
     /// current silence.
     pub(crate) fn count_silence(&self, ms: u64) -> u64 {
-        let silent_ms = match self.heard.swap(false, SeqCst) {
+        let silent_ms = match self.saw_activity.swap(false, SeqCst) {
             true => 0,
             false => self.silent_ms.load(SeqCst) + ms,
         };

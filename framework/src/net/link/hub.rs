@@ -54,11 +54,11 @@ impl Stream for MembershipEvents {
 }
 
 #[derive(Default)]
-struct Followers {
+struct Subscribers {
     /// All peers that have ever been up.
     known: BTreeSet<Member>,
     /// The channels are unbounded, because each session adds only two events.
-    followers: Vec<mpsc::UnboundedSender<Membership>>,
+    subscribers: Vec<mpsc::UnboundedSender<Membership>>,
     closed: bool,
 }
 
@@ -68,11 +68,11 @@ pub(crate) struct Hub {
     pub(crate) receivers: Arc<Receivers>,
     /// Held while sessions start or end and while receivers change, so that each receiver gets each
     /// event exactly once.
-    changing: Mutex<Followers>,
+    changing: Mutex<Subscribers>,
 }
 
 impl Hub {
-    fn changing(&self) -> std::sync::MutexGuard<'_, Followers> {
+    fn changing(&self) -> std::sync::MutexGuard<'_, Subscribers> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -84,7 +84,7 @@ impl Hub {
         link.set_announced(true);
         let (peer, session) = (link.peer, link.number);
         tracing::info!(%peer, session, dialled = link.dialled, "a link is up");
-        self.receivers.tell_all(|| Event::Up { peer, session });
+        self.receivers.broadcast(|| Event::Up { peer, session });
         link.drain_early();
         drop(phase);
         if is_client(peer) {
@@ -108,9 +108,9 @@ impl Hub {
         link.set_announced(false);
         if was == Phase::Up {
             let (peer, session) = (link.peer, link.number);
-            let reason = link.closed_because().unwrap_or("the connection ended");
+            let reason = link.close_reason().unwrap_or("the connection ended");
             tracing::info!(%peer, session, reason, "a link is down");
-            self.receivers.tell_all(|| Event::Down { peer, session });
+            self.receivers.broadcast(|| Event::Down { peer, session });
             if !is_client(peer) {
                 changing.announce(Membership::PeerUnreachable { peer });
             }
@@ -145,7 +145,7 @@ impl Hub {
             let _ = sender.send(Membership::PeerUp { peer: link.peer });
         }
         if !changing.closed {
-            changing.followers.push(sender);
+            changing.subscribers.push(sender);
         }
         MembershipEvents(receiver)
     }
@@ -154,12 +154,12 @@ impl Hub {
     pub(crate) fn close(&self) {
         let mut changing = self.changing();
         changing.closed = true;
-        changing.followers.clear();
+        changing.subscribers.clear();
     }
 }
 
-impl Followers {
+impl Subscribers {
     fn announce(&mut self, what: Membership) {
-        self.followers.retain(|follower| follower.send(what).is_ok());
+        self.subscribers.retain(|subscriber| subscriber.send(what).is_ok());
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
-use duractor_journal::transport::Class;
+use duractor_journal::transport::Priority;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::{
@@ -18,18 +18,18 @@ use super::{
 };
 
 /// The size of the read and write buffers.
-const BUFFER: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 /// Frames larger than this are not copied: they are written directly and received as slices of the
 /// read buffer.
-const COPY: usize = 16 << 10;
+const MAX_COPY_BYTES: usize = 16 << 10;
 /// After this many consecutive single-frame batches, the writer stops yielding to other senders.
-const ALONE: u32 = 8;
+const LONE_BATCH_LIMIT: u32 = 8;
 
 /// Starts a lane's reader and writer tasks. They end with the link, and the link ends with them.
-pub(crate) fn start(link: &Arc<Link>, class: Class, wire: Wire) {
+pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire) {
     let (read, write) = tokio::io::split(wire);
     let (reader, writer) = (link.clone(), link.clone());
-    let (read_ends, write_ends) = (Ends(link.clone()), Ends(link.clone()));
+    let (read_ends, write_ends) = (CloseOnDrop(link.clone()), CloseOnDrop(link.clone()));
     let reading = tokio::spawn(async move {
         let _ends = read_ends;
         let reason = match receive(&reader, class, read).await {
@@ -50,23 +50,23 @@ pub(crate) fn start(link: &Arc<Link>, class: Class, wire: Wire) {
 
 /// A guard that closes the link when a lane's task ends for any reason, including a panic in a
 /// receiver.
-struct Ends(Arc<Link>);
+struct CloseOnDrop(Arc<Link>);
 
-impl Drop for Ends {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close("a lane's task failed");
     }
 }
 
-fn queue(link: &Link, class: Class) -> &LaneQueue {
-    if class == Class::Bulk { &link.bulk } else { &link.data }
+fn queue(link: &Link, class: Priority) -> &LaneQueue {
+    if class == Priority::Bulk { &link.bulk } else { &link.data }
 }
 
-async fn transmit(queue: &LaneQueue, class: Class, mut wire: WriteHalf<Wire>) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(BUFFER);
+async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     let mut batch: VecDeque<(u8, Bytes)> = VecDeque::new();
     // The number of consecutive single-frame batches.
-    let mut alone = 0_u32;
+    let mut lone_batches = 0_u32;
     loop {
         std::mem::swap(
             &mut batch,
@@ -77,23 +77,25 @@ async fn transmit(queue: &LaneQueue, class: Class, mut wire: WriteHalf<Wire>) ->
             // Yield so that other senders can add to the same write. Skip this if there are none,
             // because the runtime would first poll for other work and I/O events, which takes
             // microseconds.
-            if alone < ALONE {
+            if lone_batches < LONE_BATCH_LIMIT {
                 tokio::task::yield_now().await;
             }
             continue;
         }
-        alone = if batch.len() == 1 { alone.saturating_add(1) } else { 0 };
+        lone_batches = if batch.len() == 1 { lone_batches.saturating_add(1) } else { 0 };
         for (channel, frame) in batch.drain(..) {
             let head = Head { kind: Kind::Frame(class), channel, length: frame.len() };
             buffer.extend_from_slice(&head.encode());
-            if frame.len() <= COPY {
+            if frame.len() <= MAX_COPY_BYTES {
                 buffer.extend_from_slice(&frame);
             }
-            if frame.len() > COPY || buffer.len() > BUFFER - COPY - RECORD_HEAD {
+            if frame.len() > MAX_COPY_BYTES
+                || buffer.len() > BUFFER_BYTES - MAX_COPY_BYTES - RECORD_HEAD
+            {
                 wire.write_all(&buffer).await?;
                 buffer.clear();
             }
-            if frame.len() > COPY {
+            if frame.len() > MAX_COPY_BYTES {
                 wire.write_all(&frame).await?;
             }
         }
@@ -103,8 +105,8 @@ async fn transmit(queue: &LaneQueue, class: Class, mut wire: WriteHalf<Wire>) ->
     }
 }
 
-async fn receive(link: &Link, class: Class, mut wire: ReadHalf<Wire>) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(BUFFER);
+async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::Result<()> {
+    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
     loop {
         while let Some((head, frame)) = next_record(&mut buffer, link.max_frame_bytes)? {
             if head.kind != Kind::Frame(class) {
@@ -117,7 +119,7 @@ async fn receive(link: &Link, class: Class, mut wire: ReadHalf<Wire>) -> io::Res
         if wire.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
-        link.pulse.heard();
+        link.pulse.saw_activity();
     }
 }
 
@@ -127,7 +129,7 @@ pub(crate) fn next_record(
     limit: usize,
 ) -> io::Result<Option<(Head, Bytes)>> {
     if buffer.len() < RECORD_HEAD {
-        buffer.reserve(BUFFER);
+        buffer.reserve(BUFFER_BYTES);
         return Ok(None);
     }
     let head = Head::decode(buffer).filter(|head| head.length <= limit);
@@ -135,12 +137,12 @@ pub(crate) fn next_record(
     let whole = RECORD_HEAD + head.length;
     if buffer.len() < whole {
         // The length is only the peer's claim, so at most double the data received so far.
-        let missing = (whole - buffer.len()).min(buffer.len().max(BUFFER));
-        buffer.reserve(missing.max(BUFFER / 4));
+        let missing = (whole - buffer.len()).min(buffer.len().max(BUFFER_BYTES));
+        buffer.reserve(missing.max(BUFFER_BYTES / 4));
         return Ok(None);
     }
     buffer.advance(RECORD_HEAD);
-    if head.length > COPY {
+    if head.length > MAX_COPY_BYTES {
         return Ok(Some((head, buffer.split_to(head.length).freeze())));
     }
     // A slice would keep the whole buffer in memory for as long as the frame is retained.
@@ -159,7 +161,7 @@ mod tests {
     fn records_are_reassembled_from_fragments() {
         let mut bytes = Vec::new();
         for length in [0_usize, 1, 70_000] {
-            let head = Head { kind: Kind::Frame(Class::Bulk), channel: 3, length };
+            let head = Head { kind: Kind::Frame(Priority::Bulk), channel: 3, length };
             bytes.extend_from_slice(&head.encode());
             bytes.extend(std::iter::repeat_n(7, length));
         }
@@ -181,10 +183,10 @@ mod tests {
     /// has been received.
     #[test]
     fn claimed_length_does_not_allocate() {
-        let head = Head { kind: Kind::Frame(Class::Bulk), channel: 3, length: 64 << 20 };
+        let head = Head { kind: Kind::Frame(Priority::Bulk), channel: 3, length: 64 << 20 };
         let mut buffer = BytesMut::from(&head.encode()[..]);
         assert!(next_record(&mut buffer, 64 << 20).is_ok_and(|found| found.is_none()));
-        assert!(buffer.capacity() <= 2 * BUFFER, "{} bytes", buffer.capacity());
+        assert!(buffer.capacity() <= 2 * BUFFER_BYTES, "{} bytes", buffer.capacity());
     }
 
     /// Cause: a frame was a slice of the buffer that it was read into. Consequence: a follower that
@@ -192,12 +194,12 @@ mod tests {
     /// copied.
     #[test]
     fn small_frame_does_not_retain_buffer() {
-        let head = Head { kind: Kind::Frame(Class::Data), channel: 1, length: 5 };
-        let mut buffer = BytesMut::with_capacity(BUFFER);
+        let head = Head { kind: Kind::Frame(Priority::Data), channel: 1, length: 5 };
+        let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
         buffer.extend_from_slice(&head.encode());
         buffer.extend_from_slice(b"event");
         let (_, kept) = next_record(&mut buffer, 5).unwrap().unwrap();
-        assert!(buffer.try_reclaim(BUFFER), "the buffer is still referenced");
+        assert!(buffer.try_reclaim(BUFFER_BYTES), "the buffer is still referenced");
         assert_eq!(kept, &b"event"[..]);
     }
 
@@ -210,10 +212,10 @@ mod tests {
         let wire: Wire = Box::new(near);
         let (_read, write) = tokio::io::split(wire);
         let queue = LaneQueue::default();
-        let mut writer = std::pin::pin!(transmit(&queue, Class::Data, write));
+        let mut writer = std::pin::pin!(transmit(&queue, Priority::Data, write));
         assert!(writer.as_mut().now_or_never().is_none(), "the writer has nothing to write");
         // Returns the number of polls that the writer needs to write this many frames.
-        let mut turns = |frames: usize| {
+        let mut polls = |frames: usize| {
             for _ in 0..frames {
                 queue.frames.lock().unwrap().push_back((1, Bytes::from_static(b"event")));
             }
@@ -225,8 +227,8 @@ mod tests {
             };
             (1..9).take_while(turn).count() + 1
         };
-        let alone: Vec<_> = (0..=ALONE).map(|_| turns(1)).collect();
-        assert_eq!(alone, [2, 2, 2, 2, 2, 2, 2, 2, 1]);
-        assert_eq!((turns(2), turns(1)), (1, 2), "the writer has seen other senders again");
+        let lone_batches: Vec<_> = (0..=LONE_BATCH_LIMIT).map(|_| polls(1)).collect();
+        assert_eq!(lone_batches, [2, 2, 2, 2, 2, 2, 2, 2, 1]);
+        assert_eq!((polls(2), polls(1)), (1, 2), "the writer has seen other senders again");
     }
 }

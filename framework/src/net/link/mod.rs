@@ -74,7 +74,7 @@ use std::{net::SocketAddr, sync::Arc};
 use bytes::Bytes;
 use duractor_journal::{
     Member, Timestamp, Transport,
-    transport::{Channel, Class, Receiver, SendError},
+    transport::{Channel, Priority, Receiver, SendError},
     wait::Boxed,
 };
 use ractor::{Actor, ActorCell};
@@ -110,20 +110,20 @@ mod wire;
 pub use config::{LinkConfig, LinkError, Security};
 pub use hub::{Membership, MembershipEvents};
 pub use peer_identity::FIRST_CLIENT;
-pub(crate) use peer_identity::{ASKING, draw_client, is_client};
-pub use rejection::{Refusal, Refusals};
+pub(crate) use peer_identity::{JOINING_INCARNATION, is_client, random_client_id};
+pub use rejection::{ConnectionRejectReason, RejectionCounts};
 pub use tls::{TlsError, TlsFiles};
 
-use self::{core::Core, gateway::Gateway};
+use self::{core::LinkContext, gateway::Gateway};
 
 /// A node's links to other nodes: the [`Transport`] of a real cluster.
 ///
 /// Call [`shutdown`](Self::shutdown) when done. Dropping this value does not stop the links.
 pub struct Links {
-    core: Arc<Core>,
+    core: Arc<LinkContext>,
     address: SocketAddr,
     /// `None` for a client.
-    accepting: Option<AbortHandle>,
+    accept_task: Option<AbortHandle>,
 }
 
 impl Links {
@@ -159,25 +159,26 @@ impl Links {
             true => None,
             false => Some(listen_at(config.listen).await?),
         };
-        let core = Core::new(config, tls);
+        let core = LinkContext::new(config, tls);
         let weak = Arc::downgrade(&core);
-        let overseer = supervisor::oversee(weak.clone()).await.map_err(actor_error)?;
+        let overseer =
+            supervisor::spawn_root_supervisor(weak.clone()).await.map_err(actor_error)?;
         let (gateway, _) = Actor::spawn_linked(None, Gateway, weak, overseer.clone())
             .await
             .map_err(actor_error)?;
         // Both are set only here.
         let _ = core.gateway.set(gateway);
-        let _ = core.overseer.set(overseer);
-        let (accepting, address) = match listener {
+        let _ = core.root_supervisor.set(overseer);
+        let (accept_task, address) = match listener {
             Some((listener, address)) => {
-                let accepting = tokio::spawn(listener::run(core.clone(), listener));
-                (Some(accepting.abort_handle()), address)
+                let accept_task = tokio::spawn(listener::run(core.clone(), listener));
+                (Some(accept_task.abort_handle()), address)
             }
             None => (None, SocketAddr::from(([0, 0, 0, 0], 0))),
         };
         let (me, secure) = (core.config.me, core.tls.is_some());
         tracing::info!(%me, %address, secure, "links are up");
-        Ok(Arc::new(Self { core, address, accepting }))
+        Ok(Arc::new(Self { core, address, accept_task }))
     }
 
     /// Returns the address on which this node listens, or `0.0.0.0:0` for a client.
@@ -188,7 +189,7 @@ impl Links {
 
     /// Returns the number of rejected connections, by reason.
     #[must_use]
-    pub fn refusals(&self) -> Refusals {
+    pub fn rejections(&self) -> RejectionCounts {
         self.core.book.counts()
     }
 
@@ -222,7 +223,7 @@ impl Links {
     #[must_use]
     pub fn monitor(&self, peer: Member, supervisor: &ActorCell) -> Option<ActorCell> {
         let link = self.core.link(peer).filter(|link| link.is_up())?;
-        let gateway = link.twin()?;
+        let gateway = link.remote_gateway()?;
         supervisor.monitor(gateway.clone());
         // A gateway that stopped before it was monitored sends no event.
         link.is_up().then_some(gateway)
@@ -231,20 +232,20 @@ impl Links {
     /// Closes all links, notifies the receivers, and stops accepting connections. Frames in flight
     /// may be lost.
     pub async fn shutdown(&self) {
-        if let Some(accepting) = &self.accepting {
-            accepting.abort();
+        if let Some(accept_task) = &self.accept_task {
+            accept_task.abort();
         }
         self.core.close();
-        if let Some(overseer) = self.core.overseer.get() {
+        if let Some(overseer) = self.core.root_supervisor.get() {
             let _ = overseer.stop_and_wait(None, None).await;
         }
     }
 }
 
 async fn listen_at(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), LinkError> {
-    let cannot = |error| LinkError::Listen { listen, error };
-    let listener = TcpListener::bind(listen).await.map_err(cannot)?;
-    let address = listener.local_addr().map_err(cannot)?;
+    let listen_error = |error| LinkError::Listen { listen, error };
+    let listener = TcpListener::bind(listen).await.map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
     Ok((listener, address))
 }
 
@@ -275,12 +276,12 @@ impl Transport for Links {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         let limit = match class {
-            Class::Control => self.core.config.control_window_bytes - 64,
-            Class::Data | Class::Bulk => self.core.config.max_frame_bytes,
+            Priority::Control => self.core.config.control_window_bytes - 64,
+            Priority::Data | Priority::Bulk => self.core.config.max_frame_bytes,
         };
         if frame.len() > limit {
             return Err(SendError::TooLarge { bytes: frame.len(), limit });

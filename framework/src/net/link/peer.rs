@@ -11,7 +11,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use duractor_journal::{
     Member,
-    transport::{Channel, Class, Event, SendError},
+    transport::{Channel, Event, Priority, SendError},
 };
 use ractor::{ActorCell, ActorRef};
 use tokio::{sync::Notify, task::AbortHandle};
@@ -19,11 +19,11 @@ use tokio::{sync::Notify, task::AbortHandle};
 use super::{
     config::LinkConfig,
     connection::{Gate, Wire},
-    control_frame::Parcel,
+    control_frame::ControlFrame,
     credit::Credit,
-    early::Early,
-    handshake::Met,
-    heartbeat::Pulse,
+    early::EarlyBuffer,
+    handshake::PeerInfo,
+    heartbeat::HeartbeatMonitor,
     peer_identity::is_client,
     receivers::Receivers,
     wire::{Head, Kind, RECORD_HEAD, Token},
@@ -45,7 +45,7 @@ pub(crate) enum Phase {
 #[derive(Default)]
 struct Outbox {
     /// The proxy of the peer's gateway, set once the session is ready.
-    twin: Option<ActorRef<Parcel>>,
+    remote_gateway: Option<ActorRef<ControlFrame>>,
     /// Whether a control frame is being written. New records wait and are batched into the next
     /// one.
     busy: bool,
@@ -92,13 +92,13 @@ pub(crate) struct Link {
     phase: RwLock<Phase>,
     /// Whether frames may be sent.
     announced: AtomicBool,
-    pub(crate) pulse: Pulse,
+    pub(crate) pulse: HeartbeatMonitor,
     /// The credit of the Control, Data and Bulk classes.
     credit: [Credit; 3],
     outbox: Mutex<Outbox>,
-    early: Mutex<Early>,
+    early: Mutex<EarlyBuffer>,
     tasks: Mutex<Vec<AbortHandle>>,
-    keeper: OnceLock<ActorCell>,
+    supervisor: OnceLock<ActorCell>,
     reason: OnceLock<&'static str>,
 }
 
@@ -108,7 +108,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Link {
     pub(crate) fn new(
-        met: &Met,
+        met: &PeerInfo,
         number: u64,
         dialled: bool,
         config: &LinkConfig,
@@ -131,16 +131,16 @@ impl Link {
             receivers,
             phase: RwLock::new(Phase::Forming),
             announced: AtomicBool::new(false),
-            pulse: Pulse::new(config),
+            pulse: HeartbeatMonitor::new(config),
             credit: [
                 Credit::new(config.control_window_bytes),
                 Credit::new(config.data_window_bytes),
                 Credit::new(config.bulk_window_bytes),
             ],
             outbox: Mutex::default(),
-            early: Mutex::new(Early::new(config)),
+            early: Mutex::new(EarlyBuffer::new(config)),
             tasks: Mutex::default(),
-            keeper: OnceLock::new(),
+            supervisor: OnceLock::new(),
             reason: OnceLock::new(),
         })
     }
@@ -174,17 +174,17 @@ impl Link {
     }
 
     /// Records the proxy of the peer's gateway and marks the session as ready.
-    pub(crate) fn set_twin(&self, twin: ActorRef<Parcel>) {
-        lock(&self.outbox).twin = Some(twin);
+    pub(crate) fn set_remote_gateway(&self, remote_gateway: ActorRef<ControlFrame>) {
+        lock(&self.outbox).remote_gateway = Some(remote_gateway);
         lock(&self.forming).session = true;
     }
 
-    pub(crate) fn twin(&self) -> Option<ActorCell> {
-        lock(&self.outbox).twin.as_ref().map(ActorRef::get_cell)
+    pub(crate) fn remote_gateway(&self) -> Option<ActorCell> {
+        lock(&self.outbox).remote_gateway.as_ref().map(ActorRef::get_cell)
     }
 
-    pub(crate) fn set_keeper(&self, keeper: ActorCell) {
-        let _ = self.keeper.set(keeper);
+    pub(crate) fn set_supervisor(&self, supervisor: ActorCell) {
+        let _ = self.supervisor.set(supervisor);
     }
 
     /// Registers a task to abort when the link ends.
@@ -199,12 +199,12 @@ impl Link {
         self.gate.close();
     }
 
-    pub(crate) fn closed_because(&self) -> Option<&'static str> {
+    pub(crate) fn close_reason(&self) -> Option<&'static str> {
         self.reason.get().copied()
     }
 
     /// Frees the link's resources after its end has been announced.
-    pub(crate) fn dismantle(&self) {
+    pub(crate) fn tear_down(&self) {
         self.gate.close();
         for task in lock(&self.tasks).drain(..) {
             task.abort();
@@ -215,8 +215,8 @@ impl Link {
         lock(&self.data.frames).clear();
         lock(&self.bulk.frames).clear();
         lock(&self.early).take();
-        if let Some(keeper) = self.keeper.get() {
-            keeper.stop(None);
+        if let Some(supervisor) = self.supervisor.get() {
+            supervisor.stop(None);
         }
         self.over.notify_waiters();
     }
@@ -232,27 +232,27 @@ impl Link {
     pub(crate) fn send(
         &self,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         let credit = &self.credit[class as usize];
         // A leader keeps its lease through responses on the journal's channel, so no other traffic
         // may use their window. Likewise, large commands and replies must not use the window of
         // checkpoints and snapshots.
-        let apart = match class {
-            Class::Control => false,
-            Class::Data => channel != Channel::Journal,
-            Class::Bulk => matches!(channel, Channel::Entities | Channel::Leader),
+        let secondary = match class {
+            Priority::Control => false,
+            Priority::Data => channel != Channel::Journal,
+            Priority::Bulk => matches!(channel, Channel::Entities | Channel::Leader),
         };
         let bytes = frame.len();
-        let goes = if apart { credit.spend_apart(bytes) } else { credit.spend(bytes) };
-        if !goes {
+        let allowed = if secondary { credit.spend_secondary(bytes) } else { credit.spend(bytes) };
+        if !allowed {
             return Err(SendError::Full);
         }
         match class {
-            Class::Control => self.record(Kind::Frame(class), channel as u8, &frame),
-            Class::Data => self.data.push(channel as u8, frame),
-            Class::Bulk => self.bulk.push(channel as u8, frame),
+            Priority::Control => self.record(Kind::Frame(class), channel as u8, &frame),
+            Priority::Data => self.data.push(channel as u8, frame),
+            Priority::Bulk => self.bulk.push(channel as u8, frame),
         }
         Ok(())
     }
@@ -266,16 +266,16 @@ impl Link {
     }
 
     /// Sends a heartbeat, and acknowledges the bytes consumed since the last acknowledgement.
-    pub(crate) fn beat(&self) {
+    pub(crate) fn send_heartbeat(&self) {
         self.record(Kind::Beat, 0, &[]);
-        self.tell_credit();
+        self.send_credit();
     }
 
-    fn tell_credit(&self) {
-        let told = self.credit.each_ref().map(Credit::tell);
-        if told.iter().any(|(_, news)| *news) {
+    fn send_credit(&self) {
+        let acks = self.credit.each_ref().map(Credit::report);
+        if acks.iter().any(|(_, changed)| *changed) {
             let mut bytes = [0; 24];
-            for (at, (taken, _)) in told.iter().enumerate() {
+            for (at, (taken, _)) in acks.iter().enumerate() {
                 bytes[at * 8..at * 8 + 8].copy_from_slice(&taken.to_le_bytes());
             }
             self.record(Kind::Credit, 0, &bytes);
@@ -292,7 +292,9 @@ impl Link {
     /// Sends a control frame to the peer's gateway unless one is being written. Called with the
     /// lock held, which keeps the frames in order.
     fn pump(&self, outbox: &mut Outbox) {
-        let Some(twin) = outbox.twin.as_ref().filter(|_| !outbox.busy) else { return };
+        let Some(remote_gateway) = outbox.remote_gateway.as_ref().filter(|_| !outbox.busy) else {
+            return;
+        };
         if outbox.records.is_empty() {
             return;
         }
@@ -300,7 +302,7 @@ impl Link {
         parcel.extend_from_slice(&self.token);
         parcel.append(&mut outbox.records);
         outbox.busy = true;
-        if twin.cast(Parcel(parcel)).is_err() {
+        if remote_gateway.cast(ControlFrame(parcel)).is_err() {
             self.close("the session's actor has stopped");
         }
     }
@@ -355,18 +357,18 @@ impl Link {
     fn take_record(&self, head: Head, bytes: Bytes) -> bool {
         match head.kind {
             Kind::Beat => {
-                self.pulse.beats();
+                self.pulse.record_heartbeat();
                 true
             }
             Kind::Credit => self.take_credit(&bytes),
             // Clients do not need Control frames, and theirs would delay those of members.
-            Kind::Frame(Class::Control) if is_client(self.peer) => false,
-            Kind::Frame(Class::Control) => {
-                self.hand_out(Class::Control, head.channel, bytes);
+            Kind::Frame(Priority::Control) if is_client(self.peer) => false,
+            Kind::Frame(Priority::Control) => {
+                self.dispatch(Priority::Control, head.channel, bytes);
                 true
             }
             // These classes have their own lanes.
-            Kind::Frame(Class::Data | Class::Bulk) => false,
+            Kind::Frame(Priority::Data | Priority::Bulk) => false,
         }
     }
 
@@ -380,21 +382,21 @@ impl Link {
     }
 
     /// Handles a frame from a lane. Returns false if the link has ended.
-    pub(crate) fn lane_frame(&self, class: Class, channel: u8, frame: Bytes) -> bool {
+    pub(crate) fn lane_frame(&self, class: Priority, channel: u8, frame: Bytes) -> bool {
         let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
         if *phase != Phase::Up {
             return false;
         }
-        self.hand_out(class, channel, frame);
+        self.dispatch(class, channel, frame);
         true
     }
 
-    fn hand_out(&self, class: Class, channel: u8, frame: Bytes) {
+    fn dispatch(&self, class: Priority, channel: u8, frame: Bytes) {
         let bytes = frame.len();
         let event = Event::Frame { from: self.peer, session: self.number, frame };
-        self.receivers.tell(channel, event);
+        self.receivers.dispatch(channel, event);
         if self.credit[class as usize].take(bytes) {
-            self.tell_credit();
+            self.send_credit();
         }
     }
 }

@@ -19,11 +19,11 @@ pub(crate) fn is_client(member: Member) -> bool {
 
 /// The incarnation used by a process that is asking to join. It has no incarnation yet, so it uses
 /// the highest value.
-pub(crate) const ASKING: u32 = Member::JOINING;
+pub(crate) const JOINING_INCARNATION: u32 = Member::JOINING;
 
 /// Generates a unique client id with 62 random bits. Among 10,000 clients, the probability of a
 /// collision is about 1 in 10^11.
-pub(crate) fn draw_client(entropy: &dyn Entropy) -> Member {
+pub(crate) fn random_client_id(entropy: &dyn Entropy) -> Member {
     let drawn = entropy.next_u64();
     let (number, incarnation) = ((drawn >> 32) as u32, drawn as u32);
     // An incarnation is at least 1, and the highest value is reserved for joining nodes.
@@ -38,7 +38,7 @@ pub(crate) fn is_name(name: &str) -> bool {
 
 /// An identity within a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum Principal {
     /// The node with this number.
     Node(NodeId),
     /// A client with this name, which any number of processes may share.
@@ -49,37 +49,37 @@ pub(crate) enum Who {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Certified {
     pub(crate) cluster: String,
-    pub(crate) who: Who,
+    pub(crate) who: Principal,
 }
 
 impl Certified {
     pub(crate) fn node(cluster: &str, node: NodeId) -> Self {
-        Self { cluster: cluster.to_owned(), who: Who::Node(node) }
+        Self { cluster: cluster.to_owned(), who: Principal::Node(node) }
     }
 
     pub(crate) fn client(cluster: &str, name: &str) -> Self {
-        Self { cluster: cluster.to_owned(), who: Who::Client(name.to_owned()) }
+        Self { cluster: cluster.to_owned(), who: Principal::Client(name.to_owned()) }
     }
 
     /// Returns the URI in the certificate.
     pub(crate) fn uri(&self) -> String {
         match &self.who {
-            Who::Node(node) => format!("duractor://{}/node/{node}", self.cluster),
-            Who::Client(name) => format!("duractor://{}/client/{name}", self.cluster),
+            Principal::Node(node) => format!("duractor://{}/node/{node}", self.cluster),
+            Principal::Client(name) => format!("duractor://{}/client/{name}", self.cluster),
         }
     }
 
     /// Returns whether the certificate's holder may claim to be `member`.
     pub(crate) fn may_be(&self, member: Member) -> bool {
         match &self.who {
-            Who::Node(node) => !is_client(member) && *node == member.node,
-            Who::Client(_) => is_client(member),
+            Principal::Node(node) => !is_client(member) && *node == member.node,
+            Principal::Client(_) => is_client(member),
         }
     }
 
     /// Returns whether this is a client's certificate.
-    pub(crate) fn is_clients(&self) -> bool {
-        matches!(self.who, Who::Client(_))
+    pub(crate) fn is_client_certificate(&self) -> bool {
+        matches!(self.who, Principal::Client(_))
     }
 
     fn parse(uri: &str) -> Option<Self> {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 /// second each.
 const WINDOW: usize = 100;
 /// The minimum number of intervals for an estimate: 1 s at the default.
-const ENOUGH: usize = 10;
+const MIN_SAMPLES: usize = 10;
 
 /// The phi at which a peer is declared down. Under the assumed distribution, one in 10^8 silences
 /// is this long by chance. This is also Akka's default.
@@ -25,7 +25,7 @@ pub(crate) struct Arrivals {
     squares: u64,
     /// The minimum standard deviation in milliseconds. A process may not be scheduled for tens of
     /// milliseconds, which a quiet sample would not reflect.
-    least_deviation_ms: f64,
+    min_deviation_ms: f64,
     /// Longer intervals are clamped to this, because they have a different cause.
     longest_ms: u32,
 }
@@ -39,7 +39,7 @@ impl Arrivals {
             window: VecDeque::with_capacity(WINDOW),
             sum: 0,
             squares: 0,
-            least_deviation_ms: heartbeat_ms as f64 / 2.0,
+            min_deviation_ms: heartbeat_ms as f64 / 2.0,
             longest_ms: u32::try_from(silence_ms).unwrap_or(u32::MAX),
         }
     }
@@ -61,12 +61,12 @@ impl Arrivals {
     /// Returns phi for a silence of this length, or `None` if there are too few samples.
     pub(crate) fn phi(&self, silent_ms: u64) -> Option<f64> {
         let count = self.window.len();
-        if count < ENOUGH {
+        if count < MIN_SAMPLES {
             return None;
         }
         let mean = self.sum as f64 / count as f64;
         let variance = (self.squares as f64 / count as f64 - mean * mean).max(0.0);
-        let deviation = variance.sqrt().max(self.least_deviation_ms);
+        let deviation = variance.sqrt().max(self.min_deviation_ms);
         Some(-log10_tail((silent_ms as f64 - mean) / deviation))
     }
 }
@@ -93,7 +93,7 @@ mod tests {
 
     /// Returns the milliseconds of silence after which the peer is declared down, if that is before
     /// the hard limit.
-    fn given_up(arrivals: &Arrivals) -> Option<u64> {
+    fn declared_down_after(arrivals: &Arrivals) -> Option<u64> {
         (0..=500).find(|ms| arrivals.phi(*ms).is_some_and(|phi| phi >= THRESHOLD))
     }
 
@@ -124,11 +124,11 @@ mod tests {
 
     #[test]
     fn steady_peer_is_declared_down_sooner_than_irregular_peer() {
-        let steady = given_up(&of([100; 100]));
+        let steady = declared_down_after(&of([100; 100]));
         assert!(steady.is_some_and(|ms| (350..=400).contains(&ms)), "{steady:?}");
-        let loose = given_up(&of((0..100).map(|n| if n % 2 == 0 { 30 } else { 170 })));
+        let loose = declared_down_after(&of((0..100).map(|n| if n % 2 == 0 { 30 } else { 170 })));
         assert!(loose > steady, "{loose:?}");
-        let wild = given_up(&of((0..100).map(|n| if n % 3 == 0 { 400 } else { 50 })));
+        let wild = declared_down_after(&of((0..100).map(|n| if n % 3 == 0 { 400 } else { 50 })));
         assert_eq!(wild, None, "the hard limit is reached first");
     }
 
@@ -136,13 +136,17 @@ mod tests {
     fn old_intervals_are_forgotten() {
         let mut arrivals = of((0..100).map(|n| if n % 3 == 0 { 400 } else { 50 }));
         (0..100).for_each(|_| arrivals.note(100));
-        assert_eq!(given_up(&arrivals), given_up(&of([100; 100])));
+        assert_eq!(declared_down_after(&arrivals), declared_down_after(&of([100; 100])));
     }
 
     #[test]
     fn local_pause_does_not_skew_estimate() {
         let mut arrivals = of([100; 99]);
         arrivals.note(3_600_000);
-        assert!(given_up(&arrivals).is_some_and(|ms| ms < 460), "{:?}", given_up(&arrivals));
+        assert!(
+            declared_down_after(&arrivals).is_some_and(|ms| ms < 460),
+            "{:?}",
+            declared_down_after(&arrivals)
+        );
     }
 }

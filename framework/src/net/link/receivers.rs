@@ -25,16 +25,16 @@ impl Receivers {
     }
 
     /// Passes an event to the channel's receiver, or drops it if there is none.
-    pub(crate) fn tell(&self, channel: u8, event: Event) {
+    pub(crate) fn dispatch(&self, channel: u8, event: Event) {
         if let Some(receiver) = self.get(channel) {
             receiver.event(event);
         }
     }
 
     /// Passes an event to the receivers of all channels.
-    pub(crate) fn tell_all(&self, event: impl Fn() -> Event) {
+    pub(crate) fn broadcast(&self, event: impl Fn() -> Event) {
         for channel in CHANNELS {
-            self.tell(channel as u8, event());
+            self.dispatch(channel as u8, event());
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The reason why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum ConnectionRejectReason {
     /// There were too many unauthenticated connections, and this one was the oldest.
     Crowded,
     /// The peer took too long to authenticate.
@@ -53,7 +53,7 @@ pub enum Refusal {
     Other,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ConnectionRejectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Crowded => "too many unauthenticated connections",
@@ -80,11 +80,11 @@ impl fmt::Display for Refusal {
 
 /// The number of rejected connections since startup, by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Refusals {
+pub struct RejectionCounts {
     /// Connections that this node rejected.
-    pub by_us: BTreeMap<Refusal, u64>,
+    pub by_us: BTreeMap<ConnectionRejectReason, u64>,
     /// Connections that peers rejected, with the reasons that they gave.
-    pub by_peer: BTreeMap<Refusal, u64>,
+    pub by_peer: BTreeMap<ConnectionRejectReason, u64>,
 }
 
 /// The rejection detail for a connection from a process to itself.
@@ -92,29 +92,29 @@ pub(crate) const MYSELF: &str = "it is this process";
 
 /// A rejected or failed connection.
 #[derive(Debug)]
-pub(crate) struct Refused {
-    pub(crate) reason: Refusal,
+pub(crate) struct Rejection {
+    pub(crate) reason: ConnectionRejectReason,
     pub(crate) by_peer: bool,
     /// Details for the log.
     pub(crate) detail: String,
 }
 
-impl Refused {
-    pub(crate) fn new(reason: Refusal, detail: impl fmt::Display) -> Self {
+impl Rejection {
+    pub(crate) fn new(reason: ConnectionRejectReason, detail: impl fmt::Display) -> Self {
         Self { reason, by_peer: false, detail: detail.to_string() }
     }
 
-    pub(crate) fn by_peer(reason: Refusal, detail: impl fmt::Display) -> Self {
+    pub(crate) fn by_peer(reason: ConnectionRejectReason, detail: impl fmt::Display) -> Self {
         Self { reason, by_peer: true, detail: detail.to_string() }
     }
 
     /// Returns whether this process dialed itself.
     pub(crate) fn is_myself(&self) -> bool {
-        self.reason == Refusal::Myself && self.detail == MYSELF
+        self.reason == ConnectionRejectReason::Myself && self.detail == MYSELF
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let by = if self.by_peer { "rejected by the peer: " } else { "" };
         write!(f, "{by}{}: {}", self.reason, self.detail)
@@ -134,24 +134,24 @@ struct Bucket {
 
 /// Counts rejections and logs them, rate-limited per reason.
 #[derive(Default)]
-pub(crate) struct Book {
+pub(crate) struct RejectionLog {
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    counts: Refusals,
-    buckets: BTreeMap<(Refusal, bool), Bucket>,
+    counts: RejectionCounts,
+    buckets: BTreeMap<(ConnectionRejectReason, bool), Bucket>,
     /// The error of the latest dial, by address.
     unreached: BTreeMap<String, String>,
 }
 
-impl Book {
+impl RejectionLog {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn counts(&self) -> Refusals {
+    pub(crate) fn counts(&self) -> RejectionCounts {
         self.lock().counts.clone()
     }
 
@@ -160,7 +160,7 @@ impl Book {
     pub(crate) fn dialled(&self, address: &str, failure: Option<String>) {
         let mut inner = self.lock();
         match failure {
-            Some(why) => inner.unreached.insert(address.to_owned(), why),
+            Some(error) => inner.unreached.insert(address.to_owned(), error),
             None => inner.unreached.remove(address),
         };
     }
@@ -170,8 +170,8 @@ impl Book {
     }
 
     /// Counts and logs a rejection. `with` describes the peer and how the connection was made.
-    pub(crate) fn note(&self, refused: &Refused, with: &dyn fmt::Display) {
-        let Refused { reason, by_peer, detail } = refused;
+    pub(crate) fn note(&self, rejection: &Rejection, with: &dyn fmt::Display) {
+        let Rejection { reason, by_peer, detail } = rejection;
         let suppressed = {
             let mut inner = self.lock();
             let Inner { counts, buckets, .. } = &mut *inner;
@@ -185,7 +185,7 @@ impl Book {
         };
         // Both are normal: peers dial each other at once, and a node's own address is among its
         // seeds.
-        if *reason == Refusal::Duplicate || refused.is_myself() {
+        if *reason == ConnectionRejectReason::Duplicate || rejection.is_myself() {
             tracing::debug!(%with, by_peer, %reason, detail, suppressed, "connection rejected");
         } else {
             tracing::warn!(%with, by_peer, %reason, detail, suppressed, "connection rejected");

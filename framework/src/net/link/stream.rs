@@ -41,12 +41,12 @@ impl ClusterBidiStream for SessionStream {
         let (read, write) = tokio::io::split(self.wire);
         let link = Arc::downgrade(&self.link);
         let gate = self.link.gate.clone();
-        let pace = is_client(self.link.peer).then(Pace::new);
+        let limiter = is_client(self.link.peer).then(RateLimiter::new);
         let read = SessionRead {
             inner: BufReader::with_capacity(READ_BUFFER, read),
             gate: gate.clone(),
             link: link.clone(),
-            pace,
+            limiter,
         };
         (Box::new(read), Box::new(SessionWrite { inner: write, gate, link }))
     }
@@ -57,13 +57,13 @@ impl ClusterBidiStream for SessionStream {
 }
 
 /// A rate limiter for reads from a client. It allows a burst of one second's worth.
-struct Pace {
+struct RateLimiter {
     /// When the bytes read so far would have arrived at the allowed rate.
     due: Instant,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl Pace {
+impl RateLimiter {
     fn new() -> Self {
         Self { due: Instant::now(), pause: None }
     }
@@ -91,7 +91,7 @@ struct SessionRead {
     gate: Arc<Gate>,
     link: Weak<Link>,
     /// Set only if the peer is a client.
-    pace: Option<Pace>,
+    limiter: Option<RateLimiter>,
 }
 
 impl AsyncRead for SessionRead {
@@ -103,18 +103,18 @@ impl AsyncRead for SessionRead {
         if self.gate.closed_to_reader(context) {
             return Poll::Ready(Ok(()));
         }
-        if let Some(pace) = &mut self.pace {
-            ready!(pace.poll(context));
+        if let Some(limiter) = &mut self.limiter {
+            ready!(limiter.poll(context));
         }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.inner).poll_read(context, buffer);
         if polled.is_ready()
             && let Some(link) = self.link.upgrade()
         {
-            link.pulse.heard();
+            link.pulse.saw_activity();
         }
-        if let Some(pace) = &mut self.pace {
-            pace.count(buffer.filled().len() - before);
+        if let Some(limiter) = &mut self.limiter {
+            limiter.count(buffer.filled().len() - before);
         }
         polled
     }

@@ -32,8 +32,8 @@ use ractor_cluster::{
 use super::{
     config::MAX_CONTROL_BYTES,
     connection::Wire,
-    core::Core,
-    forming::announce_if_whole,
+    core::LinkContext,
+    forming::announce_if_complete,
     peer::Link,
     peer_identity::is_client,
     stream::{CLIENT_BYTES, SessionStream},
@@ -43,7 +43,7 @@ use super::{
 /// framing.
 const MAX_SESSION_MESSAGE: u64 = 2 * MAX_CONTROL_BYTES as u64 + (1 << 20);
 
-enum KeeperMessage {
+enum SupervisorMessage {
     /// The session is ready.
     Ready(ActorRef<NodeSessionMessage>),
     /// The session ended.
@@ -51,15 +51,15 @@ enum KeeperMessage {
 }
 
 // This message is never sent to another node.
-impl ractor::Message for KeeperMessage {}
+impl ractor::Message for SupervisorMessage {}
 
-struct Keeper {
-    core: Arc<Core>,
+struct LinkSupervisor {
+    core: Arc<LinkContext>,
     link: Arc<Link>,
 }
 
 /// Starts a link's session on its connection. The link ends if it is not fully established in time.
-pub(crate) fn start(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) {
+pub(crate) fn start(core: &Arc<LinkContext>, link: &Arc<Link>, wire: Wire) {
     let (core, link) = (core.clone(), link.clone());
     tokio::spawn(async move {
         if let Err(reason) = spawn(&core, &link, wire).await {
@@ -74,15 +74,15 @@ pub(crate) fn start(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) {
     });
 }
 
-async fn spawn(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) -> Result<(), String> {
-    let Some(overseer) = core.overseer.get() else {
+async fn spawn(core: &Arc<LinkContext>, link: &Arc<Link>, wire: Wire) -> Result<(), String> {
+    let Some(overseer) = core.root_supervisor.get() else {
         return Err("the links are not started".to_owned());
     };
-    let keeper = Keeper { core: core.clone(), link: link.clone() };
+    let keeper = LinkSupervisor { core: core.clone(), link: link.clone() };
     let (keeper, _) = Actor::spawn_linked(None, keeper, wire, overseer.clone())
         .await
         .map_err(|error| error.to_string())?;
-    link.set_keeper(keeper.get_cell());
+    link.set_supervisor(keeper.get_cell());
     // The link may have ended before its supervisor was registered.
     if !link.is_forming() && !link.is_up() {
         keeper.stop(None);
@@ -90,19 +90,20 @@ async fn spawn(core: &Arc<Core>, link: &Arc<Link>, wire: Wire) -> Result<(), Str
     Ok(())
 }
 
-impl Actor for Keeper {
-    type Msg = KeeperMessage;
+impl Actor for LinkSupervisor {
+    type Msg = SupervisorMessage;
     /// The session's server.
     type State = ActorRef<NodeServerMessage>;
     type Arguments = Wire;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<KeeperMessage>,
+        myself: ActorRef<SupervisorMessage>,
         wire: Wire,
     ) -> Result<Self::State, ActorProcessingErr> {
         let (me, boot, number) = (self.core.config.me, self.core.boot, self.link.number);
-        let longest = if is_client(self.link.peer) { CLIENT_BYTES } else { MAX_SESSION_MESSAGE };
+        let max_message_bytes =
+            if is_client(self.link.peer) { CLIENT_BYTES } else { MAX_SESSION_MESSAGE };
         // Names are only compared, and must be unique across all servers.
         let server = NodeServer::new(
             0,
@@ -113,7 +114,7 @@ impl Actor for Keeper {
             Some(NodeConnectionMode::Isolated),
         )
         .with_listen_addr(IpAddr::V4(Ipv4Addr::LOCALHOST))
-        .with_max_inbound_frame_size(longest);
+        .with_max_inbound_frame_size(max_message_bytes);
         let (server, _) = Actor::spawn_linked(None, server, (), myself.get_cell()).await?;
         server.cast(NodeServerMessage::SubscribeToEvents {
             id: "keeper".to_owned(),
@@ -131,20 +132,20 @@ impl Actor for Keeper {
 
     async fn handle(
         &self,
-        myself: ActorRef<KeeperMessage>,
-        message: KeeperMessage,
+        myself: ActorRef<SupervisorMessage>,
+        message: SupervisorMessage,
         _: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            KeeperMessage::Ready(session) => self.ready(&myself, &session),
-            KeeperMessage::Over => self.core.end(&self.link),
+            SupervisorMessage::Ready(session) => self.ready(&myself, &session),
+            SupervisorMessage::Over => self.core.end(&self.link),
         }
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        _: ActorRef<KeeperMessage>,
+        _: ActorRef<SupervisorMessage>,
         event: SupervisionEvent,
         server: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
@@ -153,7 +154,7 @@ impl Actor for Keeper {
             | SupervisionEvent::ActorTerminated(actor, ..) => actor.get_id(),
             _ => return Ok(()),
         };
-        let twin = self.link.twin().map(|twin| twin.get_id());
+        let twin = self.link.remote_gateway().map(|twin| twin.get_id());
         if Some(ended) == twin || ended == server.get_id() {
             self.core.end(&self.link);
         }
@@ -161,9 +162,9 @@ impl Actor for Keeper {
     }
 }
 
-impl Keeper {
+impl LinkSupervisor {
     /// Finds the peer's gateway once the session is ready and the peer's actors are known.
-    fn ready(&self, myself: &ActorRef<KeeperMessage>, session: &ActorRef<NodeSessionMessage>) {
+    fn ready(&self, myself: &ActorRef<SupervisorMessage>, session: &ActorRef<NodeSessionMessage>) {
         // The session has announced our gateway to the peer. Unsubscribe it, or it would be
         // notified of every actor that starts or stops in this process, which includes every
         // entity.
@@ -176,19 +177,19 @@ impl Keeper {
             return self.link.close("the peer has no gateway");
         };
         myself.get_cell().monitor(twin.clone());
-        self.link.set_twin(twin.clone().into());
+        self.link.set_remote_gateway(twin.clone().into());
         // A proxy that stopped before it was monitored sends no event.
         if twin.get_status() >= ActorStatus::Stopping {
             return self.core.end(&self.link);
         }
-        announce_if_whole(&self.core, &self.link);
+        announce_if_complete(&self.core, &self.link);
     }
 }
 
 /// Forwards the events of the link's session to its supervisor. The server also has a listener;
 /// connections to it are closed, and their end does not end the link.
 struct Subscription {
-    keeper: ActorRef<KeeperMessage>,
+    keeper: ActorRef<SupervisorMessage>,
     /// The server's label for the link's session, taken from its stream. Any other session is
     /// labeled with an address.
     label: String,
@@ -211,12 +212,12 @@ impl NodeEventSubscription for Subscription {
 
     // The supervisor has stopped only if the link has already ended.
     fn node_session_ready(&self, session: NodeServerSessionInformation) {
-        let _ = self.keeper.cast(KeeperMessage::Ready(session.actor));
+        let _ = self.keeper.cast(SupervisorMessage::Ready(session.actor));
     }
 
     fn node_session_disconnected(&self, session: NodeServerSessionInformation) {
         if self.is_ours(&session) {
-            let _ = self.keeper.cast(KeeperMessage::Over);
+            let _ = self.keeper.cast(SupervisorMessage::Over);
         }
     }
 }
@@ -227,9 +228,9 @@ enum Nothing {}
 impl ractor::Message for Nothing {}
 
 /// The root supervisor, which outlives the link supervisors and the gateway.
-struct Overseer(Weak<Core>);
+struct RootSupervisor(Weak<LinkContext>);
 
-impl Actor for Overseer {
+impl Actor for RootSupervisor {
     type Msg = Nothing;
     type State = ();
     type Arguments = ();
@@ -257,6 +258,8 @@ impl Actor for Overseer {
 }
 
 /// Starts the root supervisor.
-pub(crate) async fn oversee(core: Weak<Core>) -> Result<ActorCell, ractor::SpawnErr> {
-    Ok(Actor::spawn(None, Overseer(core), ()).await?.0.get_cell())
+pub(crate) async fn spawn_root_supervisor(
+    core: Weak<LinkContext>,
+) -> Result<ActorCell, ractor::SpawnErr> {
+    Ok(Actor::spawn(None, RootSupervisor(core), ()).await?.0.get_cell())
 }

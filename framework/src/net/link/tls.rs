@@ -106,7 +106,7 @@ pub(crate) fn load(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ByAuthority::new(roots, provider)?))
+        .with_custom_certificate_verifier(Arc::new(CaOnlyVerifier::new(roots, provider)?))
         .with_client_auth_cert(chain, key)
         .map_err(unusable)?;
     client.resumption = Resumption::disabled();
@@ -197,13 +197,13 @@ impl TimeProvider for Now {
 /// host name. Nodes are identified by their [`Certified`](super::peer_identity::Certified) name, which is
 /// checked after the TLS handshake.
 #[derive(Debug)]
-struct ByAuthority {
+struct CaOnlyVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
     signatures: Arc<WebPkiServerVerifier>,
 }
 
-impl ByAuthority {
+impl CaOnlyVerifier {
     fn new(roots: Arc<RootCertStore>, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let signatures =
             WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -213,7 +213,7 @@ impl ByAuthority {
     }
 }
 
-impl ServerCertVerifier for ByAuthority {
+impl ServerCertVerifier for CaOnlyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

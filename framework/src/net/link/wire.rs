@@ -23,11 +23,11 @@
 //! └──────┴─────────┴────────┴─────────┘
 //! ```
 
-use duractor_journal::{Member, transport::Class};
+use duractor_journal::{Member, transport::Priority};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::rejection::{Refusal, Refused};
+use super::rejection::{ConnectionRejectReason, Rejection};
 
 const MAGIC: [u8; 8] = *b"DURALINK";
 const PREFIX: usize = 15;
@@ -42,7 +42,7 @@ pub(crate) struct Versions {
 }
 
 /// The protocol versions that this node supports.
-pub(crate) const SPOKEN: Versions = Versions { lowest: 1, highest: 1 };
+pub(crate) const SUPPORTED_VERSIONS: Versions = Versions { lowest: 1, highest: 1 };
 
 impl Versions {
     /// Returns the highest version that both sides support.
@@ -71,7 +71,7 @@ pub(crate) enum Purpose {
 
 /// The sender's identity in `Hello` and `Answer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Speaker {
+pub(crate) struct SenderIdentity {
     pub(crate) cluster: String,
     pub(crate) member: Member,
     /// A random id generated at process start.
@@ -82,7 +82,7 @@ pub(crate) struct Speaker {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    pub(crate) speaker: Speaker,
+    pub(crate) speaker: SenderIdentity,
     pub(crate) nonce: Nonce,
     pub(crate) purpose: Purpose,
     /// Always true. Without their own lane, Data frames would share the session's connection.
@@ -91,7 +91,7 @@ pub(crate) struct Hello {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    pub(crate) speaker: Speaker,
+    pub(crate) speaker: SenderIdentity,
     pub(crate) nonce: Nonce,
     /// The dialer's nonce.
     pub(crate) echo: Nonce,
@@ -139,29 +139,32 @@ impl Message for Refuse {
 }
 
 /// The wire codes of the rejection reasons. Never change one.
-const REASONS: [(u8, Refusal); 17] = [
-    (1, Refusal::Crowded),
-    (2, Refusal::Deadline),
-    (3, Refusal::Closed),
-    (4, Refusal::Tls),
-    (5, Refusal::Certificate),
-    (6, Refusal::Protocol),
-    (7, Refusal::TooLong),
-    (8, Refusal::Version),
-    (9, Refusal::Cluster),
-    (10, Refusal::Node),
-    (11, Refusal::Replay),
-    (12, Refusal::Myself),
-    (13, Refusal::Duplicate),
-    (14, Refusal::NoSession),
-    (15, Refusal::Closing),
-    (16, Refusal::Clients),
-    (17, Refusal::Role),
+const REASONS: [(u8, ConnectionRejectReason); 17] = [
+    (1, ConnectionRejectReason::Crowded),
+    (2, ConnectionRejectReason::Deadline),
+    (3, ConnectionRejectReason::Closed),
+    (4, ConnectionRejectReason::Tls),
+    (5, ConnectionRejectReason::Certificate),
+    (6, ConnectionRejectReason::Protocol),
+    (7, ConnectionRejectReason::TooLong),
+    (8, ConnectionRejectReason::Version),
+    (9, ConnectionRejectReason::Cluster),
+    (10, ConnectionRejectReason::Node),
+    (11, ConnectionRejectReason::Replay),
+    (12, ConnectionRejectReason::Myself),
+    (13, ConnectionRejectReason::Duplicate),
+    (14, ConnectionRejectReason::NoSession),
+    (15, ConnectionRejectReason::Closing),
+    (16, ConnectionRejectReason::Clients),
+    (17, ConnectionRejectReason::Role),
 ];
 
-fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Refused> {
+fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Rejection> {
     let body = postcard::to_stdvec(message).map_err(|error| {
-        Refused::new(Refusal::Protocol, format!("cannot encode a handshake message: {error}"))
+        Rejection::new(
+            ConnectionRejectReason::Protocol,
+            format!("cannot encode a handshake message: {error}"),
+        )
     })?;
     let mut bytes = Vec::with_capacity(PREFIX + body.len());
     bytes.extend_from_slice(&MAGIC);
@@ -174,80 +177,83 @@ fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Refuse
 }
 
 /// Sends a handshake message.
-pub(crate) async fn say<S: AsyncWrite + Unpin, M: Message>(
+pub(crate) async fn send_message<S: AsyncWrite + Unpin, M: Message>(
     stream: &mut S,
     message: &M,
-) -> Result<(), Refused> {
-    let bytes = encode(message, SPOKEN)?;
-    stream.write_all(&bytes).await.map_err(broken)?;
-    stream.flush().await.map_err(broken)
+) -> Result<(), Rejection> {
+    let bytes = encode(message, SUPPORTED_VERSIONS)?;
+    stream.write_all(&bytes).await.map_err(classify_io_error)?;
+    stream.flush().await.map_err(classify_io_error)
 }
 
 /// Sends the reason for a rejection to the peer, if it is still listening.
-pub(crate) async fn refuse<S: AsyncWrite + Unpin>(stream: &mut S, refused: &Refused) {
-    let reason = REASONS.iter().find(|(_, reason)| *reason == refused.reason);
-    let mut detail = refused.detail.clone();
+pub(crate) async fn send_rejection<S: AsyncWrite + Unpin>(stream: &mut S, rejection: &Rejection) {
+    let reason = REASONS.iter().find(|(_, reason)| *reason == rejection.reason);
+    let mut detail = rejection.detail.clone();
     while detail.len() > 200 {
         detail.pop();
     }
-    let refuse = Refuse { reason: reason.map_or(0, |(number, _)| *number), detail };
-    if say(stream, &refuse).await.is_ok() {
+    let send_rejection = Refuse { reason: reason.map_or(0, |(number, _)| *number), detail };
+    if send_message(stream, &send_rejection).await.is_ok() {
         let _ = stream.shutdown().await;
     }
 }
 
 /// Receives a handshake message. Reads nothing beyond it, and does not read an oversized body.
-pub(crate) async fn hear<S: AsyncRead + Unpin, M: Message>(stream: &mut S) -> Result<M, Refused> {
+pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
+    stream: &mut S,
+) -> Result<M, Rejection> {
     let mut prefix = [0; PREFIX];
     // Check the magic first, so that other protocols are rejected without waiting for a full
     // header.
-    stream.read_exact(&mut prefix[..MAGIC.len()]).await.map_err(broken)?;
+    stream.read_exact(&mut prefix[..MAGIC.len()]).await.map_err(classify_io_error)?;
     if prefix[..MAGIC.len()] != MAGIC {
         let detail = format!("the stream starts with {:02x?}", &prefix[..MAGIC.len()]);
-        return Err(Refused::new(Refusal::Protocol, detail));
+        return Err(Rejection::new(ConnectionRejectReason::Protocol, detail));
     }
-    stream.read_exact(&mut prefix[MAGIC.len()..]).await.map_err(broken)?;
+    stream.read_exact(&mut prefix[MAGIC.len()..]).await.map_err(classify_io_error)?;
     let number = |at: usize| u16::from_le_bytes([prefix[at], prefix[at + 1]]);
     let (kind, theirs) = (prefix[8], Versions { lowest: number(9), highest: number(11) });
     let length = usize::from(number(13));
     if length > MAX_MESSAGE {
-        return Err(Refused::new(Refusal::TooLong, format!("{length} bytes")));
+        return Err(Rejection::new(ConnectionRejectReason::TooLong, format!("{length} bytes")));
     }
     let mut body = [0; MAX_MESSAGE];
-    stream.read_exact(&mut body[..length]).await.map_err(broken)?;
+    stream.read_exact(&mut body[..length]).await.map_err(classify_io_error)?;
     if kind == Refuse::KIND {
-        let told: Refuse = decode(&body[..length])?;
-        let reason = REASONS.iter().find(|(number, _)| *number == told.reason);
-        let reason = reason.map_or(Refusal::Other, |(_, reason)| *reason);
-        return Err(Refused::by_peer(reason, told.detail.escape_debug()));
+        let message: Refuse = decode(&body[..length])?;
+        let reason = REASONS.iter().find(|(number, _)| *number == message.reason);
+        let reason = reason.map_or(ConnectionRejectReason::Other, |(_, reason)| *reason);
+        return Err(Rejection::by_peer(reason, message.detail.escape_debug()));
     }
-    if SPOKEN.common(theirs).is_none() {
+    if SUPPORTED_VERSIONS.common(theirs).is_none() {
         let detail = format!(
             "the peer supports versions {} to {}, and this node {} to {}",
-            theirs.lowest, theirs.highest, SPOKEN.lowest, SPOKEN.highest
+            theirs.lowest, theirs.highest, SUPPORTED_VERSIONS.lowest, SUPPORTED_VERSIONS.highest
         );
-        return Err(Refused::new(Refusal::Version, detail));
+        return Err(Rejection::new(ConnectionRejectReason::Version, detail));
     }
     if kind != M::KIND {
-        return Err(Refused::new(
-            Refusal::Protocol,
+        return Err(Rejection::new(
+            ConnectionRejectReason::Protocol,
             format!("unexpected handshake message of kind {kind}"),
         ));
     }
     decode(&body[..length])
 }
 
-fn decode<M: Message>(bytes: &[u8]) -> Result<M, Refused> {
-    postcard::from_bytes(bytes).map_err(|error| Refused::new(Refusal::Protocol, error))
+fn decode<M: Message>(bytes: &[u8]) -> Result<M, Rejection> {
+    postcard::from_bytes(bytes)
+        .map_err(|error| Rejection::new(ConnectionRejectReason::Protocol, error))
 }
 
 /// Classifies an I/O error during the handshake.
-pub(crate) fn broken(error: std::io::Error) -> Refused {
+pub(crate) fn classify_io_error(error: std::io::Error) -> Rejection {
     use rustls::{AlertDescription as Alert, Error};
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
         Some(Error::InvalidCertificate(_) | Error::NoCertificatesPresented) => {
-            Refused::new(Refusal::Certificate, error)
+            Rejection::new(ConnectionRejectReason::Certificate, error)
         }
         Some(Error::AlertReceived(
             Alert::UnknownCA
@@ -258,10 +264,10 @@ pub(crate) fn broken(error: std::io::Error) -> Refused {
             | Alert::CertificateUnknown
             | Alert::UnsupportedCertificate
             | Alert::DecryptError,
-        )) => Refused::by_peer(Refusal::Certificate, error),
-        Some(Error::AlertReceived(_)) => Refused::by_peer(Refusal::Tls, error),
-        Some(_) => Refused::new(Refusal::Tls, error),
-        None => Refused::new(Refusal::Closed, error),
+        )) => Rejection::by_peer(ConnectionRejectReason::Certificate, error),
+        Some(Error::AlertReceived(_)) => Rejection::by_peer(ConnectionRejectReason::Tls, error),
+        Some(_) => Rejection::new(ConnectionRejectReason::Tls, error),
+        None => Rejection::new(ConnectionRejectReason::Closed, error),
     }
 }
 
@@ -272,7 +278,7 @@ pub(crate) const RECORD_HEAD: usize = 6;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A frame of this class.
-    Frame(Class),
+    Frame(Priority),
     /// The total bytes consumed in each class, as three 8-byte numbers.
     Credit,
     /// A heartbeat.
@@ -282,9 +288,9 @@ pub(crate) enum Kind {
 impl Kind {
     const fn number(self) -> u8 {
         match self {
-            Self::Frame(Class::Control) => 1,
-            Self::Frame(Class::Data) => 2,
-            Self::Frame(Class::Bulk) => 3,
+            Self::Frame(Priority::Control) => 1,
+            Self::Frame(Priority::Data) => 2,
+            Self::Frame(Priority::Bulk) => 3,
             // Code 4 is retired. It denoted a fragment of a Data frame sent through the session.
             Self::Credit => 5,
             Self::Beat => 6,
@@ -293,9 +299,9 @@ impl Kind {
 
     fn of(number: u8) -> Option<Self> {
         [
-            Self::Frame(Class::Control),
-            Self::Frame(Class::Data),
-            Self::Frame(Class::Bulk),
+            Self::Frame(Priority::Control),
+            Self::Frame(Priority::Data),
+            Self::Frame(Priority::Bulk),
             Self::Credit,
             Self::Beat,
         ]
@@ -332,45 +338,49 @@ mod tests {
 
     fn hello() -> Hello {
         let member = Member::new(2, 1);
-        let speaker = Speaker { cluster: "shop".into(), member, boot: 7, gateway: 3 };
+        let speaker = SenderIdentity { cluster: "shop".into(), member, boot: 7, gateway: 3 };
         Hello { speaker, nonce: [9; 16], purpose: Purpose::Session, own_data: true }
     }
 
     #[tokio::test]
     async fn handshake_message_round_trips() {
         let mut bytes = Vec::new();
-        say(&mut bytes, &hello()).await.ok().unwrap();
-        let heard: Hello = hear(&mut bytes.as_slice()).await.ok().unwrap();
-        assert_eq!(heard, hello());
+        send_message(&mut bytes, &hello()).await.ok().unwrap();
+        let received: Hello = read_message(&mut bytes.as_slice()).await.ok().unwrap();
+        assert_eq!(received, hello());
     }
 
     #[tokio::test]
     async fn version_mismatch_is_distinguished_from_garbage() {
         let later = Versions { lowest: 2, highest: 9 };
         let bytes = encode(&hello(), later).ok().unwrap();
-        let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
-        assert_eq!(refused.reason, Refusal::Version);
-        assert!(refused.detail.contains("2 to 9"), "{}", refused.detail);
+        let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
+        assert_eq!(rejection.reason, ConnectionRejectReason::Version);
+        assert!(rejection.detail.contains("2 to 9"), "{}", rejection.detail);
 
-        let refused = hear::<_, Hello>(&mut &[0_u8; 64][..]).await.unwrap_err();
-        assert_eq!(refused.reason, Refusal::Protocol);
+        let rejection = read_message::<_, Hello>(&mut &[0_u8; 64][..]).await.unwrap_err();
+        assert_eq!(rejection.reason, ConnectionRejectReason::Protocol);
     }
 
     #[tokio::test]
     async fn oversized_message_is_rejected() {
-        let mut bytes = encode(&hello(), SPOKEN).ok().unwrap();
+        let mut bytes = encode(&hello(), SUPPORTED_VERSIONS).ok().unwrap();
         bytes[13..15].copy_from_slice(&1025_u16.to_le_bytes());
-        let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
-        assert_eq!(refused.reason, Refusal::TooLong);
+        let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
+        assert_eq!(rejection.reason, ConnectionRejectReason::TooLong);
     }
 
     #[tokio::test]
     async fn rejection_reason_reaches_peer() {
         let mut bytes = Vec::new();
-        refuse(&mut bytes, &Refused::new(Refusal::Cluster, "of shop")).await;
-        let refused = hear::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
-        assert!(refused.by_peer);
-        assert_eq!((refused.reason, refused.detail.as_str()), (Refusal::Cluster, "of shop"));
+        send_rejection(&mut bytes, &Rejection::new(ConnectionRejectReason::Cluster, "of shop"))
+            .await;
+        let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
+        assert!(rejection.by_peer);
+        assert_eq!(
+            (rejection.reason, rejection.detail.as_str()),
+            (ConnectionRejectReason::Cluster, "of shop")
+        );
     }
 
     #[test]

@@ -14,15 +14,15 @@ use crate::{
 
 /// How long a node that starts with its cluster waits to become a ready member. This leaves time to
 /// start nodes one by one by hand.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until this node is a ready member. A joining node first receives a copy of shard 0, which
 /// takes time in proportion to its size. That wait has no limit, because each restart would begin
 /// the copy again and never finish either.
 pub(super) async fn wait_ready(cluster: &Cluster) -> Result<(), ClusterError> {
     loop {
-        match cluster.wait_ready(READY).await {
-            Err(ClusterError::TimedOut { last, .. }) if is_caught_up_by_another(cluster) => {
+        match cluster.wait_ready(READY_TIMEOUT).await {
+            Err(ClusterError::TimedOut { last, .. }) if is_catching_up(cluster) => {
                 tracing::info!(last, "this node is still joining the cluster");
             }
             // Shards with a leader must not wait for those without one, because they may need this
@@ -49,7 +49,7 @@ fn is_needed(cluster: &Cluster) -> bool {
     is_member && groups.stopped().now_or_never().is_none() && (0..groups.shards()).any(is_led)
 }
 
-fn is_caught_up_by_another(cluster: &Cluster) -> bool {
+fn is_catching_up(cluster: &Cluster) -> bool {
     let (state, group) = (cluster.state(), cluster.groups().group(ShardId(0)));
     let joins = match state.phase_of(cluster.me()) {
         Some(phase) => phase == Phase::Joining,
@@ -61,7 +61,7 @@ fn is_caught_up_by_another(cluster: &Cluster) -> bool {
 }
 
 /// The cluster that a node starts and joins.
-pub(super) struct Wanted {
+pub(super) struct ClusterSetup {
     config: Config,
     bootstrap: bool,
 }
@@ -78,8 +78,8 @@ impl Node {
     /// [`Node::builder`] with [`NodeBuilder::cluster`] instead.
     pub fn clustered(config: Config) -> NodeBuilder {
         let dir = config.node.data_dir.clone();
-        let wanted = Some(Wanted { config, bootstrap: false });
-        NodeBuilder { wanted, ..Self::builder(dir) }
+        let cluster_setup = Some(ClusterSetup { config, bootstrap: false });
+        NodeBuilder { cluster_setup, ..Self::builder(dir) }
     }
 
     /// Like [`Node::clustered`], but loads the configuration from the file, environment variables
@@ -117,14 +117,14 @@ impl NodeBuilder {
     /// cluster's life, on one node, as for [`Cluster::bootstrap`]. Has no effect without
     /// [`Node::clustered`].
     pub fn bootstrap(mut self, bootstrap: bool) -> Self {
-        if let Some(wanted) = &mut self.wanted {
-            wanted.bootstrap = bootstrap;
+        if let Some(cluster_setup) = &mut self.cluster_setup {
+            cluster_setup.bootstrap = bootstrap;
         }
         self
     }
 }
 
-impl Wanted {
+impl ClusterSetup {
     /// Starts the node's cluster component.
     pub(super) async fn join(self, env: Env) -> Result<Cluster, ClusterError> {
         let Self { config, bootstrap } = self;

@@ -5,13 +5,13 @@ use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
-    entity::{erased_effect::SideError, event_sourced::EventSourced},
+    entity::{erased_effect::BoxError, event_sourced::EventSourced},
     runtime::error::NodeError,
     services::{
         leader::Leadership,
         projection::{self, Projection},
         schedule::{self, Occurrence, Schedule},
-        singleton::{Plan, Singleton},
+        singleton::{Singleton, SingletonSpec},
     },
 };
 
@@ -60,9 +60,9 @@ impl NodeBuilder {
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.push(Plan::new(name, run));
+        self.singletons.push(SingletonSpec::new(name, run));
         self
     }
 
@@ -114,7 +114,7 @@ impl NodeBuilder {
         run: impl Fn(Occurrence) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
         self.singletons.push(schedule::plan(name, schedule.into(), run));
         self
@@ -154,9 +154,9 @@ impl NodeBuilder {
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.extend(Plan::workers(name, count, run));
+        self.singletons.extend(SingletonSpec::workers(name, count, run));
         self
     }
 
@@ -170,9 +170,9 @@ impl NodeBuilder {
         run: impl Fn(Singleton) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<(), SideError>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.push(Plan::each(name, run));
+        self.singletons.push(SingletonSpec::each(name, run));
         self
     }
 

@@ -17,17 +17,17 @@ use super::{End, Halt, Incarnation};
 use crate::{
     entity::error::AskError,
     runtime::{
-        mailbox::Slot,
-        node_context::{CLAIM, Guest, Shared, not_claimed},
+        mailbox::Mailbox,
+        node_context::{CLAIM_TIMEOUT, NodeContext, OwnershipGuard, not_claimed},
     },
-    sharding::ownership::{Hold, Joined, Tenure},
+    sharding::ownership::{JoinedRound, OwnershipEpoch, ShardOwnership},
 };
 
 /// Waits until this node owns the shard.
-pub(super) async fn begin(slot: &Slot) -> Result<Tenure, Halt> {
+pub(super) async fn begin(slot: &Mailbox) -> Result<OwnershipEpoch, Halt> {
     let Some(hold) = slot.hold() else { return Err(Halt::Deposed) };
-    match timeout(CLAIM, hold.tenure()).await {
-        Ok(begun) => begun.map_err(|_| Halt::Deposed),
+    match timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await {
+        Ok(started) => started.map_err(|_| Halt::Deposed),
         Err(_) => Err(Halt::Refuse(not_claimed(slot.shard))),
     }
 }
@@ -37,9 +37,10 @@ impl Incarnation {
     /// incarnation. Does nothing if the ownership epoch has ended, because no work starts then and
     /// a handoff need not wait.
     pub(super) fn enter_shard(&mut self) {
-        if self.guest.is_none() && self.is_owner() {
+        if self.ownership_guard.is_none() && self.is_owner() {
             // Callers check the ownership epoch again before they start any work.
-            self.guest = Some(Guest::enter(&self.slot.kind.shared, self.slot.shard));
+            self.ownership_guard =
+                Some(OwnershipGuard::enter(&self.slot.kind.shared, self.slot.shard));
             self.slot.working.store(true, SeqCst);
         }
     }
@@ -47,13 +48,13 @@ impl Incarnation {
     /// Releases the ownership guard, once nothing is in flight and nothing will start by itself.
     pub(super) fn leave_shard(&mut self) {
         self.slot.working.store(false, SeqCst);
-        self.guest = None;
+        self.ownership_guard = None;
     }
 
     /// Checks whether this node still owns the shard under the same epoch. Returns true if it has
     /// just found that it does not. The incarnation then starts nothing new, and ends once it knows
     /// the outcomes of its writes.
-    pub(super) fn check_tenure(&mut self) -> bool {
+    pub(super) fn check_ownership(&mut self) -> bool {
         let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return false };
         let epoch = self.tenure.epoch;
         if hold.is_held(epoch) {
@@ -67,7 +68,7 @@ impl Incarnation {
             if let Some(envelope) = core.take_considered() {
                 self.slot.refuse(envelope, AskError::journal(error.clone()));
             }
-            if core.pipeline().give_up(&error) {
+            if core.pipeline().fail_in_flight(&error) {
                 self.release();
             }
         }
@@ -77,7 +78,7 @@ impl Incarnation {
         tracing::debug!(entity = %self.slot.id, epoch = epoch.0, "deposed");
         self.end = End::Deposed;
         self.timers.clear();
-        self.stop_errands();
+        self.stop_background_work();
         true
     }
 
@@ -85,7 +86,7 @@ impl Incarnation {
     /// already confirmed it.
     pub(super) fn confirm_reads(&mut self) {
         let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return };
-        if !core.pipeline().has_unasked() {
+        if !core.pipeline().needs_confirmation() {
             return;
         }
         let epoch = self.tenure.epoch;
@@ -95,7 +96,7 @@ impl Incarnation {
             return self.release();
         }
         match hold.join(epoch, self.slot.clone(), self.generation) {
-            Ok(Joined { round, begin }) => {
+            Ok(JoinedRound { round, begin }) => {
                 core.pipeline().asked(round);
                 if begin {
                     confirm(shared, hold, epoch, round);
@@ -111,28 +112,34 @@ impl Incarnation {
 
 /// Runs a confirmation round and any that follow it, synchronously as long as the journal responds
 /// immediately.
-fn confirm(shared: &Arc<Shared>, hold: &Hold, epoch: Term, round: u64) {
-    let mut answer = ask(shared, hold, epoch);
+fn confirm(shared: &Arc<NodeContext>, hold: &ShardOwnership, epoch: Term, round: u64) {
+    let mut confirmation = ask(shared, hold, epoch);
     let mut cx = Context::from_waker(Waker::noop());
-    let mut begun = Some(round);
-    while let Some(round) = begun {
-        let Poll::Ready(result) = answer.poll_unpin(&mut cx) else {
+    let mut started = Some(round);
+    while let Some(round) = started {
+        let Poll::Ready(result) = confirmation.poll_unpin(&mut cx) else {
             let (shared, shard) = (shared.clone(), hold.shard());
             tokio::spawn(async move {
                 let Some(shard) = shared.shard(shard) else { return };
-                rounds(&shared, &shard.hold, epoch, round, answer).await;
+                rounds(&shared, &shard.hold, epoch, round, confirmation).await;
             });
             return;
         };
-        begun = finished(shared, hold, round, result);
-        if begun.is_some() {
-            answer = ask(shared, hold, epoch);
+        started = finished(shared, hold, round, result);
+        if started.is_some() {
+            confirmation = ask(shared, hold, epoch);
         }
     }
 }
 
-async fn rounds(shared: &Shared, hold: &Hold, epoch: Term, first: u64, answer: Answer) {
-    let mut result = answer.await;
+async fn rounds(
+    shared: &NodeContext,
+    hold: &ShardOwnership,
+    epoch: Term,
+    first: u64,
+    confirmation: ConfirmFuture,
+) {
+    let mut result = confirmation.await;
     let mut round = first;
     while let Some(next) = finished(shared, hold, round, result) {
         round = next;
@@ -140,20 +147,20 @@ async fn rounds(shared: &Shared, hold: &Hold, epoch: Term, first: u64, answer: A
     }
 }
 
-type Answer = BoxFuture<'static, Result<(), JournalError>>;
+type ConfirmFuture = BoxFuture<'static, Result<(), JournalError>>;
 
-fn ask(shared: &Shared, hold: &Hold, epoch: Term) -> Answer {
+fn ask(shared: &NodeContext, hold: &ShardOwnership, epoch: Term) -> ConfirmFuture {
     shared.journal.confirm(hold.shard(), epoch)
 }
 
 fn finished(
-    shared: &Shared,
-    hold: &Hold,
+    shared: &NodeContext,
+    hold: &ShardOwnership,
     round: u64,
     result: Result<(), JournalError>,
 ) -> Option<u64> {
     if let Err(error) = &result {
-        shared.refused(error);
+        shared.on_journal_error(error);
     }
     hold.finished(round, &result)
 }

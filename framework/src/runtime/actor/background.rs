@@ -16,32 +16,32 @@ use tokio::sync::oneshot;
 
 use super::{
     Halt, Incarnation,
-    work::{Turns, deliver, remind, work_of},
+    work::{DeliveryLimits, deliver, remind, work_key},
 };
 use crate::{
     entity::{
         error::AskError,
-        state_machine::Draft,
-        system_state::{Errand, Given, Origin},
+        state_machine::PendingBatch,
+        system_state::{AssignedNumbers, Origin, WorkItem},
     },
-    runtime::mailbox::{Done, Notice, Slot},
-    sharding::ownership::Hold,
+    runtime::mailbox::{Mailbox, Notice, WorkOutcome},
+    sharding::ownership::ShardOwnership,
     support::task::{AbortOnDrop, spawn},
 };
 
 /// The maximum number of reminders that one entity handles concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_REMINDERS: usize = 16;
 /// The delay before waking an entity that stopped with work pending.
-const COME_BACK: Duration = Duration::from_millis(200);
+const REWAKE_DELAY: Duration = Duration::from_millis(200);
 /// The delay before waking an entity whose remaining work requires another release.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const UNSUPPORTED_WORK_DELAY: Duration = Duration::from_secs(600);
 
 /// The delay before waking an entity that was passivated while its work was backing off.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF_WAKEUP_DELAY: Duration = Duration::from_secs(10);
 
 /// An incarnation's background work. Allocates nothing until there is some.
 #[derive(Default)]
-pub(super) struct Errands {
+pub(super) struct BackgroundWork {
     inner: Option<Box<Inner>>,
 }
 
@@ -52,17 +52,17 @@ struct Inner {
     /// The time for which a registration in the wakeup index is in flight.
     entering: Option<Timestamp>,
     /// The batches waiting for that registration.
-    held: VecDeque<Draft>,
+    held: VecDeque<PendingBatch>,
     /// The highest committed delivery and reminder numbers. Later ones may never be committed, and
     /// the next incarnation may reuse their numbers.
-    committed: Given,
-    running: BTreeMap<Errand, AbortOnDrop>,
+    committed: AssignedNumbers,
+    running: BTreeMap<WorkItem, AbortOnDrop>,
     /// The work that only another release can handle.
-    left: BTreeSet<Errand>,
-    turns: Arc<Turns>,
+    left: BTreeSet<WorkItem>,
+    turns: Arc<DeliveryLimits>,
 }
 
-impl Errands {
+impl BackgroundWork {
     /// Returns whether a batch can be written without waiting for the wakeup index.
     pub(super) fn may_write(&self, due: Option<Timestamp>) -> bool {
         #[cfg(feature = "planted")]
@@ -87,7 +87,7 @@ impl Errands {
 
     /// Forgets the registration, because the entity may no longer be in the wakeup index. The next
     /// batch that needs it registers again.
-    pub(super) fn enter_anew(&mut self) {
+    pub(super) fn forget_registration(&mut self) {
         if let Some(inner) = &mut self.inner {
             inner.entered = None;
         }
@@ -103,7 +103,7 @@ impl Inner {
 /// Maintenance of the wakeup index.
 impl Incarnation {
     /// Parks a batch until the entity is in the wakeup index for the batch's due time.
-    pub(super) fn hold_back(&mut self, draft: Draft) {
+    pub(super) fn park_batch(&mut self, draft: PendingBatch) {
         self.errands.inner.get_or_insert_default().held.push_back(draft);
         self.enter();
     }
@@ -111,7 +111,7 @@ impl Incarnation {
     fn enter(&mut self) {
         let Some(inner) = &mut self.errands.inner else { return };
         let Some(due) = inner.held.iter().filter_map(|draft| draft.due).min() else { return };
-        let Some(diary) = self.slot.kind.shared.diary.get() else { return };
+        let Some(diary) = self.slot.kind.shared.wakeups.get() else { return };
         if inner.entering.is_some() {
             return;
         }
@@ -126,7 +126,7 @@ impl Incarnation {
         let Some(inner) = &mut self.errands.inner else { return };
         let due = inner.entering.take();
         if let Err(error) = result {
-            return self.refuse_held(&refusal(self.slot.shard, error));
+            return self.reject_parked(&refusal(self.slot.shard, error));
         }
         inner.entered = [inner.entered, due].into_iter().flatten().min();
         while let Some(inner) = &mut self.errands.inner
@@ -138,7 +138,7 @@ impl Incarnation {
         self.enter();
     }
 
-    fn refuse_held(&mut self, error: &JournalError) {
+    fn reject_parked(&mut self, error: &JournalError) {
         let (Some(inner), Some(core)) = (&mut self.errands.inner, &mut self.core) else { return };
         for draft in mem::take(&mut inner.held) {
             core.resolve(draft.last, Err(error.clone()));
@@ -147,50 +147,50 @@ impl Incarnation {
 
     /// Stops all background work after this node has lost the shard, and fails the parked batches.
     /// The wakeup index is on the same shard, so it waits for the next owner too.
-    pub(super) fn stop_errands(&mut self) {
+    pub(super) fn stop_background_work(&mut self) {
         if let Some(inner) = &mut self.errands.inner {
             inner.running.clear();
         }
-        if let Some(error) = self.slot.hold().map(Hold::not_owner) {
-            self.refuse_held(&error);
+        if let Some(error) = self.slot.hold().map(ShardOwnership::not_owner) {
+            self.reject_parked(&error);
             self.release();
         }
     }
 
     /// Returns whether all of the background work has been failing for some time and is backing
     /// off.
-    pub(super) fn only_rests(&self) -> bool {
-        let resting = self.slot.resting.load(Relaxed);
-        let rests = |inner: &Inner| inner.held.is_empty() && inner.running.len() <= resting;
-        self.errands.is_busy() && self.errands.inner.as_deref().is_some_and(rests)
+    pub(super) fn is_only_backing_off(&self) -> bool {
+        let resting = self.slot.backing_off.load(Relaxed);
+        let backing_off = |inner: &Inner| inner.held.is_empty() && inner.running.len() <= resting;
+        self.errands.is_busy() && self.errands.inner.as_deref().is_some_and(backing_off)
     }
 
     /// Updates the wakeup index as the incarnation is passivated with everything committed.
     /// `forget` means that it asked not to be restarted automatically.
-    pub(super) fn leave_agenda(&mut self, forget: bool) {
+    pub(super) fn update_wakeup_index(&mut self, forget: bool) {
         let Some(core) = &self.core else { return };
         let forget = forget && self.slot.kind.settings().remember;
         let due = core.meta().due();
-        let used = core.meta().given() != Given::default();
+        let used = core.meta().assigned_numbers() != AssignedNumbers::default();
         let known = used || self.errands.inner.as_ref().is_some_and(|it| it.entered.is_some());
         let (id, shard) = (&self.slot.id, self.slot.shard);
-        let Some(diary) = self.slot.kind.shared.diary.get() else { return };
+        let Some(diary) = self.slot.kind.shared.wakeups.get() else { return };
         let has_left = self.errands.inner.as_ref().is_some_and(|it| !it.left.is_empty());
         // If the entity was asked to passivate in the middle of work, it is woken again
         // immediately.
-        if self.only_rests() && !forget {
-            diary.later(id, shard, REST);
+        if self.is_only_backing_off() && !forget {
+            diary.postpone(id, shard, BACKOFF_WAKEUP_DELAY);
         } else if has_left && !self.errands.is_busy() {
-            diary.later(id, shard, LOOK_AGAIN);
+            diary.postpone(id, shard, UNSUPPORTED_WORK_DELAY);
         } else if forget || (known && due != Some(Timestamp(0))) {
             diary.leave(id, shard, due, forget);
         } else if known {
-            diary.again(id, shard, Duration::ZERO);
+            diary.recheck(id, shard, Duration::ZERO);
         }
     }
 
     /// Schedules a wakeup for an incarnation that ends prematurely and may have work pending.
-    pub(super) fn come_back(&self) {
+    pub(super) fn wake_if_work_pending(&self) {
         let Some(core) = &self.core else { return };
         let remembered = self.slot.kind.settings().remember;
         // An apparent absence of work may rest on uncommitted events, such as the completion of the
@@ -203,22 +203,22 @@ impl Incarnation {
 
     /// Schedules another wakeup, because the entity has work pending.
     pub(super) fn wake_again(&self) {
-        if let Some(diary) = self.slot.kind.shared.diary.get() {
-            diary.again(&self.slot.id, self.slot.shard, COME_BACK);
+        if let Some(diary) = self.slot.kind.shared.wakeups.get() {
+            diary.recheck(&self.slot.id, self.slot.shard, REWAKE_DELAY);
         }
     }
 }
 
 /// Registers an entity to be woken after a restart or a shard move.
-pub(super) async fn remember(slot: &Slot) -> Result<(), Halt> {
-    let Some(diary) = slot.kind.shared.diary.get() else { return Ok(()) };
-    let (tell, told) = oneshot::channel();
+pub(super) async fn remember(slot: &Mailbox) -> Result<(), Halt> {
+    let Some(diary) = slot.kind.shared.wakeups.get() else { return Ok(()) };
+    let (result_tx, result_rx) = oneshot::channel();
     let done = move |result| {
         // The receiver has been dropped if the actor was killed.
-        let _ = tell.send(result);
+        let _ = result_tx.send(result);
     };
     diary.enter(&slot.id, slot.shard, None, true, Box::new(done));
-    match told.await.unwrap_or(Err(AskError::ShuttingDown)) {
+    match result_rx.await.unwrap_or(Err(AskError::ShuttingDown)) {
         Ok(()) => Ok(()),
         Err(AskError::NotOwner { .. }) => Err(Halt::Deposed),
         Err(error) => {
@@ -230,10 +230,10 @@ pub(super) async fn remember(slot: &Slot) -> Result<(), Halt> {
 /// Execution of background work.
 impl Incarnation {
     /// Records that everything up to `committed` is committed, and starts the work that is due.
-    pub(super) fn follow_up(&mut self, committed: Given) {
+    pub(super) fn start_due_work(&mut self, committed: AssignedNumbers) {
         let Some(core) = &self.core else { return };
         let shared = &self.slot.kind.shared;
-        let quiet = shared.diary.get().is_none() || shared.refusal().is_some();
+        let quiet = shared.wakeups.get().is_none() || shared.closed_error().is_some();
         if core.meta().is_empty() || quiet {
             return;
         }
@@ -247,9 +247,9 @@ impl Incarnation {
     }
 
     /// Starts background work after recovery, when all of the state is committed.
-    pub(super) fn take_up(&mut self) {
-        let given = self.core.as_ref().map(|core| core.meta().given());
-        self.follow_up(given.unwrap_or_default());
+    pub(super) fn resume_background_work(&mut self) {
+        let given = self.core.as_ref().map(|core| core.meta().assigned_numbers());
+        self.start_due_work(given.unwrap_or_default());
     }
 
     /// Handles a wakeup, which means that work is due or that this node has taken over the shard.
@@ -258,37 +258,37 @@ impl Incarnation {
         if core.meta().due().is_none() {
             let settled = core.pipeline().is_empty() && !self.errands.is_busy();
             if settled && !self.slot.kind.settings().remember {
-                self.errands.enter_anew();
-                if let Some(diary) = self.slot.kind.shared.diary.get() {
+                self.errands.forget_registration();
+                if let Some(diary) = self.slot.kind.shared.wakeups.get() {
                     diary.leave(&self.slot.id, self.slot.shard, None, false);
                 }
             }
             return;
         }
-        self.follow_up(Given::default());
+        self.start_due_work(AssignedNumbers::default());
     }
 
     /// Handles the end of a work item.
-    pub(super) fn errand_done(&mut self, errand: Errand, done: Done) {
+    pub(super) fn work_item_done(&mut self, errand: WorkItem, done: WorkOutcome) {
         if let Some(inner) = &mut self.errands.inner {
             inner.running.remove(&errand);
-            if done == Done::Left {
+            if done == WorkOutcome::Left {
                 inner.left.insert(errand);
             }
         }
-        self.follow_up(Given::default());
+        self.start_due_work(AssignedNumbers::default());
     }
 
     /// Starts at most one delivery per receiver at a time, which preserves their order.
     fn begin_deliveries(&mut self) {
         let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
         let Some(outbox) = core.meta().outbox() else { return };
-        let is_delivery = |errand: &&Errand| matches!(errand, Errand::To(_));
+        let is_delivery = |errand: &&WorkItem| matches!(errand, WorkItem::To(_));
         if inner.running.keys().filter(is_delivery).count() >= outbox.pending().len() {
             return;
         }
         for (number, pending) in outbox.pending().range(..=inner.committed.delivery) {
-            let errand = Errand::To(pending.to.clone());
+            let errand = WorkItem::To(pending.to.clone());
             if inner.left.contains(&errand) {
                 continue;
             }
@@ -303,13 +303,14 @@ impl Incarnation {
     fn begin_reminders(&mut self, now: Timestamp) {
         let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
         let Some(reminders) = core.meta().reminders() else { return };
-        let is_reminder = |errand: &&Errand| matches!(errand, Errand::Reminder(_));
-        let mut free = AT_ONCE.saturating_sub(inner.running.keys().filter(is_reminder).count());
+        let is_reminder = |errand: &&WorkItem| matches!(errand, WorkItem::Reminder(_));
+        let mut free = MAX_CONCURRENT_REMINDERS
+            .saturating_sub(inner.running.keys().filter(is_reminder).count());
         let committed = inner.committed.reminder;
         for (name, reminder) in reminders.by_name().iter().filter(|(_, it)| it.id <= committed) {
-            let errand = Errand::Reminder(reminder.id);
-            let is_begun = inner.running.contains_key(&errand) || inner.left.contains(&errand);
-            let is_due = reminder.due <= now && !is_begun;
+            let errand = WorkItem::Reminder(reminder.id);
+            let is_started = inner.running.contains_key(&errand) || inner.left.contains(&errand);
+            let is_due = reminder.due <= now && !is_started;
             if is_due && free > 0 {
                 free -= 1;
                 let (slot, call) = (self.slot.clone(), reminder.call.clone());
@@ -325,7 +326,7 @@ impl Incarnation {
         let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
         let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
         if let Some(next) = due.filter(|due| *due > now).min()
-            && let Some(diary) = self.slot.kind.shared.diary.get()
+            && let Some(diary) = self.slot.kind.shared.wakeups.get()
         {
             diary.plan(&self.slot.id, self.slot.shard, next);
         }
@@ -334,7 +335,7 @@ impl Incarnation {
     /// Counts a crash on a work item, so that it is not retried forever.
     pub(super) fn crashed_on(&self, origin: Option<&Origin>) {
         if let (Some(work), Some(diary)) =
-            (origin.and_then(work_of), self.slot.kind.shared.diary.get())
+            (origin.and_then(work_key), self.slot.kind.shared.wakeups.get())
         {
             diary.crashed(&self.slot.id, self.slot.shard, work);
         }
@@ -352,10 +353,10 @@ fn refusal(shard: ShardId, error: AskError) -> JournalError {
 }
 
 fn begin(
-    slot: &Arc<Slot>,
+    slot: &Arc<Mailbox>,
     generation: u32,
-    errand: Errand,
-    work: impl Future<Output = Done> + Send + 'static,
+    errand: WorkItem,
+    work: impl Future<Output = WorkOutcome> + Send + 'static,
 ) -> AbortOnDrop {
     let slot = slot.clone();
     AbortOnDrop::new(&spawn(Box::pin(async move {

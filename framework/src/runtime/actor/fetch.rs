@@ -8,19 +8,20 @@ use duractor_snapshot::Retention;
 
 use super::{Halt, snapshot};
 use crate::{
-    entity::state_machine::Core, runtime::mailbox::Slot, sharding::snapshot_replication::Fetched,
+    entity::state_machine::StateMachine, runtime::mailbox::Mailbox,
+    sharding::snapshot_replication::Fetched,
 };
 
 /// Fetches and decodes a snapshot at `least` or later. `reason` explains why it is needed. `unread`
 /// means that the local store could not be read and may contain one.
 pub(super) async fn fetch(
-    slot: &Slot,
+    slot: &Mailbox,
     least: Seq,
     (reason, unread): (String, bool),
-) -> Result<Box<Core>, Halt> {
-    let nothing = |reason| if unread { Halt::Retry(reason) } else { Halt::Quarantine(reason) };
+) -> Result<Box<StateMachine>, Halt> {
+    let no_snapshot = |reason| if unread { Halt::Retry(reason) } else { Halt::Quarantine(reason) };
     let shared = &slot.kind.shared;
-    let Some(replicas) = &shared.replicas else { return Err(nothing(reason)) };
+    let Some(replicas) = &shared.replicator else { return Err(no_snapshot(reason)) };
     let keep = slot.kind.settings().keep_snapshots;
     match replicas.fetch(slot.shard, &slot.id, least, keep).await {
         Fetched::Found(found) => {
@@ -28,10 +29,10 @@ pub(super) async fn fetch(
             // its file, or may not accept writes.
             drop(shared.snapshots.save(vec![found.clone()], Retention::newest(keep)));
             // If the local store could not be read, it may still contain a usable older snapshot.
-            snapshot::decode(slot, &found).map_err(nothing)
+            snapshot::decode(slot, &found).map_err(no_snapshot)
         }
         Fetched::Nothing => {
-            Err(nothing(format!("{reason}; no other node has a covering snapshot")))
+            Err(no_snapshot(format!("{reason}; no other node has a covering snapshot")))
         }
         Fetched::Unknown => Err(Halt::Retry(format!("{reason}; some other nodes did not respond"))),
     }

@@ -6,7 +6,7 @@
 //!                                 fetch
 //! ```
 //!
-//! This file contains the actor, which receives [`Note`]s from ractor and dispatches them to the
+//! This file contains the actor, which receives [`Signal`]s from ractor and dispatches them to the
 //! phases. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry them out.
 
 mod await_ownership;
@@ -30,15 +30,15 @@ use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::{task::yield_now, time::Instant};
 
-use self::{background::Errands, post_commit::Timer, txn_lock::Watch};
+use self::{background::BackgroundWork, post_commit::Timer, txn_lock::DecisionWatcher};
 use crate::{
-    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Core},
+    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
     runtime::{
-        mailbox::{Note, Slot},
-        node_context::{Guest, Spawned, Startable},
-        replica_cache::Shadowed,
+        mailbox::{Mailbox, Signal},
+        node_context::{OwnershipGuard, Spawned, Startable},
+        replica_cache::ReplicaRead,
     },
-    sharding::ownership::Tenure,
+    sharding::ownership::OwnershipEpoch,
 };
 
 /// The actor of one entity. One type serves all kinds, so that ractor's code is not monomorphized
@@ -46,32 +46,39 @@ use crate::{
 struct EntityActor;
 
 /// A type-erased incarnation, as used by its actor.
-trait Live: Send {
-    fn recover(&mut self, myself: ActorRef<Note>) -> BoxFuture<'_, Result<(), ActorProcessingErr>>;
+trait DynIncarnation: Send {
+    fn recover(
+        &mut self,
+        myself: ActorRef<Signal>,
+    ) -> BoxFuture<'_, Result<(), ActorProcessingErr>>;
 
     /// Handles a message. Returns true if it stopped early and the actor should yield.
-    fn hear(&mut self, note: Note, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr>;
+    fn handle_note(
+        &mut self,
+        note: Signal,
+        myself: &ActorRef<Signal>,
+    ) -> Result<bool, ActorProcessingErr>;
 }
 
 /// One incarnation of an entity, from spawn to termination.
 struct Incarnation {
-    slot: Arc<Slot>,
+    slot: Arc<Mailbox>,
     generation: u32,
     /// `None` before recovery and after the incarnation has ended.
-    core: Option<Box<Core>>,
+    core: Option<Box<StateMachine>>,
     timers: Vec<Timer>,
     next_timer: u64,
     /// The entity's background work.
-    errands: Errands,
+    errands: BackgroundWork,
     end: End,
     /// The ownership epoch, set by recovery. The incarnation never acts under another.
-    tenure: Tenure,
+    tenure: OwnershipEpoch,
     /// Held while work is in progress, so that a shard handoff waits for it.
-    guest: Option<Guest>,
+    ownership_guard: Option<OwnershipGuard>,
     /// The task that queries the decision on a prepared transaction.
-    watch: Option<Watch>,
+    watch: Option<DecisionWatcher>,
     /// Whether the incarnation has not yet completed a command successfully.
-    untried: bool,
+    unproven: bool,
 }
 
 /// Whether an incarnation accepts more commands. If not, it ends once its pipeline is empty.
@@ -104,34 +111,34 @@ enum Halt {
 }
 
 impl Actor for EntityActor {
-    type Msg = Note;
-    type State = Box<dyn Live>;
-    type Arguments = Box<dyn Live>;
+    type Msg = Signal;
+    type State = Box<dyn DynIncarnation>;
+    type Arguments = Box<dyn DynIncarnation>;
 
     async fn pre_start(
         &self,
-        _: ActorRef<Note>,
-        incarnation: Box<dyn Live>,
-    ) -> Result<Box<dyn Live>, ActorProcessingErr> {
+        _: ActorRef<Signal>,
+        incarnation: Box<dyn DynIncarnation>,
+    ) -> Result<Box<dyn DynIncarnation>, ActorProcessingErr> {
         Ok(incarnation)
     }
 
     /// Recovers the entity. The shard's actor does not wait for this.
     async fn post_start(
         &self,
-        myself: ActorRef<Note>,
-        incarnation: &mut Box<dyn Live>,
+        myself: ActorRef<Signal>,
+        incarnation: &mut Box<dyn DynIncarnation>,
     ) -> Result<(), ActorProcessingErr> {
         incarnation.recover(myself).await
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Note>,
-        note: Note,
-        incarnation: &mut Box<dyn Live>,
+        myself: ActorRef<Signal>,
+        note: Signal,
+        incarnation: &mut Box<dyn DynIncarnation>,
     ) -> Result<(), ActorProcessingErr> {
-        if incarnation.hear(note, &myself)? {
+        if incarnation.handle_note(note, &myself)? {
             // Otherwise ractor would take the next message immediately, and Tokio would let it
             // process 128 before yielding.
             yield_now().await;
@@ -140,17 +147,24 @@ impl Actor for EntityActor {
     }
 }
 
-impl Live for Incarnation {
-    fn recover(&mut self, myself: ActorRef<Note>) -> BoxFuture<'_, Result<(), ActorProcessingErr>> {
+impl DynIncarnation for Incarnation {
+    fn recover(
+        &mut self,
+        myself: ActorRef<Signal>,
+    ) -> BoxFuture<'_, Result<(), ActorProcessingErr>> {
         Box::pin(self.begin(myself))
     }
 
-    fn hear(&mut self, note: Note, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr> {
+    fn handle_note(
+        &mut self,
+        note: Signal,
+        myself: &ActorRef<Signal>,
+    ) -> Result<bool, ActorProcessingErr> {
         match note {
-            Note::Wake => return self.run(myself),
-            Note::Passivate => self.passivate(myself),
-            Note::Timer(number) => self.timer_fired(number),
-            Note::Saved => self.snapshot_saved(),
+            Signal::Wake => return self.run(myself),
+            Signal::Passivate => self.passivate(myself),
+            Signal::Timer(number) => self.timer_fired(number),
+            Signal::Saved => self.snapshot_saved(),
         }
         Ok(false)
     }
@@ -158,9 +172,9 @@ impl Live for Incarnation {
 
 impl Incarnation {
     /// Runs the recovery phases.
-    async fn read(&mut self) -> Result<Box<Core>, Halt> {
+    async fn read(&mut self) -> Result<Box<StateMachine>, Halt> {
         self.tenure = await_ownership::begin(&self.slot).await?;
-        let core = recall(&self.slot).await?;
+        let core = recover_state(&self.slot).await?;
         if self.slot.kind.settings().remember {
             background::remember(&self.slot).await?;
         }
@@ -171,21 +185,21 @@ impl Incarnation {
         self.slot.hold().is_some_and(|hold| hold.is_held(self.tenure.epoch))
     }
 
-    fn deposed(&self, myself: &ActorRef<Note>) -> Result<(), ActorProcessingErr> {
+    fn deposed(&self, myself: &ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
         self.slot.vacate_deposed();
         myself.stop(None);
         Ok(())
     }
 
-    async fn begin(&mut self, myself: ActorRef<Note>) -> Result<(), ActorProcessingErr> {
-        let begun = Instant::now();
+    async fn begin(&mut self, myself: ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
+        let started = Instant::now();
         match self.read().await {
             Ok(mut core) => {
-                if !self.tenure.for_ever {
+                if !self.tenure.permanent {
                     core.pipeline().confirm_reads();
                 }
                 let (entity, events) = (&self.slot.id, core.seq().0);
-                let took = begun.elapsed();
+                let took = started.elapsed();
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");
                 #[cfg(feature = "planted")]
                 if crate::support::planted::is(crate::support::planted::Planted::PreparedForgotten)
@@ -199,7 +213,7 @@ impl Incarnation {
                 self.slot.kind.activated(&self.slot, now);
                 self.enter_shard();
                 if self.is_owner() {
-                    self.take_up();
+                    self.resume_background_work();
                 }
                 Ok(())
             }
@@ -212,7 +226,7 @@ impl Incarnation {
             }
             Err(Halt::Deposed) => self.deposed(&myself),
             Err(Halt::Refuse(error)) => {
-                if self.slot.vacate_refusing(&error) {
+                if self.slot.vacate_rejecting(&error) {
                     // The task that woke the entity waits one second and then assumes that it is
                     // awake.
                     self.wake_again();
@@ -237,7 +251,7 @@ impl Incarnation {
 
 /// Recovers the state, starting from the cached replica state if possible. The recovery permit is
 /// released on return, because the next steps may require other entities to recover.
-async fn recall(slot: &Slot) -> Result<Box<Core>, Halt> {
+async fn recover_state(slot: &Mailbox) -> Result<Box<StateMachine>, Halt> {
     if let Some(known) = slot.kind.shadows.take(&slot.id)
         && !buggify("shadow_unused")
         && let Ok(core) = replay::replay(slot, known, false).await
@@ -259,7 +273,7 @@ async fn recall(slot: &Slot) -> Result<Box<Core>, Halt> {
     }
 }
 
-async fn load(slot: &Slot, may_lag: bool) -> Result<Box<Core>, Halt> {
+async fn load(slot: &Mailbox, may_lag: bool) -> Result<Box<StateMachine>, Halt> {
     let mut missed = None;
     loop {
         let (core, may_have_others) = snapshot::load(slot).await;
@@ -279,7 +293,7 @@ async fn load(slot: &Slot, may_lag: bool) -> Result<Box<Core>, Halt> {
 impl Drop for Incarnation {
     /// Fails the outstanding commands, whose callers are still waiting if the actor was killed.
     fn drop(&mut self) {
-        self.come_back();
+        self.wake_if_work_pending();
         let Some(mut core) = self.core.take() else { return };
         let lost = || AskError::Lost { entity: self.slot.id.clone() };
         for envelope in core.take_stash() {
@@ -294,7 +308,7 @@ impl Drop for Incarnation {
     }
 }
 
-impl Startable for Slot {
+impl Startable for Mailbox {
     fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>> {
         Box::pin(async move {
             let generation = self.generation();
@@ -304,12 +318,12 @@ impl Startable for Slot {
                 core: None,
                 timers: Vec::new(),
                 next_timer: 0,
-                errands: Errands::default(),
+                errands: BackgroundWork::default(),
                 end: End::No,
-                tenure: Tenure { epoch: Term(0), for_ever: false },
-                guest: None,
+                tenure: OwnershipEpoch { epoch: Term(0), permanent: false },
+                ownership_guard: None,
                 watch: None,
-                untried: true,
+                unproven: true,
             };
             match Actor::spawn_linked(None, EntityActor, Box::new(incarnation), shard).await {
                 Ok((actor, _)) => Some(Spawned { actor: actor.get_id(), generation }),
@@ -326,7 +340,7 @@ impl Startable for Slot {
     }
 }
 
-impl Shadowed for Slot {
+impl ReplicaRead for Mailbox {
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move { replica_state::refresh(&self).await })
     }

@@ -10,7 +10,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use super::Halt;
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
-    runtime::mailbox::Slot,
+    runtime::mailbox::Mailbox,
     support::task::deadline,
 };
 
@@ -21,26 +21,26 @@ use crate::{
 /// positions and delay later ones.
 ///
 /// System entities need no permit, because users' commands wait for their replies.
-pub(super) async fn acquire(slot: &Slot) -> Result<Option<OwnedSemaphorePermit>, Halt> {
+pub(super) async fn acquire(slot: &Mailbox) -> Result<Option<OwnedSemaphorePermit>, Halt> {
     if is_reserved(slot.kind.rules.entity.kind()) {
         return Ok(None);
     }
     // With a zero timeout, the loop would never yield.
-    let patience = (slot.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
-    let mut turn = pin!(slot.kind.shared.permits.clone().acquire_owned());
+    let max_wait = (slot.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
+    let mut acquisition = pin!(slot.kind.shared.permits.clone().acquire_owned());
     loop {
-        match timeout(patience, turn.as_mut()).await {
+        match timeout(max_wait, acquisition.as_mut()).await {
             Ok(Ok(permit)) => return Ok(Some(permit)),
             Ok(Err(_)) => {
                 return Err(Halt::Retry("the node is not accepting recoveries".to_owned()));
             }
             // A caller arrived later or has a longer timeout, so the entity keeps its queue
             // position.
-            Err(_) if slot.is_awaited_after(deadline(patience)) => {}
+            Err(_) if slot.is_awaited_after(deadline(max_wait)) => {}
             Err(_) => {
                 let reason = format!(
                     "too many entities are recovering; no permit became available within \
-                     {patience:?}"
+                     {max_wait:?}"
                 );
                 return Err(Halt::Refuse(AskError::Unavailable { shard: slot.shard, reason }));
             }

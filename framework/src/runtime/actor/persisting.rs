@@ -11,10 +11,10 @@ use duractor_journal::{AppendBatch, Appended};
 use super::{End, Incarnation};
 use crate::{
     entity::{
-        error::{AskError, is_about_batch},
+        error::{AskError, is_batch_rejected},
         state_machine::{
-            Draft,
-            pipeline::{Held, Released},
+            PendingBatch,
+            pipeline::{PendingReply, Released},
         },
     },
     runtime::mailbox::Notice,
@@ -22,8 +22,8 @@ use crate::{
 
 impl Incarnation {
     /// Builds the journal batch under this incarnation's epoch.
-    pub(super) fn batch(&self, draft: Draft) -> AppendBatch {
-        let Draft { expected, timestamp, request, events, .. } = draft;
+    pub(super) fn batch(&self, draft: PendingBatch) -> AppendBatch {
+        let PendingBatch { expected, timestamp, request, events, .. } = draft;
         AppendBatch {
             entity: self.slot.id.clone(),
             epoch: self.tenure.epoch,
@@ -36,11 +36,11 @@ impl Incarnation {
 
     /// Submits a batch to the journal, first registering the entity in the wakeup index if
     /// necessary.
-    pub(super) fn submit(&mut self, draft: Draft) {
-        if self.errands.may_write(draft.due) { self.write(draft) } else { self.hold_back(draft) }
+    pub(super) fn submit(&mut self, draft: PendingBatch) {
+        if self.errands.may_write(draft.due) { self.write(draft) } else { self.park_batch(draft) }
     }
 
-    pub(super) fn write(&mut self, draft: Draft) {
+    pub(super) fn write(&mut self, draft: PendingBatch) {
         let (last, batch) = (draft.last, self.batch(draft));
         let shared = &self.slot.kind.shared;
         let (slot, generation) = (self.slot.clone(), self.generation);
@@ -57,13 +57,13 @@ impl Incarnation {
             match notice {
                 Notice::Batch { last, result } => {
                     if let Err(error) = &result {
-                        self.slot.kind.shared.refused(error);
+                        self.slot.kind.shared.on_journal_error(error);
                     }
                     core.resolve(last, result);
                 }
                 Notice::Confirmed { round, result } => core.pipeline().confirmed(round, result),
                 Notice::Entered(result) => self.entered(result),
-                Notice::Errand(errand, done) => self.errand_done(errand, done),
+                Notice::Errand(errand, done) => self.work_item_done(errand, done),
                 Notice::Settled(settled) => self.settled(settled),
             }
         }
@@ -74,19 +74,19 @@ impl Incarnation {
         while let Some(core) = &mut self.core
             && let Some(Released { held, error }) = core.release()
         {
-            let Held { until, envelope, after, passivate, snapshot, .. } = held;
+            let PendingReply { until, envelope, after, passivate, snapshot, .. } = held;
             // The state after a rejected batch never existed.
             let snapshot = snapshot.filter(|_| error.is_none());
             match (envelope, error) {
                 (Some(envelope), Some(error)) => {
                     // The next incarnation would write the same batch.
-                    if matches!(&error, AskError::Journal(error) if is_about_batch(error)) {
+                    if matches!(&error, AskError::Journal(error) if is_batch_rejected(error)) {
                         self.crashed_on(envelope.options().origin.as_deref());
                     }
                     self.slot.refuse(envelope, error);
                 }
                 (Some(envelope), None) => {
-                    self.worked();
+                    self.reset_failures();
                     self.slot.finish(envelope);
                     self.after(after, until);
                 }
@@ -102,8 +102,8 @@ impl Incarnation {
         }
     }
 
-    fn worked(&mut self) {
-        if std::mem::take(&mut self.untried) {
+    fn reset_failures(&mut self) {
+        if std::mem::take(&mut self.unproven) {
             self.slot.failures.store(0, Relaxed);
         }
     }

@@ -18,20 +18,20 @@ use tracing::Instrument;
 use super::{End, Incarnation};
 use crate::{
     entity::{
-        context::SideContext,
-        erased_effect::{After, BoxEnvelope, Side, TimerChange, panic_text},
+        context::SideEffectContext,
+        erased_effect::{BoxEnvelope, PostCommit, SideEffect, TimerChange, panic_text},
         error::AskError,
         state_machine::image,
     },
-    runtime::mailbox::{Note, Refused, Slot},
+    runtime::mailbox::{Mailbox, RejectedCommand, Signal},
     support::task::{AbortOnDrop, spawn},
 };
 
 /// The delay before a timer's command is retried if the entity or node was busy.
-const BUSY: Duration = Duration::from_millis(100);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// States larger than this many bytes are decoded off the runtime's threads.
-const LARGE: usize = 64 << 10;
+const OFFLOAD_THRESHOLD: usize = 64 << 10;
 
 /// A running timer.
 pub(super) struct Timer {
@@ -43,10 +43,10 @@ pub(super) struct Timer {
 }
 
 /// A guard that counts as the entity's work while it lives.
-struct Task(Arc<Slot>);
+struct Task(Arc<Mailbox>);
 
 impl Task {
-    fn begin(slot: &Arc<Slot>) -> Self {
+    fn begin(slot: &Arc<Mailbox>) -> Self {
         slot.begin_task();
         Self(slot.clone())
     }
@@ -60,11 +60,11 @@ impl Drop for Task {
 
 impl Incarnation {
     /// Performs the parts of an effect other than its events and reply.
-    pub(super) fn after(&mut self, after: After, revision: Seq) {
+    pub(super) fn after(&mut self, after: PostCommit, revision: Seq) {
         if let Some(committed) = after.kept {
-            self.follow_up(committed);
+            self.start_due_work(committed);
         }
-        for (span, side) in after.sides {
+        for (span, side) in after.side_effects {
             span.in_scope(|| self.side(side, revision));
         }
         for change in after.timers {
@@ -75,26 +75,27 @@ impl Incarnation {
         }
     }
 
-    fn side(&self, side: Side, revision: Seq) {
+    fn side(&self, side: SideEffect, revision: Seq) {
         let Some(kinds) = self.slot.kind.shared.kinds.get() else { return };
-        let context = SideContext { entity: self.slot.id.clone(), revision, kinds: kinds.clone() };
-        let log = |context: &SideContext, error: &dyn std::fmt::Display| {
+        let context =
+            SideEffectContext { entity: self.slot.id.clone(), revision, kinds: kinds.clone() };
+        let log = |context: &SideEffectContext, error: &dyn std::fmt::Display| {
             let (entity, revision) = (&context.entity, context.revision);
             tracing::warn!(%entity, %revision, %error, "a side effect failed");
         };
         match side {
-            Side::Call(call) => {
+            SideEffect::Call(call) => {
                 if let Err(error) = call(&context) {
                     log(&context, &error);
                 }
             }
-            Side::Task(make) => {
-                let counted = Task::begin(&self.slot);
+            SideEffect::Task(make) => {
+                let task_guard = Task::begin(&self.slot);
                 let work = async move {
                     let run = async { make(context.clone()).await };
                     let ran = tokio::select! {
                         biased;
-                        () = counted.0.kind.shared.killed() => return,
+                        () = task_guard.0.kind.shared.killed() => return,
                         ran = AssertUnwindSafe(run).catch_unwind() => ran,
                     };
                     match ran {
@@ -102,7 +103,7 @@ impl Incarnation {
                         Ok(Err(error)) => log(&context, &error),
                         Err(panic) => log(&context, &panic_text(panic.as_ref())),
                     }
-                    drop(counted);
+                    drop(task_guard);
                 };
                 spawn(Box::pin(work.in_current_span()));
             }
@@ -119,7 +120,7 @@ impl Incarnation {
         self.next_timer += 1;
         let fire = async move {
             tokio::time::sleep(after).await;
-            slot.tell(generation, Note::Timer(number));
+            slot.tell(generation, Signal::Timer(number));
         };
         let task = AbortOnDrop::new(&spawn(Box::pin(fire)));
         self.timers.push(Timer { number, name, command, _task: task });
@@ -132,20 +133,23 @@ impl Incarnation {
         let Timer { name, command, .. } = self.timers.remove(at);
         match self.slot.kind.offer(&self.slot.id, command) {
             // Reschedule the timer, because nothing else would.
-            Err(Refused { error: AskError::Busy { .. } | AskError::NodeBusy { .. }, envelope }) => {
-                return self.set_timer(name, BUSY, envelope);
+            Err(RejectedCommand {
+                error: AskError::Busy { .. } | AskError::NodeBusy { .. },
+                envelope,
+            }) => {
+                return self.set_timer(name, BUSY_RETRY_DELAY, envelope);
             }
-            Err(Refused { error, .. }) => {
+            Err(RejectedCommand { error, .. }) => {
                 tracing::warn!(entity = %self.slot.id, name, %error, "a timer's command was rejected");
             }
             Ok(()) => {}
         }
         if let Some(core) = &mut self.core {
-            core.timer_is_gone(&name);
+            core.forget_timer(&name);
         }
     }
 
-    /// Saves a snapshot, then replicates it and deletes old events; see [`spread`].
+    /// Saves a snapshot, then replicates it and deletes old events; see [`replicate_snapshot`].
     pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
         let Some(core) = &mut self.core else { return };
         core.snapshot_saved(true);
@@ -159,16 +163,16 @@ impl Incarnation {
             state,
         };
         let retention = Retention::newest(settings.keep_snapshots);
-        let (counted, generation) = (Task::begin(&self.slot), self.generation);
+        let (task_guard, generation) = (Task::begin(&self.slot), self.generation);
         let epoch = self.tenure.epoch;
         spawn(Box::pin(async move {
-            let slot = &counted.0;
+            let slot = &task_guard.0;
             let (of, image) = (slot.clone(), snapshot.clone());
             let check = move || {
                 let checked = catch_unwind(AssertUnwindSafe(|| check(&of, &image)));
                 checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
             };
-            let checked = match snapshot.state.len() > LARGE {
+            let checked = match snapshot.state.len() > OFFLOAD_THRESHOLD {
                 true => shared
                     .env
                     .offload(check)
@@ -179,14 +183,14 @@ impl Incarnation {
             if let Err(reason) = checked {
                 tracing::error!(entity = %slot.id, reason, "snapshot skipped: the encoded state \
                                                             cannot be decoded");
-                slot.tell(generation, Note::Saved);
+                slot.tell(generation, Signal::Saved);
                 return;
             }
             match shared.snapshots.save(vec![snapshot.clone()], retention).await {
                 Ok(saved) => {
                     tracing::debug!(entity = %slot.id, %seq, "snapshot saved");
                     if let Some(saved) = saved.first() {
-                        spread(slot, snapshot, *saved, epoch).await;
+                        replicate_snapshot(slot, snapshot, *saved, epoch).await;
                     }
                 }
                 // Later snapshots will fail too, unless the state shrinks.
@@ -198,8 +202,8 @@ impl Incarnation {
                     tracing::warn!(entity = %slot.id, %seq, %error, "failed to save a snapshot")
                 }
             }
-            slot.tell(generation, Note::Saved);
-            drop(counted);
+            slot.tell(generation, Signal::Saved);
+            drop(task_guard);
         }));
     }
 
@@ -209,14 +213,14 @@ impl Incarnation {
         core.snapshot_saved(false);
         // After a failed command, the state may be partially changed.
         if matches!(self.end, End::No | End::Passivate) {
-            self.save_owed();
+            self.save_deferred_snapshot();
         }
     }
 
     /// Saves the snapshot that was deferred during another save, once its events are committed.
-    pub(super) fn save_owed(&mut self) {
+    pub(super) fn save_deferred_snapshot(&mut self) {
         if let Some(core) = &mut self.core {
-            core.take_owed();
+            core.take_deferred_snapshot();
             self.release();
         }
     }
@@ -224,16 +228,16 @@ impl Incarnation {
 
 /// Checks that a snapshot is usable, because older snapshots and events may be deleted on the
 /// strength of it.
-fn check(slot: &Slot, snapshot: &Snapshot) -> Result<(), String> {
+fn check(slot: &Mailbox, snapshot: &Snapshot) -> Result<(), String> {
     let rules = &slot.kind.rules;
     let version = snapshot.schema_version;
     image::check(&*rules.entity, &rules.settings, version, &snapshot.state)
 }
 
 /// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.
-async fn spread(slot: &Slot, snapshot: Snapshot, saved: Saved, epoch: Term) {
+async fn replicate_snapshot(slot: &Mailbox, snapshot: Snapshot, saved: Saved, epoch: Term) {
     let settings = slot.kind.settings();
-    let (to, sharing) = match &slot.kind.shared.replicas {
+    let (to, sharing) = match &slot.kind.shared.replicator {
         None => (saved.oldest, None),
         Some(replicas) => {
             let shared = replicas.share(slot.shard, snapshot, settings.keep_snapshots, saved).await;
@@ -250,7 +254,7 @@ async fn spread(slot: &Slot, snapshot: Snapshot, saved: Saved, epoch: Term) {
     drop(sharing);
 }
 
-async fn delete_events(slot: &Slot, to: Seq, epoch: Term) {
+async fn delete_events(slot: &Mailbox, to: Seq, epoch: Term) {
     match slot.kind.shared.journal.delete_to(&slot.id, to, epoch).await {
         Ok(()) => tracing::debug!(entity = %slot.id, %to, "events deleted"),
         Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "failed to delete events"),

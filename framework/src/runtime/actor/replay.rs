@@ -16,20 +16,20 @@ use crate::{
         erased_effect::panic_text,
         error::has_stopped,
         settings::EntitySettings,
-        state_machine::{Core, window::Answered},
+        state_machine::{StateMachine, window::CompletedRequest},
         system_state::{Reserved, is_reserved},
     },
-    runtime::mailbox::Slot,
+    runtime::mailbox::Mailbox,
 };
 
 /// Replays a state up to the newest event. With `may_lag`, the local replica may be behind the
 /// snapshot, because snapshots are replicated as soon as their events are committed. The snapshot
 /// is then the newest local state.
 pub(super) async fn replay(
-    slot: &Slot,
-    mut core: Box<Core>,
+    slot: &Mailbox,
+    mut core: Box<StateMachine>,
     may_lag: bool,
-) -> Result<Box<Core>, Halt> {
+) -> Result<Box<StateMachine>, Halt> {
     let journal = &slot.kind.shared.journal;
     let base = core.seq();
     let mut chunks = journal.replay(&slot.id, ReplayRange::from(base.next()));
@@ -48,8 +48,8 @@ pub(super) async fn replay(
         // deleted.
         let head = journal.head(&slot.id).await.map_err(halt)?;
         // On a follower, new events may have arrived since the replay.
-        let is_whole = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
-        if !is_whole {
+        let is_complete = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
+        if !is_complete {
             let reason = format!(
                 "the entity has events up to {}, those up to {} are deleted, and the newest \
                  usable snapshot is at {base}",
@@ -62,7 +62,11 @@ pub(super) async fn replay(
 }
 
 /// Applies one record, which must be the next in sequence.
-fn take(core: &mut Core, record: EventRecord, settings: &EntitySettings) -> Result<(), Halt> {
+fn take(
+    core: &mut StateMachine,
+    record: EventRecord,
+    settings: &EntitySettings,
+) -> Result<(), Halt> {
     let seq = record.seq;
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
@@ -84,7 +88,7 @@ fn take(core: &mut Core, record: EventRecord, settings: &EntitySettings) -> Resu
                 // Copy the reply, because it is a slice of the whole read buffer and would keep
                 // that buffer in memory.
                 let reply = Bytes::copy_from_slice(&request.reply);
-                core.replay_request(Answered { id, seq, at, reply }, settings);
+                core.replay_request(CompletedRequest { id, seq, at, reply }, settings);
             }
             return Ok(());
         }
@@ -109,8 +113,8 @@ mod tests {
 
     use super::*;
     use crate::entity::{
-        state_machine::{tests::Sum, window::Window},
-        system_state::Meta,
+        state_machine::{tests::Sum, window::DedupWindow},
+        system_state::SystemState,
     };
 
     /// Cause: the reply recorded for a request was a slice of the buffer that the log was read
@@ -120,9 +124,9 @@ mod tests {
     fn recorded_reply_does_not_retain_read_buffer() {
         let read = Bytes::from(vec![1; 1 << 20]);
         let entity = EntityId::new("sum", "a").unwrap();
-        let kept = (Window::default(), Meta::default());
+        let kept = (DedupWindow::default(), SystemState::default());
         let state = crate::entity::erased::erase_state::<Sum>(0);
-        let mut core = Core::new(entity.clone(), state, Seq::ZERO, kept);
+        let mut core = StateMachine::new(entity.clone(), state, Seq::ZERO, kept);
         let record = EventRecord {
             entity,
             seq: Seq(1),

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use super::{Halt, load, permit, replay};
 use crate::{
-    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Core},
-    runtime::mailbox::Slot,
+    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
+    runtime::mailbox::Mailbox,
 };
 
 /// Updates an entity's cached state from the local replica.
-pub(super) async fn refresh(slot: &Slot) {
+pub(super) async fn refresh(slot: &Mailbox) {
     let (kind, now) = (&slot.kind, slot.kind.shared.millis(Instant::now()));
     let shadow = kind.shadows.get(&slot.id, now);
     let mut held = shadow.lock().await;
@@ -28,7 +28,7 @@ pub(super) async fn refresh(slot: &Slot) {
 
 /// Runs a read-only command against the cached state and sends its reply. Returns the revision that
 /// it read.
-pub(super) async fn look(slot: &Slot, mut envelope: BoxEnvelope) -> Seq {
+pub(super) async fn look(slot: &Mailbox, mut envelope: BoxEnvelope) -> Seq {
     let shared = &slot.kind.shared;
     let shadow = slot.kind.shadows.get(&slot.id, shared.millis(Instant::now()));
     let mut held = shadow.lock().await;
@@ -48,7 +48,10 @@ pub(super) async fn look(slot: &Slot, mut envelope: BoxEnvelope) -> Seq {
 
 /// Replays the newest events onto the cached state. If there is none or that fails, recovers from
 /// scratch.
-pub(super) async fn read(slot: &Slot, known: Option<Box<Core>>) -> Result<Box<Core>, Halt> {
+pub(super) async fn read(
+    slot: &Mailbox,
+    known: Option<Box<StateMachine>>,
+) -> Result<Box<StateMachine>, Halt> {
     if let Some(core) = known
         && let Ok(core) = replay::replay(slot, core, true).await
     {
@@ -58,7 +61,7 @@ pub(super) async fn read(slot: &Slot, known: Option<Box<Core>>) -> Result<Box<Co
     load(slot, true).await
 }
 
-fn refusal(slot: &Slot, halt: Halt) -> AskError {
+fn refusal(slot: &Mailbox, halt: Halt) -> AskError {
     let (entity, shard) = (slot.id.clone(), slot.shard);
     match halt {
         Halt::Quarantine(reason) => AskError::Quarantined { entity, reason: reason.into() },

@@ -12,16 +12,16 @@ use tokio::time::Instant;
 use super::{End, Incarnation};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Decision},
-    runtime::mailbox::{Note, Work},
+    runtime::mailbox::{Signal, Work},
 };
 
 /// The maximum number of steps, and the time slice for starting them, before the actor yields.
 const BURST: usize = 64;
-const TURN: Duration = Duration::from_millis(1);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 impl Incarnation {
     /// Processes the mailbox. Returns true if more work may remain.
-    pub(super) fn run(&mut self, myself: &ActorRef<Note>) -> Result<bool, ActorProcessingErr> {
+    pub(super) fn run(&mut self, myself: &ActorRef<Signal>) -> Result<bool, ActorProcessingErr> {
         let shared = self.slot.kind.shared.clone();
         let (now, wall) = (Instant::now(), shared.env.clock.now());
         self.enter_shard();
@@ -29,8 +29,8 @@ impl Incarnation {
             if self.core.is_none() {
                 return Ok(false);
             }
-            self.check_tenure();
-            match self.slot.next(self.room()) {
+            self.check_ownership();
+            match self.slot.next(self.admission()) {
                 Work::Notices(notices) => self.resolve(notices),
                 Work::Command(envelope) => {
                     if envelope.is_use() {
@@ -46,21 +46,21 @@ impl Incarnation {
                 }
                 // Check once more, because the mailbox does not wake an actor that is already
                 // awake.
-                Work::Nothing if self.check_tenure() => {}
+                Work::Nothing if self.check_ownership() => {}
                 Work::Nothing => {
                     self.confirm_reads();
-                    return self.rest(myself).map(|()| false);
+                    return self.on_idle(myself).map(|()| false);
                 }
             }
             self.release();
             // Handlers may be slow, and `now` is used to detect expired commands.
-            if now.elapsed() >= TURN {
+            if now.elapsed() >= TIME_SLICE {
                 break;
             }
         }
         self.confirm_reads();
         // The mailbox still considers the actor awake, so nothing else sends this.
-        myself.cast(Note::Wake)?;
+        myself.cast(Signal::Wake)?;
         Ok(true)
     }
 
@@ -73,7 +73,7 @@ impl Incarnation {
         if envelope.options().is_expired(now) {
             return self.slot.refuse(envelope, expired());
         }
-        core.short_of(self.slot.kind.shared.journal.shortage(self.slot.shard));
+        core.set_backpressure(self.slot.kind.shared.journal.shortage(self.slot.shard));
         // The span adds the command to everything logged while it is handled. Nothing is formatted
         // if the span is disabled.
         let span = tracing::debug_span!(

@@ -11,23 +11,28 @@ use duractor_snapshot::{Criteria, Snapshot, SnapshotError};
 use crate::{
     entity::{
         erased_effect::panic_text,
-        state_machine::{Core, image, window::Window},
-        system_state::Meta,
+        state_machine::{StateMachine, image, window::DedupWindow},
+        system_state::SystemState,
     },
-    runtime::mailbox::Slot,
+    runtime::mailbox::Mailbox,
 };
 
 /// Loads the newest usable snapshot, logging and skipping unusable ones. Also returns whether other
 /// snapshots may exist because the store could not read its file, which it then reopens.
-pub(super) async fn load(slot: &Slot) -> (Box<Core>, bool) {
+pub(super) async fn load(slot: &Mailbox) -> (Box<StateMachine>, bool) {
     let mut newest = Some(Seq::MAX);
     loop {
         let found = read(slot, newest).await;
         let may_have_others = found.is_err();
         let Ok(Some(snapshot)) = found else {
-            let (state, kept) =
-                (slot.kind.rules.entity.default_state(), (Window::default(), Meta::default()));
-            return (Box::new(Core::new(slot.id.clone(), state, Seq::ZERO, kept)), may_have_others);
+            let (state, kept) = (
+                slot.kind.rules.entity.default_state(),
+                (DedupWindow::default(), SystemState::default()),
+            );
+            return (
+                Box::new(StateMachine::new(slot.id.clone(), state, Seq::ZERO, kept)),
+                may_have_others,
+            );
         };
         let reason = match decode(slot, &snapshot) {
             Ok(core) => return (core, false),
@@ -39,18 +44,18 @@ pub(super) async fn load(slot: &Slot) -> (Box<Core>, bool) {
 }
 
 /// Decodes a snapshot, or returns why it is unusable.
-pub(super) fn decode(slot: &Slot, snapshot: &Snapshot) -> Result<Box<Core>, String> {
+pub(super) fn decode(slot: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
     let rules = &slot.kind.rules;
     let decoded = catch_unwind(AssertUnwindSafe(|| {
         let (version, state) = (snapshot.schema_version, &snapshot.state);
         image::decode(&*rules.entity, &rules.settings, version, state)
     }));
     let (state, window, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
-    Ok(Box::new(Core::new(slot.id.clone(), state, snapshot.seq, (window, meta))))
+    Ok(Box::new(StateMachine::new(slot.id.clone(), state, snapshot.seq, (window, meta))))
 }
 
 /// Reads the newest verified snapshot at or before `newest`, if any.
-async fn read(slot: &Slot, newest: Option<Seq>) -> Result<Option<Snapshot>, SnapshotError> {
+async fn read(slot: &Mailbox, newest: Option<Seq>) -> Result<Option<Snapshot>, SnapshotError> {
     let Some(newest) = newest else { return Ok(None) };
     let loaded = slot.kind.shared.snapshots.load(&slot.id, Criteria::up_to(newest)).await;
     loaded.inspect_err(|error| {

@@ -17,18 +17,18 @@ use tokio::time::{Instant, timeout};
 use super::{End, Incarnation};
 use crate::{
     entity::{error::AskError, settings::EntitySettings},
-    runtime::mailbox::{Note, Slot},
+    runtime::mailbox::{Mailbox, Signal},
     support::task::spawn,
 };
 
 /// How long an entity that the journal rejected waits for this node to learn of the ownership
 /// change. A leadership transfer takes 10 to 110 ms, and leadership may stay on this node.
-const UNTOLD: Duration = Duration::from_millis(50);
+const OWNERSHIP_NOTICE_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl Incarnation {
     /// Handles an empty mailbox. If the incarnation is due to end, it does so once nothing is in
     /// flight.
-    pub(super) fn rest(&mut self, myself: &ActorRef<Note>) -> Result<(), ActorProcessingErr> {
+    pub(super) fn on_idle(&mut self, myself: &ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
         let Some(core) = &mut self.core else { return Ok(()) };
         // A tentative transaction batch may be about to reach the journal, so wait for its outcome
         // before ending.
@@ -49,7 +49,7 @@ impl Incarnation {
         }
         match mem::replace(&mut self.end, End::No) {
             End::No => {
-                if let Some(error) = self.slot.kind.shared.refusal() {
+                if let Some(error) = self.slot.kind.shared.closed_error() {
                     self.close(&error, myself);
                 } else if buggify("early_passivation") {
                     self.passivate(myself);
@@ -60,8 +60,8 @@ impl Incarnation {
             }
             End::Passivate => {
                 self.slot.put_back(core.take_stash().into_iter());
-                self.save_owed();
-                self.leave_agenda(true);
+                self.save_deferred_snapshot();
+                self.update_wakeup_index(true);
                 self.leave(myself);
                 self.slot.vacate();
                 Ok(())
@@ -70,10 +70,10 @@ impl Incarnation {
                 self.slot.put_back(core.take_stash().into_iter());
                 // If only the journal knows of the change so far, delay the restart. The next
                 // incarnation would otherwise get the same error immediately, in an endless loop.
-                let untold = self.is_owner() && self.slot.died(self.generation);
+                let notice_pending = self.is_owner() && self.slot.died(self.generation);
                 self.leave(myself);
-                if untold {
-                    start_when_told(&self.slot, self.tenure.epoch);
+                if notice_pending {
+                    restart_after_ownership_notice(&self.slot, self.tenure.epoch);
                 } else {
                     self.slot.vacate_deposed();
                 }
@@ -81,7 +81,7 @@ impl Incarnation {
             }
             End::Crash(reason) => {
                 self.slot.put_back(core.take_stash().into_iter());
-                self.come_back();
+                self.wake_if_work_pending();
                 self.core = None;
                 self.timers.clear();
                 self.errands.clear();
@@ -93,53 +93,54 @@ impl Incarnation {
 
     /// Passivates the entity if it is idle. Triggered by the idle timeout or the limit on active
     /// entities.
-    pub(super) fn passivate(&mut self, myself: &ActorRef<Note>) {
+    pub(super) fn passivate(&mut self, myself: &ActorRef<Signal>) {
         let expired = self.core.as_mut().map(|core| core.take_expired(Instant::now()));
         for stashed in expired.into_iter().flatten() {
             self.slot.refuse(stashed, AskError::Expired { entity: self.slot.id.clone() });
         }
         // Work that has been failing for some time can wait in the wakeup index instead. One
         // unavailable receiver must not keep all of its senders in memory.
-        let is_idle = self.is_idle() || self.is_calm() && self.only_rests();
+        let is_idle =
+            self.is_idle() || self.is_idle_except_background() && self.is_only_backing_off();
         let may_leave = self.is_owner() && is_idle && !self.slot.kind.settings().remember;
         if !may_leave || self.slot.is_busy() {
             return;
         }
         // No snapshot is being saved any more, but the notification may not have arrived yet.
-        self.save_owed();
+        self.save_deferred_snapshot();
         // Do this before vacating the mailbox. The next incarnation may register in the wakeup
         // index immediately, and must stay registered.
-        self.leave_agenda(false);
+        self.update_wakeup_index(false);
         if self.slot.vacate_if_idle() {
             tracing::debug!(entity = %self.slot.id, "passivated");
             self.leave(myself);
         } else {
-            self.errands.enter_anew();
+            self.errands.forget_registration();
         }
     }
 
     /// Returns whether nothing is in flight and nothing will start by itself.
     fn is_idle(&self) -> bool {
-        !self.errands.is_busy() && self.is_calm()
+        !self.errands.is_busy() && self.is_idle_except_background()
     }
 
     /// Like `is_idle`, but ignores background work.
-    fn is_calm(&self) -> bool {
+    fn is_idle_except_background(&self) -> bool {
         matches!(self.end, End::No)
             && self.timers.is_empty()
             && self.core.as_ref().is_some_and(|core| core.is_idle())
     }
 
     /// Stops the incarnation once its queue is empty, because the node accepts no more commands.
-    fn close(&mut self, error: &AskError, myself: &ActorRef<Note>) {
-        self.save_owed();
+    fn close(&mut self, error: &AskError, myself: &ActorRef<Signal>) {
+        self.save_deferred_snapshot();
         let Some(core) = &mut self.core else { return };
         for envelope in core.take_stash() {
             self.slot.refuse(envelope, error.clone());
         }
         if core.is_held() {
             // The decision can no longer arrive here. The next owner queries it.
-            self.slot.refuse_waiting(error);
+            self.slot.reject_queued(error);
         }
         if self.slot.vacate_if_empty() {
             self.leave(myself);
@@ -147,7 +148,7 @@ impl Incarnation {
     }
 
     /// Stops the actor. The mailbox no longer belongs to this incarnation.
-    fn leave(&mut self, myself: &ActorRef<Note>) {
+    fn leave(&mut self, myself: &ActorRef<Signal>) {
         self.core = None;
         self.timers.clear();
         self.errands.clear();
@@ -170,12 +171,12 @@ fn is_about_shard(error: &JournalError) -> bool {
 
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
-pub(super) fn ended(slot: &Arc<Slot>, generation: u32, failure: &str) {
+pub(super) fn ended(slot: &Arc<Mailbox>, generation: u32, failure: &str) {
     if !slot.died(generation) {
         return;
     }
     let shared = &slot.kind.shared;
-    if shared.refusal().is_some() {
+    if shared.closed_error().is_some() {
         return slot.close(true);
     }
     let failures = slot.failures.fetch_add(1, Relaxed);
@@ -190,12 +191,12 @@ pub(super) fn ended(slot: &Arc<Slot>, generation: u32, failure: &str) {
 }
 
 /// Starts the next incarnation once this node learns who owns the shard, or after a timeout.
-fn start_when_told(slot: &Arc<Slot>, epoch: Term) {
+fn restart_after_ownership_notice(slot: &Arc<Mailbox>, epoch: Term) {
     let slot = slot.clone();
     spawn(Box::pin(async move {
         if let Some(hold) = slot.hold() {
             // Retry in either case.
-            let _ = timeout(UNTOLD, hold.lost(epoch)).await;
+            let _ = timeout(OWNERSHIP_NOTICE_TIMEOUT, hold.lost(epoch)).await;
         }
         slot.restart();
     }));
@@ -206,10 +207,10 @@ fn start_when_told(slot: &Arc<Slot>, epoch: Term) {
 fn backoff(settings: &EntitySettings, failures: u32, random: u64) -> Duration {
     let doubled = settings.restart_min.saturating_mul(1 << failures.min(20));
     let delay = doubled.min(settings.restart_max);
-    let spread = 0.5 + (random >> 11) as f64 / (1u64 << 53) as f64;
+    let jitter = 0.5 + (random >> 11) as f64 / (1u64 << 53) as f64;
     // `mul_f64` would panic if the result overflowed a `Duration`.
-    let spread = Duration::try_from_secs_f64(delay.as_secs_f64() * spread);
-    spread.unwrap_or(Duration::MAX).min(settings.restart_max)
+    let jitter = Duration::try_from_secs_f64(delay.as_secs_f64() * jitter);
+    jitter.unwrap_or(Duration::MAX).min(settings.restart_max)
 }
 
 #[cfg(test)]

@@ -17,36 +17,40 @@ use crate::{
         state_machine::{Offer, Undecided},
         txn::{Ready, Settle, Settled},
         txn_coordinator::{Resolve, coordinator},
-        txn_envelope::Stepping,
+        txn_envelope::StepEnvelope,
     },
     runtime::{
         dispatch,
-        mailbox::{Notice, Room, Slot},
+        mailbox::{Admission, Mailbox, Notice},
     },
     support::task::{AbortOnDrop, spawn},
 };
 
 /// The time limit for one query for the decision.
-const ASK: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay between queries. It doubles up to the maximum below.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The task that queries the decision on a prepared transaction.
-pub(super) struct Watch {
+pub(super) struct DecisionWatcher {
     number: u64,
     _task: AbortOnDrop,
 }
 
 impl Incarnation {
     /// Returns which commands may currently be taken from the mailbox.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn admission(&self) -> Admission {
         let settings = self.slot.kind.settings();
         match &self.core {
             Some(core) if matches!(self.end, End::No) && !core.has_failed() => {
-                if core.is_held() || !core.has_room(settings) { Room::Steps } else { Room::All }
+                if core.is_held() || !core.has_capacity(settings) {
+                    Admission::Steps
+                } else {
+                    Admission::All
+                }
             }
-            _ => Room::Nothing,
+            _ => Admission::Nothing,
         }
     }
 
@@ -54,8 +58,8 @@ impl Incarnation {
     pub(super) fn offer(&mut self, offer: Offer) {
         // The command was evaluated on state that includes rejected batches, or parked ones that
         // may never be written. The journal would not detect this for a read-only participant.
-        let refused = self.core.as_mut().is_some_and(|core| core.pipeline().has_refused());
-        if refused || !self.errands.may_write(None) {
+        let rejected = self.core.as_mut().is_some_and(|core| core.pipeline().has_rejected_batch());
+        if rejected || !self.errands.may_write(None) {
             return self.settled(Settled::Aborted);
         }
         let Offer { draft, reply, ready } = offer;
@@ -88,29 +92,31 @@ impl Incarnation {
         }
         self.watch = undecided.map(|mut undecided| {
             if recovered {
-                undecided.patience = Duration::ZERO;
+                undecided.timeout = Duration::ZERO;
             }
             let number = undecided.number;
             let task = spawn(Box::pin(ask(self.slot.clone(), undecided)));
-            Watch { number, _task: AbortOnDrop::new(&task) }
+            DecisionWatcher { number, _task: AbortOnDrop::new(&task) }
         });
     }
 }
 
 /// Queries the decision repeatedly. The task is aborted once the entity has applied it.
-async fn ask(slot: Arc<Slot>, undecided: Undecided) {
-    let Undecided { tx, number, patience } = undecided;
+async fn ask(slot: Arc<Mailbox>, undecided: Undecided) {
+    let Undecided { tx, number, timeout: patience } = undecided;
     sleep(patience).await;
     let shared = slot.kind.shared.clone();
     let resolve = Resolve { attempt: tx.attempt, entity: slot.id.clone(), number };
     let mut wait = WAIT_MIN;
     loop {
-        slot.refuse_expired();
-        let asked = match coordinator(&tx.id) {
-            Ok(to) => dispatch::ask(&shared, &to, &resolve, (true, Instant::now() + ASK)).await,
+        slot.reject_expired();
+        let reply = match coordinator(&tx.id) {
+            Ok(to) => {
+                dispatch::ask(&shared, &to, &resolve, (true, Instant::now() + QUERY_TIMEOUT)).await
+            }
             Err(error) => Err(error),
         };
-        match asked {
+        match reply {
             Ok(commit) => {
                 tracing::debug!(entity = %slot.id, id = tx.id, commit, "received the transaction's decision from the coordinator");
                 decide(&slot, Step::Decide { tx: tx.clone(), number: Some(number), commit });
@@ -125,10 +131,10 @@ async fn ask(slot: Arc<Slot>, undecided: Undecided) {
     }
 }
 
-fn decide(slot: &Arc<Slot>, step: Step) {
-    let step = Stepping::boxed(step, "duractor.decide", Options::default(), None);
-    if let Err(refused) = slot.kind.offer(&slot.id, step) {
-        let error: AskError = refused.into();
+fn decide(slot: &Arc<Mailbox>, step: Step) {
+    let step = StepEnvelope::boxed(step, "duractor.decide", Options::default(), None);
+    if let Err(rejected) = slot.kind.offer(&slot.id, step) {
+        let error: AskError = rejected.into();
         tracing::debug!(entity = %slot.id, %error, "the entity did not accept the transaction's \
                                                     decision; retrying");
     }

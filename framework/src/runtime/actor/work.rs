@@ -20,17 +20,17 @@ use tokio::{
 
 use crate::{
     entity::{
-        command_set::{Raw, door},
+        command_set::{RawCommand, door},
         delivery_outcome,
-        envelope::Away,
+        envelope::RemoteReply,
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
         system_state::{Call, Origin, outbox::Pending},
     },
     net::framing::short,
     runtime::{
-        dispatch::carry,
-        mailbox::{Done, Slot},
+        dispatch::dispatch,
+        mailbox::{Mailbox, WorkOutcome},
         system_commands::note,
     },
     support::task::deadline,
@@ -41,10 +41,10 @@ const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
 /// holds a concurrency permit.
-const TRY: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the key that identifies a work item within its entity.
-pub(super) fn work_of(origin: &Origin) -> Option<(u8, u64)> {
+pub(super) fn work_key(origin: &Origin) -> Option<(u8, u64)> {
     match origin {
         Origin::Delivery { .. } => None,
         Origin::Outcome { number, .. } => Some((0, *number)),
@@ -53,32 +53,32 @@ pub(super) fn work_of(origin: &Origin) -> Option<(u8, u64)> {
 }
 
 /// Exponential backoff between attempts.
-struct Pause(Duration);
+struct Backoff(Duration);
 
 /// An entity may be passivated while its work backs off for at least this long.
-const LONG: Duration = Duration::from_secs(1);
+const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
 
-impl Pause {
+impl Backoff {
     /// Sleeps and doubles the delay. If `resting` is given, the entity may be passivated during a
     /// long delay.
     async fn wait(&mut self, resting: Option<&AtomicUsize>) {
-        let _rest = resting.filter(|_| self.0 >= LONG).map(Rest::begin);
+        let _guard = resting.filter(|_| self.0 >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
         sleep(self.0).await;
         self.0 = (self.0 * 2).min(RETRY_MAX);
     }
 }
 
 /// A guard that counts a work item as backing off.
-struct Rest<'a>(&'a AtomicUsize);
+struct BackoffGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Rest<'a> {
+impl<'a> BackoffGuard<'a> {
     fn begin(resting: &'a AtomicUsize) -> Self {
         resting.fetch_add(1, Relaxed);
         Self(resting)
     }
 }
 
-impl Drop for Rest<'_> {
+impl Drop for BackoffGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -87,21 +87,24 @@ impl Drop for Rest<'_> {
 /// The maximum number of concurrent delivery attempts per entity, applied separately to first
 /// attempts and retries. An unreachable receiver therefore delays other deliveries only with its
 /// first attempt.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_DELIVERIES: usize = 16;
 
 /// Concurrency limits for delivery attempts.
-pub(super) struct Turns {
+pub(super) struct DeliveryLimits {
     first: Semaphore,
     again: Semaphore,
 }
 
-impl Default for Turns {
+impl Default for DeliveryLimits {
     fn default() -> Self {
-        Self { first: Semaphore::new(AT_ONCE), again: Semaphore::new(AT_ONCE) }
+        Self {
+            first: Semaphore::new(MAX_CONCURRENT_DELIVERIES),
+            again: Semaphore::new(MAX_CONCURRENT_DELIVERIES),
+        }
     }
 }
 
-impl Turns {
+impl DeliveryLimits {
     fn of(&self, is_first: bool) -> &Semaphore {
         if is_first { &self.first } else { &self.again }
     }
@@ -109,13 +112,13 @@ impl Turns {
 
 /// Sends a delivery to its receiver, and records its completion or outcome.
 pub(super) async fn deliver(
-    slot: Arc<Slot>,
-    turns: Arc<Turns>,
+    slot: Arc<Mailbox>,
+    turns: Arc<DeliveryLimits>,
     number: u64,
     pending: Pending,
-) -> Done {
+) -> WorkOutcome {
     let settings = slot.kind.settings();
-    let (mut refused, mut pause, mut is_first) = (0, Pause(RETRY_MIN), true);
+    let (mut rejected, mut backoff, mut is_first) = (0, Backoff(RETRY_MIN), true);
     let outcome = loop {
         let origin = Origin::Delivery {
             from: slot.id.clone(),
@@ -124,102 +127,103 @@ pub(super) async fn deliver(
             wants_reply: pending.then.is_some(),
         };
         // The semaphore is never closed. The permit is released before the backoff.
-        let turn = turns.of(is_first).acquire().await;
-        let (shared, within) = (&slot.kind.shared, (true, deadline(settings.ask_timeout.min(TRY))));
-        let carried = carry(shared, &pending.to, &pending.call, Some(origin), within).await;
-        drop(turn);
+        let permit = turns.of(is_first).acquire().await;
+        let (shared, within) =
+            (&slot.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
+        let result = dispatch(shared, &pending.to, &pending.call, Some(origin), within).await;
+        drop(permit);
         is_first = false;
-        let error = match carried {
+        let error = match result {
             Ok(reply) => break Ok(reply),
             Err(error) => error,
         };
-        if slot.kind.shared.refusal().is_some() {
-            return Done::Ended;
+        if slot.kind.shared.closed_error().is_some() {
+            return WorkOutcome::Ended;
         }
         let is_final = matches!(error, AskError::Forgotten { .. });
         // During an upgrade, another node's release may know the command, or the receiver's soon
         // will.
-        let waits = is_unreadable(&error) && slot.kind.shared.mixed.load(Relaxed);
-        refused += u32::from(is_refusal(&error) && !waits);
+        let waits = is_unreadable(&error) && slot.kind.shared.mixed_versions.load(Relaxed);
+        rejected += u32::from(is_rejection(&error) && !waits);
         let (entity, to, command) = (&slot.id, &pending.to, &pending.call.command);
-        if is_final || refused >= settings.delivery_attempts {
+        if is_final || rejected >= settings.delivery_attempts {
             tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
             break Err(short(&error));
         }
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
         // The rejection count exists only in memory, so the entity must not be passivated once it
         // is nonzero.
-        pause.wait((refused == 0).then_some(&slot.resting)).await;
+        backoff.wait((rejected == 0).then_some(&slot.backing_off)).await;
     };
     record(&slot, number, &pending, outcome).await
 }
 
 /// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
 /// to help. Damaged data does not count: the sender waits until it is repaired.
-fn is_refusal(error: &AskError) -> bool {
+fn is_rejection(error: &AskError) -> bool {
     let is_damaged =
         matches!(error, AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)));
-    !is_damaged && !error.may_pass()
+    !is_damaged && !error.is_transient()
 }
 
 async fn record(
-    slot: &Arc<Slot>,
+    slot: &Arc<Mailbox>,
     number: u64,
     pending: &Pending,
     outcome: Result<Bytes, String>,
-) -> Done {
+) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
     let origin = Origin::Outcome { number, given_up };
-    let Some(then) = &pending.then else { return noted(slot, origin).await };
+    let Some(then) = &pending.then else { return record_completion(slot, origin).await };
     let payload = match delivery_outcome::payload(&pending.to, number, outcome) {
         Ok(payload) => payload,
-        Err(error) => return give_up(slot, origin, &error.to_string()).await,
+        Err(error) => return abandon(slot, origin, &error.to_string()).await,
     };
     let call = Call { command: then.command.clone(), version: then.version, payload };
     handle(slot, origin, call).await
 }
 
-pub(super) async fn remind(slot: Arc<Slot>, id: u64, name: String, call: Call) -> Done {
+pub(super) async fn remind(slot: Arc<Mailbox>, id: u64, name: String, call: Call) -> WorkOutcome {
     tracing::debug!(entity = %slot.id, name, "a reminder is due");
     handle(&slot, Origin::Reminder { id, given_up: None }, call).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
-async fn handle(slot: &Arc<Slot>, origin: Origin, call: Call) -> Done {
+async fn handle(slot: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutcome {
     let limit = slot.kind.settings().delivery_attempts;
-    let diary = slot.kind.shared.diary.get();
-    let crashes = work_of(&origin)
+    let diary = slot.kind.shared.wakeups.get();
+    let crashes = work_key(&origin)
         .zip(diary)
         .map_or(0, |(work, diary)| diary.crashes(&slot.id, slot.shard, work));
     if crashes >= limit {
-        return give_up(slot, origin, "the handler fails on every attempt").await;
+        return abandon(slot, origin, "the handler fails on every attempt").await;
     }
-    let (mut refused, mut pause) = (0, Pause(RETRY_MIN));
+    let (mut rejected, mut backoff) = (0, Backoff(RETRY_MIN));
     while let Err(error) = offer(slot, &origin, &call).await {
-        if slot.kind.shared.refusal().is_some() {
-            return Done::Ended;
+        if slot.kind.shared.closed_error().is_some() {
+            return WorkOutcome::Ended;
         }
         let (entity, command) = (&slot.id, &call.command);
         if is_unreadable(&error) {
             tracing::error!(%entity, command, %error, "this release cannot decode a reminder or \
                                                        delivery outcome; leaving it for another \
                                                        release");
-            return Done::Left;
+            return WorkOutcome::Left;
         }
-        refused += u32::from(is_refusal(&error));
-        if refused >= limit {
-            return give_up(slot, origin, &short(&error)).await;
+        rejected += u32::from(is_rejection(&error));
+        if rejected >= limit {
+            return abandon(slot, origin, &short(&error)).await;
         }
         tracing::warn!(%entity, command, %error, "handling a reminder or delivery outcome \
                                                   failed; retrying");
         // The reply in a delivery outcome may exist only in memory.
-        let rests = refused == 0 && matches!(origin, Origin::Reminder { .. });
-        pause.wait(rests.then_some(&slot.resting)).await;
+        let may_passivate = rejected == 0 && matches!(origin, Origin::Reminder { .. });
+        backoff.wait(may_passivate.then_some(&slot.backing_off)).await;
     }
-    Done::Ended
+    WorkOutcome::Ended
 }
 
-async fn offer(slot: &Arc<Slot>, origin: &Origin, call: &Call) -> Result<(), AskError> {
+async fn offer(slot: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(), AskError> {
     let Call { command, version, payload } = call.clone();
     let (kind, id) = (&slot.kind, &slot.id);
     let Some(door) = door(&*kind.rules.entity, &command) else {
@@ -228,20 +232,20 @@ async fn offer(slot: &Arc<Slot>, origin: &Origin, call: &Call) -> Result<(), Ask
             command,
         });
     };
-    let (tell, told) = oneshot::channel();
-    let reply = Away::new(id.clone(), move |answer: Result<Bytes, AskError>| {
+    let (result_tx, result_rx) = oneshot::channel();
+    let reply = RemoteReply::new(id.clone(), move |answer: Result<Bytes, AskError>| {
         // The receiver has been dropped if the incarnation has ended.
-        let _ = tell.send(answer.map(drop));
+        let _ = result_tx.send(answer.map(drop));
     });
     let options = Options { origin: Some(Box::new(origin.clone())), ..Options::default() };
-    // If the command cannot be decoded, `told` receives the error.
-    if let Some(envelope) = door(Raw { version, payload, options, reply }) {
+    // If the command cannot be decoded, `result_rx` receives the error.
+    if let Some(envelope) = door(RawCommand { version, payload, options, reply }) {
         kind.offer(id, envelope)?;
     }
-    told.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+    result_rx.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-async fn give_up(slot: &Arc<Slot>, origin: Origin, reason: &str) -> Done {
+async fn abandon(slot: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutcome {
     tracing::error!(entity = %slot.id, ?origin, reason, "reminder or delivery outcome abandoned; \
                                                          it will not be retried");
     let given_up = Some(reason.to_owned());
@@ -250,28 +254,28 @@ async fn give_up(slot: &Arc<Slot>, origin: Origin, reason: &str) -> Done {
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
         delivery @ Origin::Delivery { .. } => delivery,
     };
-    noted(slot, origin).await
+    record_completion(slot, origin).await
 }
 
 /// Records that a work item is complete.
-async fn noted(slot: &Arc<Slot>, origin: Origin) -> Done {
-    let mut pause = Pause(RETRY_MIN);
+async fn record_completion(slot: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
+    let mut backoff = Backoff(RETRY_MIN);
     loop {
-        let (tell, told) = oneshot::channel();
-        let envelope: BoxEnvelope = note(origin.clone(), tell);
+        let (result_tx, result_rx) = oneshot::channel();
+        let envelope: BoxEnvelope = note(origin.clone(), result_tx);
         let result = match slot.kind.offer(&slot.id, envelope) {
-            Ok(()) => told.await.unwrap_or(Err(AskError::ShuttingDown)),
-            Err(refused) => Err(refused.into()),
+            Ok(()) => result_rx.await.unwrap_or(Err(AskError::ShuttingDown)),
+            Err(rejected) => Err(rejected.into()),
         };
         match result {
-            Ok(()) => return Done::Ended,
-            Err(_) if slot.kind.shared.refusal().is_some() => return Done::Ended,
+            Ok(()) => return WorkOutcome::Ended,
+            Err(_) if slot.kind.shared.closed_error().is_some() => return WorkOutcome::Ended,
             Err(error) => {
                 tracing::debug!(entity = %slot.id, %error, "failed to record the completion of \
                                                             background work; retrying")
             }
         }
-        pause.wait(None).await;
+        backoff.wait(None).await;
     }
 }
 
@@ -287,9 +291,9 @@ mod tests {
     #[test]
     fn full_disk_is_not_a_rejection() {
         let full = JournalError::DiskFull { message: "f".into() };
-        assert!(!is_refusal(&AskError::Journal(full)));
-        assert!(!is_refusal(&AskError::Journal(JournalError::corrupt("file", 3, "w"))));
+        assert!(!is_rejection(&AskError::Journal(full)));
+        assert!(!is_rejection(&AskError::Journal(JournalError::corrupt("file", 3, "w"))));
         let (entity, reason) = (EntityId::new("order", "17").expect("valid"), "r".to_owned());
-        assert!(is_refusal(&AskError::Journal(JournalError::InvalidBatch { entity, reason })));
+        assert!(is_rejection(&AskError::Journal(JournalError::InvalidBatch { entity, reason })));
     }
 }

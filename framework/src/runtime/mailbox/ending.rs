@@ -11,11 +11,11 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{Inner, Phase, Slot};
+use super::{Inner, Mailbox, Phase};
 use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
 
 /// Transitions that the actor makes before it stops.
-impl Slot {
+impl Mailbox {
     /// Returns whether a command or other work is in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.load.load(Relaxed) > 0
@@ -28,7 +28,7 @@ impl Slot {
         if self.is_busy() || !inner.notices.is_empty() {
             return false;
         }
-        self.give_up(&mut inner);
+        self.unregister(&mut inner);
         true
     }
 
@@ -39,7 +39,7 @@ impl Slot {
         if !inner.queue.is_empty() || !inner.notices.is_empty() {
             return false;
         }
-        self.give_up(&mut inner);
+        self.unregister(&mut inner);
         true
     }
 
@@ -47,7 +47,7 @@ impl Slot {
     pub(crate) fn vacate(self: &Arc<Self>) {
         let mut inner = self.lock();
         if inner.queue.is_empty() {
-            self.give_up(&mut inner);
+            self.unregister(&mut inner);
         } else {
             self.start(&mut inner);
         }
@@ -75,27 +75,27 @@ impl Slot {
     pub(crate) fn vacate_deposed(self: &Arc<Self>) {
         let mut inner = self.lock();
         let owned = self.check_owned();
-        let refused = if owned.is_err() { mem::take(&mut inner.queue) } else { VecDeque::new() };
+        let rejected = if owned.is_err() { mem::take(&mut inner.queue) } else { VecDeque::new() };
         if inner.queue.is_empty() {
-            self.give_up(&mut inner);
+            self.unregister(&mut inner);
         } else {
             self.start(&mut inner);
         }
         drop(inner);
         if let Err(error) = owned {
-            self.refuse_all(refused, &error);
+            self.reject_all(rejected, &error);
         }
     }
 
     /// Removes the mailbox and rejects all queued commands, because recovery could not start in
     /// time. Returns whether one of them was a wakeup.
-    pub(crate) fn vacate_refusing(self: &Arc<Self>, error: &AskError) -> bool {
+    pub(crate) fn vacate_rejecting(self: &Arc<Self>, error: &AskError) -> bool {
         let mut inner = self.lock();
-        let refused = mem::take(&mut inner.queue);
-        self.give_up(&mut inner);
+        let rejected = mem::take(&mut inner.queue);
+        self.unregister(&mut inner);
         drop(inner);
-        let was_woken = refused.iter().any(|envelope| envelope.is_wake());
-        self.refuse_all(refused, error);
+        let was_woken = rejected.iter().any(|envelope| envelope.is_wake());
+        self.reject_all(rejected, error);
         was_woken
     }
 
@@ -109,29 +109,29 @@ impl Slot {
 
     /// Rejects the expired commands. If the entity is blocked for a long time, they would otherwise
     /// use up the capacity of its mailbox and of the node.
-    pub(crate) fn refuse_expired(&self) {
+    pub(crate) fn reject_expired(&self) {
         let now = Instant::now();
         let is_expired = |envelope: &BoxEnvelope| envelope.options().is_expired(now);
         let mut inner = self.lock();
         let (expired, left) = mem::take(&mut inner.queue).into_iter().partition(is_expired);
         inner.queue = left;
         drop(inner);
-        self.refuse_all(expired, &AskError::Expired { entity: self.id.clone() });
+        self.reject_all(expired, &AskError::Expired { entity: self.id.clone() });
     }
 
     /// Rejects all queued commands.
-    pub(crate) fn refuse_waiting(&self, error: &AskError) {
-        let refused = mem::take(&mut self.lock().queue);
-        self.refuse_all(refused, error);
+    pub(crate) fn reject_queued(&self, error: &AskError) {
+        let rejected = mem::take(&mut self.lock().queue);
+        self.reject_all(rejected, error);
     }
 
-    fn refuse_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
+    fn reject_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
         for envelope in envelopes {
             self.refuse(envelope, error.clone());
         }
     }
 
-    fn give_up(self: &Arc<Self>, inner: &mut Inner) {
+    fn unregister(self: &Arc<Self>, inner: &mut Inner) {
         inner.phase = Phase::Gone;
         self.kind.remove(self);
         self.deactivated();
@@ -145,7 +145,7 @@ impl Slot {
 }
 
 /// Transitions triggered from outside the actor.
-impl Slot {
+impl Mailbox {
     /// Records that this generation's actor died. Returns whether to start another after a delay.
     pub(crate) fn died(self: &Arc<Self>, generation: u32) -> bool {
         let mut inner = self.lock();
@@ -159,10 +159,10 @@ impl Slot {
 
     /// Restarts the entity after its backoff.
     pub(crate) fn restart(self: &Arc<Self>) {
-        self.refuse_expired();
+        self.reject_expired();
         let mut inner = self.lock();
         match inner.phase {
-            Phase::Restarting if inner.queue.is_empty() => self.give_up(&mut inner),
+            Phase::Restarting if inner.queue.is_empty() => self.unregister(&mut inner),
             Phase::Restarting => self.start(&mut inner),
             _ => {}
         }
@@ -180,14 +180,14 @@ impl Slot {
     }
 
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
-    /// See [`Kind::evict`](crate::runtime::node_context::AnyKind::evict) for `refuse`.
+    /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `refuse`.
     pub(crate) fn evict(self: &Arc<Self>, refuse: Option<&AskError>) {
         let mut inner = self.lock();
-        let refused = if refuse.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
+        let rejected = if refuse.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
         // Failures under the previous owner say nothing about the next.
         self.failures.store(0, Relaxed);
         match inner.phase {
-            Phase::Restarting if inner.queue.is_empty() => self.give_up(&mut inner),
+            Phase::Restarting if inner.queue.is_empty() => self.unregister(&mut inner),
             // Another owner may have repaired the entity.
             Phase::Quarantined(_) => {
                 inner.phase = Phase::Gone;
@@ -201,7 +201,7 @@ impl Slot {
             return;
         }
         if let Some(error) = refuse {
-            self.refuse_all(refused, error);
+            self.reject_all(rejected, error);
         }
     }
 
@@ -210,10 +210,10 @@ impl Slot {
     pub(crate) fn close(self: &Arc<Self>, refuse: bool) {
         let mut inner = self.lock();
         let restarting = matches!(inner.phase, Phase::Restarting);
-        let refused =
+        let rejected =
             if refuse || restarting { mem::take(&mut inner.queue) } else { VecDeque::new() };
         match inner.phase {
-            Phase::Restarting => self.give_up(&mut inner),
+            Phase::Restarting => self.unregister(&mut inner),
             Phase::Quarantined(_) => {
                 inner.phase = Phase::Gone;
                 self.kind.remove(self);
@@ -221,7 +221,7 @@ impl Slot {
             _ => inner.wake(),
         }
         drop(inner);
-        let error = self.kind.shared.refusal().unwrap_or(AskError::ShuttingDown);
-        self.refuse_all(refused, &error);
+        let error = self.kind.shared.closed_error().unwrap_or(AskError::ShuttingDown);
+        self.reject_all(rejected, &error);
     }
 }

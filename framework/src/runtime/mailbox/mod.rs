@@ -8,7 +8,7 @@
 //!                    Quarantined           Gone (unregistered; a sender creates a new mailbox)
 //! ```
 //!
-//! The actor's ractor channel carries only [`Note`]s. Commands stay in this mailbox's queue, so an
+//! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so an
 //! actor that stops or crashes loses none: whether it may stop is decided under the mailbox's lock,
 //! and the next incarnation continues with the same queue. A mailbox has at most one wakeup in
 //! flight.
@@ -37,15 +37,15 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::{Errand, is_reserved},
+        system_state::{WorkItem, is_reserved},
         txn::Settled,
     },
     runtime::{
-        idle_tracker::{Idle, Usage, Used},
-        node_context::{ShardMessage, Shared},
-        replica_cache::Shadows,
+        idle_tracker::{IdleTracker, Usage, Used},
+        node_context::{NodeContext, ShardMessage},
+        replica_cache::ReplicaCache,
     },
-    sharding::ownership::{Hold, Reader},
+    sharding::ownership::{Reader, ShardOwnership},
 };
 
 /// The queue capacity that an idle entity retains.
@@ -53,7 +53,7 @@ const IDLE_CAPACITY: usize = 4;
 
 /// A signal to an entity's actor. It is small, because the data is in the mailbox.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Note {
+pub(crate) enum Signal {
     /// Check the mailbox.
     Wake,
     /// Passivate if idle.
@@ -65,11 +65,11 @@ pub(crate) enum Note {
 }
 
 // This message is never sent to another node.
-impl ractor::Message for Note {}
+impl ractor::Message for Signal {}
 
 /// The outcome of a background work item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Done {
+pub(crate) enum WorkOutcome {
     Ended,
     /// This release cannot handle the item.
     Left,
@@ -84,14 +84,14 @@ pub(crate) enum Notice {
     /// The outcome of a registration in the wakeup index.
     Entered(Result<(), AskError>),
     /// A background work item ended.
-    Errand(Errand, Done),
+    Errand(WorkItem, WorkOutcome),
     /// The outcome of the entity's single-shard transaction.
     Settled(Settled),
 }
 
 /// Which commands an actor can take from its mailbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum Admission {
     Nothing,
     /// Only transaction steps, because the entity is locked or its pipeline is full.
     Steps,
@@ -107,33 +107,33 @@ pub(crate) enum Work {
 }
 
 /// A rejected command and the reason.
-pub(crate) struct Refused {
+pub(crate) struct RejectedCommand {
     pub(crate) error: AskError,
     pub(crate) envelope: BoxEnvelope,
 }
 
-impl From<Refused> for AskError {
-    fn from(refused: Refused) -> Self {
-        refused.error
+impl From<RejectedCommand> for AskError {
+    fn from(rejected: RejectedCommand) -> Self {
+        rejected.error
     }
 }
 
 /// The registry of all entities of one kind on a node.
-pub(crate) struct Kind {
+pub(crate) struct EntityRegistry {
     pub(crate) rules: Rules,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeContext>,
     /// Used for lookups. It is iterated only to close all mailboxes, and then in id order.
-    pub(crate) slots: DashMap<EntityId, Arc<Slot>>,
+    pub(crate) slots: DashMap<EntityId, Arc<Mailbox>>,
     pub(crate) active: AtomicUsize,
-    pub(crate) shadows: Shadows,
-    idle: Mutex<Idle<Slot>>,
+    pub(crate) shadows: ReplicaCache,
+    idle: Mutex<IdleTracker<Mailbox>>,
 }
 
 /// One entity's mailbox and lifecycle state.
-pub(crate) struct Slot {
+pub(crate) struct Mailbox {
     pub(crate) id: EntityId,
     pub(crate) shard: ShardId,
-    pub(crate) kind: Arc<Kind>,
+    pub(crate) kind: Arc<EntityRegistry>,
     inner: Mutex<Inner>,
     /// The number of queued and in-flight commands, plus the tasks working for the entity.
     /// Incremented only under the lock.
@@ -141,20 +141,20 @@ pub(crate) struct Slot {
     /// Whether the entity must stop as soon as a shard handoff begins: work is in flight or may
     /// start by itself, or the next owner may be able to serve what this one cannot.
     pub(crate) working: AtomicBool,
-    /// When commands were last handled, by [`Shared::millis`].
+    /// When commands were last handled, by [`NodeContext::millis`].
     pub(crate) usage: Usage,
     /// The number of consecutive failures.
     pub(crate) failures: AtomicU32,
     /// The number of background work items that are in a long backoff. They do not keep the entity
     /// in memory.
-    pub(crate) resting: AtomicUsize,
+    pub(crate) backing_off: AtomicUsize,
 }
 
 struct Inner {
     phase: Phase,
     /// The incarnation counter.
     generation: u32,
-    /// Whether a [`Note::Wake`] is in flight or the actor is processing the mailbox.
+    /// Whether a [`Signal::Wake`] is in flight or the actor is processing the mailbox.
     awake: bool,
     queue: VecDeque<BoxEnvelope>,
     notices: Vec<Notice>,
@@ -163,21 +163,21 @@ struct Inner {
 enum Phase {
     Vacant,
     Starting,
-    Active(ActorRef<Note>),
+    Active(ActorRef<Signal>),
     Restarting,
     Quarantined(Arc<str>),
     Gone,
 }
 
-impl Kind {
-    pub(crate) fn new(entity: BoxEntity, shared: Arc<Shared>) -> Arc<Self> {
+impl EntityRegistry {
+    pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
         Arc::new(Self {
             rules: Rules::new(entity, shared.limits),
             shared,
             slots: DashMap::new(),
             active: AtomicUsize::new(0),
-            shadows: Shadows::new(),
-            idle: Mutex::new(Idle::new()),
+            shadows: ReplicaCache::new(),
+            idle: Mutex::new(IdleTracker::new()),
         })
     }
 
@@ -186,17 +186,17 @@ impl Kind {
     }
 
     /// Locks the idle tracker. Never lock a mailbox while holding this guard.
-    pub(crate) fn idle(&self) -> MutexGuard<'_, Idle<Slot>> {
+    pub(crate) fn idle(&self) -> MutexGuard<'_, IdleTracker<Mailbox>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remove(&self, slot: &Arc<Slot>) {
+    fn remove(&self, slot: &Arc<Mailbox>) {
         self.slots.remove_if(&slot.id, |_, known| Arc::ptr_eq(known, slot));
     }
 }
 
-impl Slot {
-    pub(crate) fn new(id: &EntityId, kind: &Arc<Kind>) -> Arc<Self> {
+impl Mailbox {
+    pub(crate) fn new(id: &EntityId, kind: &Arc<EntityRegistry>) -> Arc<Self> {
         Arc::new(Self {
             id: id.clone(),
             shard: id.shard(kind.shared.journal.shards()),
@@ -212,7 +212,7 @@ impl Slot {
             working: AtomicBool::new(false),
             usage: Usage::default(),
             failures: AtomicU32::new(0),
-            resting: AtomicUsize::new(0),
+            backing_off: AtomicUsize::new(0),
         })
     }
 
@@ -226,7 +226,7 @@ impl Slot {
     pub(crate) fn push(
         self: &Arc<Self>,
         envelope: BoxEnvelope,
-    ) -> Result<Option<BoxEnvelope>, Refused> {
+    ) -> Result<Option<BoxEnvelope>, RejectedCommand> {
         let shared = &self.kind.shared;
         let mut inner = self.lock();
         match &inner.phase {
@@ -235,7 +235,7 @@ impl Slot {
                 let (entity, reason) = (self.id.clone(), reason.clone());
                 let quarantined = AskError::Quarantined { entity, reason };
                 let error = self.check_owned().err().unwrap_or(quarantined);
-                return Err(Refused { error, envelope });
+                return Err(RejectedCommand { error, envelope });
             }
             _ => {}
         }
@@ -244,18 +244,18 @@ impl Slot {
         let taken = shared.check_open().and_then(|()| self.check_owned());
         // A transaction's decision bypasses the limits, because it unblocks the commands that wait
         // for it.
-        let room = || if envelope.is_decision() { Ok(()) } else { self.check_room() };
-        if let Err(error) = taken.and_then(|()| room()) {
+        let admission = || if envelope.is_decision() { Ok(()) } else { self.check_capacity() };
+        if let Err(error) = taken.and_then(|()| admission()) {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
                 // behind.
                 inner.phase = Phase::Gone;
                 self.kind.remove(self);
             }
-            return Err(Refused { error, envelope });
+            return Err(RejectedCommand { error, envelope });
         }
         self.load.fetch_add(1, Relaxed);
-        shared.ledger.accept();
+        shared.counters.accept();
         shared.load.count(self.shard, &self.id);
         inner.add(envelope);
         if matches!(inner.phase, Phase::Vacant) {
@@ -269,20 +269,20 @@ impl Slot {
 
     /// Returns this node's ownership state for the entity's shard, or `None` before the node has
     /// started.
-    pub(crate) fn hold(&self) -> Option<&Hold> {
+    pub(crate) fn hold(&self) -> Option<&ShardOwnership> {
         self.kind.shared.shard(self.shard).map(|shard| &shard.hold)
     }
 
     fn check_owned(&self) -> Result<(), AskError> {
-        self.hold().map_or(Err(AskError::ShuttingDown), Hold::check)
+        self.hold().map_or(Err(AskError::ShuttingDown), ShardOwnership::check)
     }
 
-    fn check_room(&self) -> Result<(), AskError> {
+    fn check_capacity(&self) -> Result<(), AskError> {
         let waiting = self.load.load(Relaxed) as usize;
         if waiting >= self.kind.settings().mailbox {
             return Err(AskError::Busy { entity: self.id.clone(), waiting });
         }
-        let open = self.kind.shared.ledger.counts().open();
+        let open = self.kind.shared.counters.counts().open();
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
         if open >= self.kind.shared.max_open && !is_reserved(self.kind.rules.entity.kind()) {
@@ -305,13 +305,13 @@ impl Slot {
 }
 
 /// Operations for the current incarnation's actor.
-impl Slot {
+impl Mailbox {
     pub(crate) fn generation(&self) -> u32 {
         self.lock().generation
     }
 
     /// Marks recovery as complete. Senders wake this actor from now on.
-    pub(crate) fn open(&self, actor: ActorRef<Note>) {
+    pub(crate) fn open(&self, actor: ActorRef<Signal>) {
         let mut inner = self.lock();
         inner.phase = Phase::Active(actor);
         inner.wake();
@@ -319,15 +319,15 @@ impl Slot {
 
     /// Returns the next piece of work. Commands are returned only if the actor has capacity for
     /// them.
-    pub(crate) fn next(&self, room: Room) -> Work {
+    pub(crate) fn next(&self, admission: Admission) -> Work {
         let mut inner = self.lock();
         if !inner.notices.is_empty() {
             return Work::Notices(mem::take(&mut inner.notices));
         }
-        let fits = |next: &mut BoxEnvelope| match room {
-            Room::Nothing => false,
-            Room::Steps => next.is_step(),
-            Room::All => true,
+        let fits = |next: &mut BoxEnvelope| match admission {
+            Admission::Nothing => false,
+            Admission::Steps => next.is_step(),
+            Admission::All => true,
         };
         if let Some(envelope) = inner.queue.pop_front_if(fits) {
             return Work::Command(envelope);
@@ -362,7 +362,7 @@ impl Slot {
         // Decrement first, so that a caller that immediately sends another command finds capacity.
         self.load.fetch_sub(1, Relaxed);
         match envelope.send() {
-            Some(sent) => self.kind.shared.ledger.finish(sent),
+            Some(sent) => self.kind.shared.counters.finish(sent),
             None => tracing::error!(entity = %self.id, "a command finished without a reply"),
         }
     }
@@ -389,12 +389,12 @@ impl Slot {
 }
 
 /// Signals to the entity from outside its actor.
-impl Slot {
+impl Mailbox {
     /// Signals the actor if it belongs to this generation.
-    pub(crate) fn tell(&self, generation: u32, note: Note) -> bool {
+    pub(crate) fn tell(&self, generation: u32, signal: Signal) -> bool {
         let inner = self.lock();
         match &inner.phase {
-            Phase::Active(actor) if inner.generation == generation => actor.cast(note).is_ok(),
+            Phase::Active(actor) if inner.generation == generation => actor.cast(signal).is_ok(),
             _ => false,
         }
     }
@@ -405,21 +405,21 @@ impl Slot {
     }
 
     /// Asks the actor to passivate if it is idle.
-    pub(crate) fn ask_to_leave(&self) {
+    pub(crate) fn request_passivation(&self) {
         if let Phase::Active(actor) = &self.lock().phase {
             // This fails only if the actor has died.
-            let _ = actor.cast(Note::Passivate);
+            let _ = actor.cast(Signal::Passivate);
         }
     }
 }
 
-impl Used for Slot {
+impl Used for Mailbox {
     fn usage(&self) -> &Usage {
         &self.usage
     }
 }
 
-impl Reader for Slot {
+impl Reader for Mailbox {
     fn confirmed(&self, generation: u32, round: u64, result: Result<(), JournalError>) {
         self.notice(generation, Notice::Confirmed { round, result });
     }
@@ -447,7 +447,7 @@ impl Inner {
             && !self.awake
         {
             // This fails only if the actor has died, and then the next one checks the queue.
-            self.awake = actor.cast(Note::Wake).is_ok();
+            self.awake = actor.cast(Signal::Wake).is_ok();
         }
     }
 }

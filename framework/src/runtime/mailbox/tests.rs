@@ -14,8 +14,8 @@ use crate::{
     node::Node,
     runtime::{
         entity_ref::EntityRef,
-        node_context::{AnyKind, Told},
-        ownership_watcher::Follower,
+        node_context::{DynRegistry, OwnershipMessage},
+        ownership_watcher::OwnershipWatcher,
     },
 };
 
@@ -23,7 +23,7 @@ struct World {
     journal: Arc<MemoryJournal>,
     node: Node,
     one: EntityRef<Sum>,
-    slot: Arc<Slot>,
+    slot: Arc<Mailbox>,
 }
 
 /// Starts a node with one active entity.
@@ -75,13 +75,13 @@ async fn command_for_removed_mailbox_goes_to_its_replacement() {
 async fn entity_does_not_passivate_with_queued_commands() {
     let World { node, one, slot, .. } = world().await;
     let asks: Vec<_> = (0..200).map(|_| one.ask(Get).into_future()).collect();
-    slot.ask_to_leave();
+    slot.request_passivation();
     settle().await;
     assert!(slot.is_active());
     for answer in join_all(asks).await {
         assert_eq!(answer.unwrap(), 0);
     }
-    slot.ask_to_leave();
+    slot.request_passivation();
     settle().await;
     assert!(!slot.is_active(), "the mailbox is empty, so the entity should passivate");
     node.kill().await;
@@ -112,7 +112,7 @@ async fn entity_does_not_passivate_with_commit_in_flight() {
     let ask = one.ask(Add(1)).into_future();
     settle().await;
     assert_eq!(journal.held(), 1);
-    slot.ask_to_leave();
+    slot.request_passivation();
     settle().await;
     assert!(slot.is_active());
     journal.release();
@@ -150,17 +150,17 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
     let two = node.entity::<Sum>("two").unwrap();
     assert_eq!(two.ask(Get).await.unwrap(), 0);
     settle().await;
-    let resting = two.kind.find(&two.id).unwrap();
-    let kind: Arc<dyn AnyKind> = slot.kind.clone();
-    let follower = Follower::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
+    let idle = two.kind.find(&two.id).unwrap();
+    let kind: Arc<dyn DynRegistry> = slot.kind.clone();
+    let follower = OwnershipWatcher::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
 
     let (shard, to) = (slot.shard, Member::new(2, 1));
     let (done, _stopped) = oneshot::channel();
-    follower.hear(Told::HandOver { number: 0, shard, to, done });
+    follower.handle_message(OwnershipMessage::Handoff { number: 0, shard, to, done });
     let waits = one.ask(Get).into_future();
     follower.take(shard, Ownership::Other { leader: Some(to) });
-    assert!(slot.lock().awake && !resting.lock().awake);
+    assert!(slot.lock().awake && !idle.lock().awake);
     let refused = waits.await;
     assert!(matches!(refused, Err(AskError::NotOwner { leader: Some(_), .. })), "{refused:?}");
     node.kill().await;
@@ -173,8 +173,8 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
 async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let World { node, slot, .. } = world().await;
     settle().await;
-    let kind: Arc<dyn AnyKind> = slot.kind.clone();
-    let follower = Follower::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
+    let kind: Arc<dyn DynRegistry> = slot.kind.clone();
+    let follower = OwnershipWatcher::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
     assert!(!slot.lock().awake);
     follower.take(slot.shard, Ownership::Other { leader: None });

@@ -23,7 +23,7 @@ const SNAPSHOT_EVERY: u64 = 1024;
 const MAILBOX: usize = 1 << 16;
 
 /// Returns the id of a shard's wakeup index, given the total number of shards.
-pub(crate) fn agenda_of(shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
+pub(crate) fn wakeup_index_of(shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
     entity_in(KIND, "", shard, shards)
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn entity_in(
     }
 }
 
-pub(crate) struct Agenda;
+pub(crate) struct WakeupIndex;
 
 /// The index entry of one entity. Stored, so the field order must not change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub(crate) struct Leave {
     pub(crate) forget: bool,
 }
 
-impl EventSourced for Agenda {
+impl EventSourced for WakeupIndex {
     const KIND: &'static str = KIND;
     type State = Entries;
     type Event = Noted;
@@ -116,19 +116,19 @@ impl EventSourced for Agenda {
 }
 
 /// Sets an entry, writing an event only if it changes.
-fn set(entries: &Entries, entity: EntityId, entry: Entry) -> Effect<Agenda, ()> {
+fn set(entries: &Entries, entity: EntityId, entry: Entry) -> Effect<WakeupIndex, ()> {
     let known = entries.get(&entity).copied().unwrap_or_default();
     if known == entry {
         return Effect::reply(());
     }
     let Entry { due, remembered } = entry;
     if entry == Entry::default() {
-        return Agenda::persist(Noted::Left { entity }).no_reply();
+        return WakeupIndex::persist(Noted::Left { entity }).no_reply();
     }
-    Agenda::persist(Noted::Entered { entity, due, remembered }).no_reply()
+    WakeupIndex::persist(Noted::Entered { entity, due, remembered }).no_reply()
 }
 
-impl Handle<Enter> for Agenda {
+impl Handle<Enter> for WakeupIndex {
     fn handle(&self, entries: &Entries, enter: Enter, _: &Context) -> Effect<Self, ()> {
         let Enter { entity, due, remember } = enter;
         let known = entries.get(&entity).copied().unwrap_or_default();
@@ -137,7 +137,7 @@ impl Handle<Enter> for Agenda {
     }
 }
 
-impl Handle<Leave> for Agenda {
+impl Handle<Leave> for WakeupIndex {
     fn handle(&self, entries: &Entries, leave: Leave, _: &Context) -> Effect<Self, ()> {
         let Leave { entity, due, forget } = leave;
         let known = entries.get(&entity).copied().unwrap_or_default();
@@ -154,14 +154,14 @@ mod tests {
     fn each_shard_has_its_own_index() {
         for shards in [1, 12, 256] {
             for shard in (0..shards).map(ShardId) {
-                assert_eq!(agenda_of(shard, shards).unwrap().shard(shards), shard);
+                assert_eq!(wakeup_index_of(shard, shards).unwrap().shard(shards), shard);
             }
         }
         // Golden value: existing clusters store their wakeup indexes under these ids.
-        assert_eq!(agenda_of(ShardId(3), 12).unwrap().to_string(), AGENDA_3_OF_12);
+        assert_eq!(wakeup_index_of(ShardId(3), 12).unwrap().to_string(), INDEX_3_OF_12);
     }
 
-    const AGENDA_3_OF_12: &str = "duractor.agenda/3-1";
+    const INDEX_3_OF_12: &str = "duractor.agenda/3-1";
 
     /// Checks the entry size behind the snapshot capacity stated in `docs/messages.md`.
     #[test]

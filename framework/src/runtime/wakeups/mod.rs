@@ -30,59 +30,59 @@ use std::{
 use duractor_journal::{EntityId, InvalidId, ShardId, Timestamp};
 use tokio::{sync::Notify, time::Instant};
 
-pub(crate) use self::{
-    entity::{Agenda, agenda_of, entity_in},
-    task::{keep, nothing_in},
-};
 use self::{
     entity::{Enter, Leave},
-    scheduler::Book,
+    scheduler::WakeupQueue,
+};
+pub(crate) use self::{
+    entity::{WakeupIndex, entity_in, wakeup_index_of},
+    task::{empty_index_epoch, run_wakeups},
 };
 use crate::{
     codec::command::Command,
     entity::{
         effect::Handle,
-        envelope::{Away, away},
+        envelope::{RemoteReply, remote},
         erased_effect::Options,
         error::AskError,
     },
     runtime::{
-        mailbox::{Kind, Refused},
-        node_context::{AnyKind, Diary, Entered, Shared},
+        mailbox::{EntityRegistry, RejectedCommand},
+        node_context::{DynRegistry, IndexCallback, NodeContext, WakeupScheduler},
     },
 };
 
 /// The wakeup indexes of a node's shards.
-pub(crate) struct Agendas {
-    shared: Weak<Shared>,
-    kind: Weak<Kind>,
-    kinds: Weak<Vec<Arc<dyn AnyKind>>>,
-    shards: Vec<OfShard>,
+pub(crate) struct Wakeups {
+    shared: Weak<NodeContext>,
+    kind: Weak<EntityRegistry>,
+    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
+    shards: Vec<ShardWakeups>,
 }
 
 /// The wakeup state of one shard.
-struct OfShard {
+struct ShardWakeups {
     agenda: EntityId,
-    book: Mutex<Book>,
+    book: Mutex<WakeupQueue>,
     changed: Notify,
 }
 
-impl OfShard {
-    fn book(&self) -> MutexGuard<'_, Book> {
+impl ShardWakeups {
+    fn book(&self) -> MutexGuard<'_, WakeupQueue> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Agendas {
+impl Wakeups {
     pub(crate) fn new(
-        shared: &Arc<Shared>,
-        kind: &Arc<Kind>,
-        kinds: &Arc<Vec<Arc<dyn AnyKind>>>,
+        shared: &Arc<NodeContext>,
+        kind: &Arc<EntityRegistry>,
+        kinds: &Arc<Vec<Arc<dyn DynRegistry>>>,
     ) -> Result<Arc<Self>, InvalidId> {
         let count = shared.journal.shards();
         let of = |shard| {
-            let agenda = agenda_of(ShardId(shard), count)?;
-            Ok(OfShard { agenda, book: Mutex::default(), changed: Notify::new() })
+            let agenda = wakeup_index_of(ShardId(shard), count)?;
+            Ok(ShardWakeups { agenda, book: Mutex::default(), changed: Notify::new() })
         };
         Ok(Arc::new(Self {
             shared: Arc::downgrade(shared),
@@ -92,48 +92,48 @@ impl Agendas {
         }))
     }
 
-    fn of(&self, shard: ShardId) -> Option<&OfShard> {
+    fn of(&self, shard: ShardId) -> Option<&ShardWakeups> {
         self.shards.get(usize::from(shard.0))
     }
 
-    fn change(&self, shard: ShardId, change: impl FnOnce(&mut Book)) {
+    fn change(&self, shard: ShardId, change: impl FnOnce(&mut WakeupQueue)) {
         let Some(of) = self.of(shard) else { return };
         change(&mut of.book());
         of.changed.notify_one();
     }
 
     /// Sends a command to the shard's wakeup index. `done` receives the result.
-    fn ask<C: Command>(&self, shard: ShardId, command: C, done: Entered)
+    fn ask<C: Command>(&self, shard: ShardId, command: C, done: IndexCallback)
     where
-        Agenda: Handle<C>,
+        WakeupIndex: Handle<C>,
     {
         let (Some(of), Some(kind)) = (self.of(shard), self.kind.upgrade()) else {
             return done(Err(AskError::ShuttingDown));
         };
-        let reply = Away::new(of.agenda.clone(), move |answer| done(answer.map(drop)));
-        let envelope = away::<Agenda, C>(command, Options::default(), reply);
-        if let Err(Refused { error, mut envelope }) = kind.offer(&of.agenda, envelope) {
+        let reply = RemoteReply::new(of.agenda.clone(), move |answer| done(answer.map(drop)));
+        let envelope = remote::<WakeupIndex, C>(command, Options::default(), reply);
+        if let Err(RejectedCommand { error, mut envelope }) = kind.offer(&of.agenda, envelope) {
             envelope.refuse(error);
             envelope.send();
         }
     }
 }
 
-impl Diary for Agendas {
+impl WakeupScheduler for Wakeups {
     fn enter(
         &self,
         entity: &EntityId,
         shard: ShardId,
         due: Option<Timestamp>,
         remember: bool,
-        done: Entered,
+        done: IndexCallback,
     ) {
         let (shared, id) = (self.shared.clone(), entity.clone());
         let entered = move |result: Result<(), AskError>| {
             if let (Ok(()), Some(due), Some(shared)) = (&result, due, shared.upgrade())
-                && let Some(diary) = shared.diary.get()
+                && let Some(wakeups) = shared.wakeups.get()
             {
-                diary.note(&id, shard, due);
+                wakeups.note(&id, shard, due);
             }
             done(result);
         };
@@ -149,16 +149,16 @@ impl Diary for Agendas {
         self.change(shard, |book| book.plan(entity, due));
     }
 
-    fn again(&self, entity: &EntityId, shard: ShardId, after: Duration) {
+    fn recheck(&self, entity: &EntityId, shard: ShardId, after: Duration) {
         let Some(shared) = self.shared.upgrade() else { return };
         let at = shared.millis(Instant::now() + after);
-        self.change(shard, |book| book.again(entity, at));
+        self.change(shard, |book| book.recheck(entity, at));
     }
 
-    fn later(&self, entity: &EntityId, shard: ShardId, after: Duration) {
+    fn postpone(&self, entity: &EntityId, shard: ShardId, after: Duration) {
         let Some(shared) = self.shared.upgrade() else { return };
         let at = shared.millis(Instant::now() + after);
-        self.change(shard, |book| book.later(entity, at));
+        self.change(shard, |book| book.postpone(entity, at));
     }
 
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool) {

@@ -9,20 +9,20 @@ use duractor_journal::{EntityId, Timestamp};
 
 /// The delay after which a woken entity is checked again, unless it reported that it is done. A
 /// safety net for unforeseen cases.
-const LOOK_AGAIN: u64 = 30_000;
+const RECHECK_MS: u64 = 30_000;
 /// The base delay after a failed wakeup. It doubles with each failure, up to `RETRY_MAX`.
 const RETRY_MIN: u64 = 100;
 const RETRY_MAX: u64 = 30_000;
 /// The maximum number of work items per entity whose crashes are counted.
 const MAX_CRASHES: usize = 64;
 /// The longest wait for a wall-clock time, because wall clocks can jump.
-const LOOK_AT_CLOCK: Duration = Duration::from_secs(5);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The wakeup times of one entity. `again` is in milliseconds since the node started.
+/// The wakeup times of one entity. `recheck` is in milliseconds since the node started.
 #[derive(Debug, Default)]
-struct Plan {
+struct WakeupTimes {
     due: Option<Timestamp>,
-    again: Option<u64>,
+    recheck: Option<u64>,
     failures: u32,
     /// The number of crashes per work item.
     crashes: BTreeMap<(u8, u64), u32>,
@@ -30,35 +30,40 @@ struct Plan {
 
 /// The entities to wake.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    plans: BTreeMap<EntityId, Plan>,
+pub(super) struct WakeupQueue {
+    plans: BTreeMap<EntityId, WakeupTimes>,
     due: BTreeSet<(Timestamp, EntityId)>,
-    again: BTreeSet<(u64, EntityId)>,
+    recheck: BTreeSet<(u64, EntityId)>,
 }
 
-impl Book {
-    fn change(&mut self, id: &EntityId, due: Option<Timestamp>, again: Option<u64>) -> &mut Plan {
+impl WakeupQueue {
+    fn change(
+        &mut self,
+        id: &EntityId,
+        due: Option<Timestamp>,
+        recheck: Option<u64>,
+    ) -> &mut WakeupTimes {
         let plan = self.plans.entry(id.clone()).or_default();
         if let Some(due) = plan.due {
             self.due.remove(&(due, id.clone()));
         }
-        if let Some(again) = plan.again {
-            self.again.remove(&(again, id.clone()));
+        if let Some(recheck) = plan.recheck {
+            self.recheck.remove(&(recheck, id.clone()));
         }
-        (plan.due, plan.again) = (due, again);
+        (plan.due, plan.recheck) = (due, recheck);
         self.due.extend(due.map(|due| (due, id.clone())));
-        self.again.extend(again.map(|again| (again, id.clone())));
+        self.recheck.extend(recheck.map(|recheck| (recheck, id.clone())));
         plan
     }
 
     fn of(&self, id: &EntityId) -> (Option<Timestamp>, Option<u64>) {
-        self.plans.get(id).map_or((None, None), |plan| (plan.due, plan.again))
+        self.plans.get(id).map_or((None, None), |plan| (plan.due, plan.recheck))
     }
 
     /// Sets the entity's due time.
     pub(super) fn plan(&mut self, id: &EntityId, due: Timestamp) {
-        let (_, again) = self.of(id);
-        self.change(id, Some(due), again);
+        let (_, recheck) = self.of(id);
+        self.change(id, Some(due), recheck);
     }
 
     /// Sets the entity's due time and cancels any recheck.
@@ -68,18 +73,18 @@ impl Book {
 
     /// Sets the entity's due time, unless it is already due earlier.
     pub(super) fn enter(&mut self, id: &EntityId, due: Timestamp) {
-        let (known, again) = self.of(id);
-        self.change(id, Some(known.map_or(due, |known| known.min(due))), again);
+        let (known, recheck) = self.of(id);
+        self.change(id, Some(known.map_or(due, |known| known.min(due))), recheck);
     }
 
     /// Schedules a recheck at `at` on the node's clock, unless one is scheduled earlier.
-    pub(super) fn again(&mut self, id: &EntityId, at: u64) {
-        let (due, again) = self.of(id);
-        self.change(id, due, Some(again.map_or(at, |again| again.min(at))));
+    pub(super) fn recheck(&mut self, id: &EntityId, at: u64) {
+        let (due, recheck) = self.of(id);
+        self.change(id, due, Some(recheck.map_or(at, |recheck| recheck.min(at))));
     }
 
     /// Moves the recheck to `at` on the node's clock. The due time still applies.
-    pub(super) fn later(&mut self, id: &EntityId, at: u64) {
+    pub(super) fn postpone(&mut self, id: &EntityId, at: u64) {
         let (due, _) = self.of(id);
         self.change(id, due, Some(at));
     }
@@ -93,10 +98,10 @@ impl Book {
     /// Removes and returns up to `max` entities to wake now. The caller reports each result with
     /// `woken`.
     pub(super) fn take(&mut self, wall: Timestamp, now: u64, max: usize) -> Vec<EntityId> {
-        let again = self.again.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| id);
+        let recheck = self.recheck.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| id);
         let due = self.due.iter().take_while(|(due, _)| *due <= wall).map(|(_, id)| id);
         // Newly due entities come first, so that a large number of rechecks cannot delay them.
-        let taken: BTreeSet<_> = due.chain(again).take(max).cloned().collect();
+        let taken: BTreeSet<_> = due.chain(recheck).take(max).cloned().collect();
         for id in &taken {
             let (due, _) = self.of(id);
             self.change(id, due.filter(|due| *due > wall), None);
@@ -105,23 +110,24 @@ impl Book {
     }
 
     /// Records whether a wakeup succeeded, and schedules the recheck or retry.
-    pub(super) fn woken(&mut self, id: &EntityId, well: bool, now: u64) {
+    pub(super) fn woken(&mut self, id: &EntityId, succeeded: bool, now: u64) {
         let Some(plan) = self.plans.get_mut(id) else { return };
-        let wait = if well {
+        let wait = if succeeded {
             plan.failures = 0;
-            LOOK_AGAIN
+            RECHECK_MS
         } else {
             plan.failures += 1;
             (RETRY_MIN << plan.failures.min(16)).min(RETRY_MAX)
         };
-        self.again(id, now + wait);
+        self.recheck(id, now + wait);
     }
 
     /// Returns how long to wait before checking again, or `None` to wait for a change.
     pub(super) fn wait(&self, wall: Timestamp, now: u64) -> Option<Duration> {
-        let again = self.again.first().map(|(at, _)| Duration::from_millis(at.saturating_sub(now)));
-        let due = self.due.first().map(|(due, _)| due.since(wall).min(LOOK_AT_CLOCK));
-        [again, due].into_iter().flatten().min()
+        let recheck =
+            self.recheck.first().map(|(at, _)| Duration::from_millis(at.saturating_sub(now)));
+        let due = self.due.first().map(|(due, _)| due.since(wall).min(CLOCK_POLL_INTERVAL));
+        [recheck, due].into_iter().flatten().min()
     }
 
     /// Records another crash on a work item, and returns the count.
@@ -152,7 +158,7 @@ mod tests {
 
     #[test]
     fn due_entity_is_woken_once() {
-        let mut book = Book::default();
+        let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(50));
         book.enter(&id("b"), Timestamp(70));
         book.enter(&id("a"), Timestamp(60));
@@ -172,7 +178,7 @@ mod tests {
 
     #[test]
     fn failed_wakeup_is_retried_with_backoff() {
-        let mut book = Book::default();
+        let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(0));
         let mut now = 0;
         let mut waits = Vec::new();
@@ -193,13 +199,13 @@ mod tests {
     /// passivated. Consequence: an entity with a daily reminder was woken twice a minute.
     #[test]
     fn resting_entity_is_not_woken_before_due() {
-        let mut book = Book::default();
+        let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(5));
         assert_eq!(book.take(Timestamp(5), 0, 9), [id("a")]);
         book.woken(&id("a"), true, 0);
         book.rest(&id("a"), Timestamp(86_400_000));
-        assert_eq!(book.take(Timestamp(5), 10 * LOOK_AGAIN, 9), []);
-        assert_eq!(book.take(Timestamp(86_400_000), 10 * LOOK_AGAIN, 9), [id("a")]);
+        assert_eq!(book.take(Timestamp(5), 10 * RECHECK_MS, 9), []);
+        assert_eq!(book.take(Timestamp(86_400_000), 10 * RECHECK_MS, 9), [id("a")]);
     }
 
     /// Cause: the recheck after each wakeup stayed scheduled when an entity asked for a later one.
@@ -207,23 +213,23 @@ mod tests {
     /// all the time.
     #[test]
     fn postponed_entity_is_woken_early_only_if_due() {
-        let mut book = Book::default();
+        let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(5));
         assert_eq!(book.take(Timestamp(5), 0, 9), [id("a")]);
         book.woken(&id("a"), true, 0);
         book.plan(&id("a"), Timestamp(90));
-        book.later(&id("a"), 20 * LOOK_AGAIN);
-        assert_eq!(book.take(Timestamp(5), 19 * LOOK_AGAIN, 9), []);
-        assert_eq!(book.take(Timestamp(90), 19 * LOOK_AGAIN, 9), [id("a")]);
-        book.later(&id("a"), 20 * LOOK_AGAIN);
-        assert_eq!(book.take(Timestamp(90), 20 * LOOK_AGAIN, 9), [id("a")]);
+        book.postpone(&id("a"), 20 * RECHECK_MS);
+        assert_eq!(book.take(Timestamp(5), 19 * RECHECK_MS, 9), []);
+        assert_eq!(book.take(Timestamp(90), 19 * RECHECK_MS, 9), [id("a")]);
+        book.postpone(&id("a"), 20 * RECHECK_MS);
+        assert_eq!(book.take(Timestamp(90), 20 * RECHECK_MS, 9), [id("a")]);
     }
 
     /// A clock that jumped back must not leave a reminder unchecked for hours.
     #[test]
     fn wall_clock_is_polled_regularly() {
-        let mut book = Book::default();
+        let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(3_600_000));
-        assert_eq!(book.wait(Timestamp(0), 0), Some(LOOK_AT_CLOCK));
+        assert_eq!(book.wait(Timestamp(0), 0), Some(CLOCK_POLL_INTERVAL));
     }
 }

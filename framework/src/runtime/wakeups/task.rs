@@ -9,68 +9,72 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Agendas, Book, OfShard, entity::Entries};
+use super::{ShardWakeups, WakeupQueue, Wakeups, entity::Entries};
 use crate::{
     entity::error::AskError,
     runtime::{
-        node_context::{Guest, Shared},
+        node_context::{NodeContext, OwnershipGuard},
         system_commands::look,
     },
 };
 
 /// The maximum number of concurrent wakeups per shard.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_WAKEUPS: usize = 32;
 /// How long one wakeup counts toward the concurrency limit.
-const AT_MOST: Duration = Duration::from_secs(1);
+const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between attempts to read the wakeup index.
-const READ_AGAIN: Duration = Duration::from_millis(100);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the ownership epoch if this node owns the shard and its wakeup index has never been
 /// written. Called during startup, so that a started node makes no unnecessary reads of its own.
-pub(crate) async fn nothing_in(shared: &Shared, agendas: &Agendas, shard: ShardId) -> Option<Term> {
+pub(crate) async fn empty_index_epoch(
+    shared: &NodeContext,
+    wakeups: &Wakeups,
+    shard: ShardId,
+) -> Option<Term> {
     let epoch = shared.shard(shard)?.hold.epoch()?;
-    let head = shared.journal.head(&agendas.of(shard)?.agenda).await.ok()?;
+    let head = shared.journal.head(&wakeups.of(shard)?.agenda).await.ok()?;
     (head.last_seq == Seq::ZERO).then_some(epoch)
 }
 
-/// Runs a shard's wakeups whenever this node owns the shard, until the node shuts down. `nothing`
-/// is the result of [`nothing_in`].
-pub(crate) async fn keep(
-    shared: Arc<Shared>,
-    agendas: Arc<Agendas>,
+/// Runs a shard's wakeups whenever this node owns the shard, until the node shuts down. `empty_epoch`
+/// is the result of [`empty_index_epoch`].
+pub(crate) async fn run_wakeups(
+    shared: Arc<NodeContext>,
+    wakeups: Arc<Wakeups>,
     shard: ShardId,
-    nothing: Option<Term>,
+    empty_epoch: Option<Term>,
 ) {
     let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
-    let Some(of) = agendas.of(shard) else { return };
+    let Some(of) = wakeups.of(shard) else { return };
     loop {
         let epoch = tokio::select! {
             biased;
             () = shared.closing() => return,
             epoch = hold.held() => epoch,
         };
-        let _guest = Guest::enter(&shared, shard);
+        let _guard = OwnershipGuard::enter(&shared, shard);
         tokio::select! {
             biased;
             () = shared.closing() => return,
             () = hold.lost(epoch) => {}
-            () = run(&shared, &agendas, of, nothing == Some(epoch)) => {}
+            () = run(&shared, &wakeups, of, empty_epoch == Some(epoch)) => {}
         }
         // The next owner rebuilds the queue from the index.
-        *of.book() = Book::default();
+        *of.book() = WakeupQueue::default();
     }
 }
 
-async fn run(shared: &Shared, agendas: &Agendas, of: &OfShard, is_empty: bool) {
+async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empty: bool) {
     let entries = loop {
         if is_empty {
             break Entries::new();
         }
-        match read(shared, agendas, of).await {
+        match read(shared, wakeups, of).await {
             Ok(entries) => break entries,
             Err(error) => {
                 tracing::debug!(agenda = %of.agenda, %error, "failed to read the wakeup index; will retry");
-                sleep(READ_AGAIN).await;
+                sleep(READ_RETRY_DELAY).await;
             }
         }
     };
@@ -78,21 +82,21 @@ async fn run(shared: &Shared, agendas: &Agendas, of: &OfShard, is_empty: bool) {
         let (mut book, now) = (of.book(), shared.millis(Instant::now()));
         for (id, entry) in entries {
             #[cfg(feature = "planted")]
-            let entry = spoil(entry);
+            let entry = apply_planted_bugs(entry);
             if let Some(due) = entry.due {
                 book.enter(&id, due);
             }
             if entry.remembered {
-                book.again(&id, now);
+                book.recheck(&id, now);
             }
         }
     }
-    wake(shared, agendas, of).await;
+    wake(shared, wakeups, of).await;
 }
 
 /// Applies this module's planted bugs.
 #[cfg(feature = "planted")]
-fn spoil(mut entry: super::entity::Entry) -> super::entity::Entry {
+fn apply_planted_bugs(mut entry: super::entity::Entry) -> super::entity::Entry {
     use crate::support::planted::{Planted, is};
     if is(Planted::ReminderLost) {
         entry.due = None;
@@ -102,31 +106,35 @@ fn spoil(mut entry: super::entity::Entry) -> super::entity::Entry {
 }
 
 /// Reads the index's entries, without loading an index that has never been written.
-async fn read(shared: &Shared, agendas: &Agendas, of: &OfShard) -> Result<Entries, AskError> {
+async fn read(
+    shared: &NodeContext,
+    wakeups: &Wakeups,
+    of: &ShardWakeups,
+) -> Result<Entries, AskError> {
     let head = shared.journal.head(&of.agenda).await;
     let head = head.map_err(|error: JournalError| AskError::journal(error))?;
     if head.last_seq == Seq::ZERO {
         return Ok(Entries::new());
     }
-    let kind = agendas.kind.upgrade().ok_or(AskError::ShuttingDown)?;
-    look::<super::Agenda, _>(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
+    let kind = wakeups.kind.upgrade().ok_or(AskError::ShuttingDown)?;
+    look::<super::WakeupIndex, _>(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
 }
 
 /// Wakes entities as they become due. Never returns.
-async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
+async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups) {
     let mut waking = FuturesUnordered::new();
     loop {
         let (wall, now) = (shared.env.clock.now(), shared.millis(Instant::now()));
-        let room = AT_ONCE - waking.len();
+        let capacity = MAX_CONCURRENT_WAKEUPS - waking.len();
         let (due, wait) = {
             let mut book = of.book();
-            (book.take(wall, now, room), book.wait(wall, now))
+            (book.take(wall, now, capacity), book.wait(wall, now))
         };
         waking.extend(due.into_iter().map(|id| {
-            let woken = start(agendas, &id);
+            let woken = start(wakeups, &id);
             woken.map(move |result| (id, result))
         }));
-        let full = waking.len() == AT_ONCE;
+        let full = waking.len() == MAX_CONCURRENT_WAKEUPS;
         tokio::select! {
             biased;
             Some((id, result)) = waking.next(), if !waking.is_empty() => {
@@ -144,22 +152,22 @@ async fn wake(shared: &Shared, agendas: &Agendas, of: &OfShard) {
 
 /// Loads an entity so that it checks for pending work.
 fn start(
-    agendas: &Agendas,
+    wakeups: &Wakeups,
     id: &duractor_journal::EntityId,
 ) -> BoxFuture<'static, Result<(), AskError>> {
-    let kinds = agendas.kinds.upgrade();
+    let kinds = wakeups.kinds.upgrade();
     let kind = kinds.and_then(|kinds| kinds.iter().find(|it| it.name() == id.kind()).cloned());
     let Some(kind) = kind else {
         let error =
             AskError::UnknownCommand { kind: id.kind().to_owned(), command: "(wake)".into() };
         return std::future::ready(Err(error)).boxed();
     };
-    let (tell, woken) = oneshot::channel();
-    kind.wake(id, tell);
+    let (sender, woken) = oneshot::channel();
+    kind.wake(id, sender);
     // A slower wakeup, such as of an entity locked by a transaction, continues outside the
     // concurrency limit.
     async move {
-        let woken = timeout(AT_MOST, woken).await;
+        let woken = timeout(WAKE_TIMEOUT, woken).await;
         woken.map_or(Ok(()), |woken| woken.unwrap_or(Err(AskError::ShuttingDown)))
     }
     .boxed()

@@ -6,32 +6,32 @@ use duractor_journal::{EntityId, Member, ShardId, Timestamp, wait::Boxed};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    deadlock::found,
+    deadlock::detect_deadlock,
     error::CoordinationError,
     ids::{SessionId, Ticket},
     permits::{Acquire, Acquired, Flavor, Holding, Locks, Look, MAX_WAITERS, Permits},
-    session::{PAUSE, Session},
+    session::{RETRY_DELAY, Session},
     side::MAX_TICKETS,
-    wanted::{GiveBack, Wanted},
+    wanted::{ReleaseFn, TicketGuard},
 };
 use crate::{AskError, RequestId, runtime::entity_ref::EntityRef, support::task::deadline};
 
 /// The time limit for one request that waits in an entity's queue. A caller that waits longer
 /// repeats the request and keeps its position. The limit is short because a request can be lost
 /// silently while a link reconnects.
-const LEG: Duration = Duration::from_secs(5);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a request that does not wait for other sessions.
-const ANSWER: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session's handle to a lock or semaphore.
-pub(super) struct Seat<F: Flavor> {
+pub(super) struct PermitHandle<F: Flavor> {
     session: Session,
     entity: EntityRef<Permits<F>>,
     shard: ShardId,
     of: u32,
 }
 
-impl<F: Flavor> Clone for Seat<F> {
+impl<F: Flavor> Clone for PermitHandle<F> {
     fn clone(&self) -> Self {
         let (session, entity) = (self.session.clone(), self.entity.clone());
         Self { session, entity, shard: self.shard, of: self.of }
@@ -56,14 +56,14 @@ pub struct HolderInfo {
 }
 
 /// The outcome of one acquisition attempt.
-enum Tried {
-    Got(Guard),
+enum Attempt {
+    Granted(Guard),
     /// The lease was lost during the attempt, so retry with a new ticket.
-    Again,
+    Retry,
     Failed(CoordinationError),
 }
 
-impl<F: Flavor> Seat<F> {
+impl<F: Flavor> PermitHandle<F> {
     pub(super) fn new(session: &Session, name: &str, of: u32) -> Result<Self, CoordinationError> {
         let entity = session.inner.entity::<Permits<F>>(name)?;
         let shared = session.inner.shared.upgrade().ok_or(AskError::ShuttingDown)?;
@@ -95,38 +95,38 @@ impl<F: Flavor> Seat<F> {
         permits: u32,
         wait: Option<Duration>,
     ) -> Result<Option<Guard>, CoordinationError> {
-        let begun = Instant::now();
-        let at_once = wait == Some(Duration::ZERO);
-        let until = wait.map(|wait| deadline(if at_once { ANSWER } else { wait }));
-        let late = || {
+        let started = Instant::now();
+        let no_wait = wait == Some(Duration::ZERO);
+        let until = wait.map(|wait| deadline(if no_wait { REPLY_TIMEOUT } else { wait }));
+        let timed_out = || {
             let name = self.name().to_owned();
-            CoordinationError::Timeout { name, waited: begun.elapsed() }
+            CoordinationError::Timeout { name, waited: started.elapsed() }
         };
         loop {
             self.session.inner.check()?;
-            let tried = self.try_once(permits, at_once, until);
-            let tried = match until {
-                None => tried.await,
+            let attempt = self.try_once(permits, no_wait, until);
+            let attempt = match until {
+                None => attempt.await,
                 // Dropping the attempt releases its ticket.
-                Some(until) => timeout_at(until, tried).await.map_err(|_| late())?,
+                Some(until) => timeout_at(until, attempt).await.map_err(|_| timed_out())?,
             };
-            match tried {
-                Tried::Got(guard) => return Ok(Some(guard)),
-                Tried::Again => {}
-                Tried::Failed(CoordinationError::Timeout { .. }) if at_once => return Ok(None),
-                Tried::Failed(CoordinationError::Timeout { .. }) => return Err(late()),
-                Tried::Failed(error) => return Err(error),
+            match attempt {
+                Attempt::Granted(guard) => return Ok(Some(guard)),
+                Attempt::Retry => {}
+                Attempt::Failed(CoordinationError::Timeout { .. }) if no_wait => return Ok(None),
+                Attempt::Failed(CoordinationError::Timeout { .. }) => return Err(timed_out()),
+                Attempt::Failed(error) => return Err(error),
             }
             tokio::task::yield_now().await;
         }
     }
 
     /// Makes one attempt with a single ticket.
-    async fn try_once(&self, permits: u32, at_once: bool, until: Option<Instant>) -> Tried {
+    async fn try_once(&self, permits: u32, no_wait: bool, until: Option<Instant>) -> Attempt {
         let inner = &self.session.inner;
         let Some(wanted) = inner.want(self.shard, self.id(), &self.give_back()) else {
             let (name, limit) = (self.name().to_owned(), MAX_TICKETS);
-            return Tried::Failed(CoordinationError::TooManyTickets { name, limit });
+            return Attempt::Failed(CoordinationError::TooManyTickets { name, limit });
         };
         let mut since = None;
         // Deadlock detection spans requests, because finding a cycle takes longer than one request.
@@ -134,41 +134,41 @@ impl<F: Flavor> Seat<F> {
         loop {
             match inner.leased(self.shard, wanted.ticket.era, since).await {
                 Ok(true) => {}
-                Ok(false) => return Tried::Again,
-                Err(error) => return Tried::Failed(error),
+                Ok(false) => return Attempt::Retry,
+                Err(error) => return Attempt::Failed(error),
             }
-            let asked = tokio::select! {
+            let reply = tokio::select! {
                 biased;
-                asked = self.ask(&wanted, permits, at_once, until) => asked,
+                reply = self.ask(&wanted, permits, no_wait, until) => reply,
                 cycle = &mut deadlock => {
-                    return Tried::Failed(CoordinationError::Deadlock { cycle });
+                    return Attempt::Failed(CoordinationError::Deadlock { cycle });
                 }
                 // Returning releases the queue position, so that other sessions do not wait behind
                 // it.
-                error = inner.closed() => return Tried::Failed(error),
+                error = inner.closed() => return Attempt::Failed(error),
             };
-            match asked {
-                Ok(Acquired::Token(token)) if wanted.got() => {
-                    return Tried::Got(self.guard(wanted, token, permits));
+            match reply {
+                Ok(Acquired::Token(token)) if wanted.mark_held() => {
+                    return Attempt::Granted(self.guard(wanted, token, permits));
                 }
-                Ok(Acquired::Token(_) | Acquired::GivenUp) => return Tried::Again,
+                Ok(Acquired::Token(_) | Acquired::GivenUp) => return Attempt::Retry,
                 Ok(Acquired::NoLease) => {
                     // A renewal sent at this same instant would count as new, so none is sent until
                     // the clock advances.
                     if since == Some(Instant::now()) {
-                        sleep(PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
                     since = Some(inner.force(self.shard));
                 }
                 Ok(Acquired::LeaseOver) => {
                     inner.over(self.shard, wanted.ticket.era);
-                    return Tried::Again;
+                    return Attempt::Retry;
                 }
-                Ok(refused) => return Tried::Failed(self.refused(refused)),
+                Ok(rejection) => return Attempt::Failed(self.rejection(rejection)),
                 // The queue position is kept, unless the shard has a new owner, which assigns a new
                 // one. This future is dropped when the timeout expires.
-                Err(error) if !at_once && inner.asks_again(&error) => sleep(PAUSE).await,
-                Err(error) => return Tried::Failed(error.into()),
+                Err(error) if !no_wait && inner.should_retry(&error) => sleep(RETRY_DELAY).await,
+                Err(error) => return Attempt::Failed(error.into()),
             }
         }
     }
@@ -177,20 +177,20 @@ impl<F: Flavor> Seat<F> {
         if F::KIND != Locks::KIND || !self.session.inner.deadlocks {
             return std::future::pending().await;
         }
-        found(&self.session.inner, self.name(), ticket, since_ms).await
+        detect_deadlock(&self.session.inner, self.name(), ticket, since_ms).await
     }
 
     async fn ask(
         &self,
-        wanted: &Wanted,
+        wanted: &TicketGuard,
         permits: u32,
-        at_once: bool,
+        no_wait: bool,
         until: Option<Instant>,
     ) -> Result<Acquired, AskError> {
         let inner = &self.session.inner;
         // Keep the queue position until after the next request, even if one request is lost. Do not
         // keep it much longer, because the session may die.
-        let place = 3 * LEG;
+        let place = 3 * LONG_POLL_TIMEOUT;
         let left = until.map_or(place, |until| until.saturating_duration_since(Instant::now()));
         let (number, era) = (wanted.ticket.number, wanted.ticket.era);
         let acquire = Acquire {
@@ -199,12 +199,12 @@ impl<F: Flavor> Seat<F> {
             number,
             permits,
             of: self.of,
-            wait_ms: if at_once { 0 } else { left.min(place).as_millis() as u64 },
+            wait_ms: if no_wait { 0 } else { left.min(place).as_millis() as u64 },
             ttl_ms: inner.ttl.as_millis() as u64,
             label: inner.label.clone(),
             node: inner.node,
         };
-        let mut ask = self.entity.ask(acquire).timeout(left.min(LEG));
+        let mut ask = self.entity.ask(acquire).timeout(left.min(LONG_POLL_TIMEOUT));
         // A repeated request gets the same result for the ticket, so it is safe to retry after any
         // outcome.
         if let Ok(id) = RequestId::new(&format!("{}-{era}-{number}", inner.id)) {
@@ -213,9 +213,9 @@ impl<F: Flavor> Seat<F> {
         ask.await
     }
 
-    fn refused(&self, refused: Acquired) -> CoordinationError {
+    fn rejection(&self, rejection: Acquired) -> CoordinationError {
         let name = self.name().to_owned();
-        match refused {
+        match rejection {
             Acquired::OtherSize(actual) => {
                 CoordinationError::OtherSize { name, actual, wanted: self.of }
             }
@@ -224,13 +224,13 @@ impl<F: Flavor> Seat<F> {
         }
     }
 
-    fn give_back(&self) -> GiveBack {
+    fn give_back(&self) -> ReleaseFn {
         let entity = self.entity.clone();
-        Arc::new(move |release, patience| {
+        Arc::new(move |release, timeout| {
             let (entity, number) = (entity.clone(), release.number);
             let id = RequestId::new(&format!("{:x}-{number}-end", release.session));
             Box::pin(async move {
-                let ask = entity.ask(release).timeout(patience);
+                let ask = entity.ask(release).timeout(timeout);
                 match id {
                     Ok(id) => ask.request_id(id).await,
                     Err(_) => ask.await,
@@ -239,7 +239,7 @@ impl<F: Flavor> Seat<F> {
         })
     }
 
-    fn guard(&self, wanted: Wanted, token: u64, permits: u32) -> Guard {
+    fn guard(&self, wanted: TicketGuard, token: u64, permits: u32) -> Guard {
         Guard { wanted, entity: self.id().clone(), token, permits }
     }
 
@@ -270,7 +270,7 @@ impl<F: Flavor> Seat<F> {
 /// Only the token protects against this process being paused after the check.
 #[must_use = "dropping the guard releases the lock or permits"]
 pub struct Guard {
-    wanted: Wanted,
+    wanted: TicketGuard,
     entity: EntityId,
     token: u64,
     permits: u32,
@@ -319,7 +319,7 @@ impl Guard {
     /// or `None` if they may have been lost.
     #[must_use]
     pub fn left(&self) -> Option<Duration> {
-        let Wanted { session, shard, ticket, .. } = &self.wanted;
+        let TicketGuard { session, shard, ticket, .. } = &self.wanted;
         let until = session.held_until(*shard, ticket.era)?;
         Some(until.saturating_duration_since(Instant::now()))
     }
@@ -343,7 +343,7 @@ impl Guard {
     ///   release is retried in the background.
     pub async fn release(self) -> Result<(), CoordinationError> {
         let name = self.name().to_owned();
-        match self.wanted.give_back(ANSWER).await {
+        match self.wanted.give_back(REPLY_TIMEOUT).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(CoordinationError::Lost { name }),
             Err(error) => Err(error.into()),

@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{
     error::CoordinationError,
     ids::Ticket,
-    lease::{Standing, Tenancy},
-    lease_manager::Warden,
+    lease::{LeaseTable, TicketStatus},
+    lease_manager::LeaseManager,
     permits::ticket,
-    session::{PAUSE, Session, TRY},
+    session::{ATTEMPT_TIMEOUT, RETRY_DELAY, Session},
     side::MAX_TICKETS,
-    wanted::{GiveBack, Wanted},
+    wanted::{ReleaseFn, TicketGuard},
 };
 use crate::{
     AskError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
@@ -29,23 +29,23 @@ use crate::{
 pub const MAX_PARTIES: u32 = 1_000;
 /// The number of past generations whose outcomes are kept for parties that have not yet learned
 /// them.
-const KEPT: usize = 64;
+const RETAINED_GENERATIONS: usize = 64;
 /// The time limit for one request. A party that waits longer repeats the request. The limit is
 /// short because a request or its reply can be lost silently.
-const LEG: Duration = Duration::from_secs(5);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of checks for dead parties per lease duration, while parties are waiting.
-const LOOKS: u32 = 4;
-const LOOK_MIN: Duration = Duration::from_millis(20);
+const SWEEPS_PER_LEASE: u32 = 4;
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// The name of the timer for that check.
-const LOOK: &str = "look";
+const SWEEP_TIMER: &str = "look";
 
 /// The barrier entity.
 pub(crate) struct Barriers {
-    warden: Arc<Warden>,
+    warden: Arc<LeaseManager>,
 }
 
 impl Barriers {
-    pub(crate) fn new(warden: Arc<Warden>) -> Self {
+    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
         Self { warden }
     }
 }
@@ -77,7 +77,7 @@ impl Gathering {
     fn close(&mut self, opened: bool) {
         let parties = std::mem::take(&mut self.arrived).into_keys().collect();
         self.past.insert(self.generation, (parties, opened));
-        while self.past.len() > KEPT {
+        while self.past.len() > RETAINED_GENERATIONS {
             self.past.pop_first();
         }
         self.generation += 1;
@@ -181,9 +181,9 @@ impl EventSourced for Barriers {
 impl Barriers {
     /// Returns whether any arrived party has died.
     fn has_dead(&self, gathering: &Gathering, cx: &Context) -> bool {
-        let dead = |tenancy: &mut Tenancy, now| {
+        let dead = |table: &mut LeaseTable, now| {
             let lives = |(party, ttl_ms): (&Ticket, &u64)| {
-                tenancy.holds(now, *party, Duration::from_millis(*ttl_ms))
+                table.holds(now, *party, Duration::from_millis(*ttl_ms))
             };
             !gathering.arrived.iter().all(lives)
         };
@@ -201,12 +201,12 @@ impl Handle<Arrive> for Barriers {
         if gathering.arrived.contains_key(&me) && !planted!(PartyCountedTwice) {
             return Effect::reply(Outcome::Waits);
         }
-        let standing = self.warden.with(cx.id(), |tenancy, now| tenancy.standing(now, me));
+        let standing = self.warden.with(cx.id(), |table, now| table.ticket_status(now, me));
         match standing {
-            Some(Standing::Good) => {}
-            Some(Standing::Unknown) | None => return Effect::reply(Outcome::NoLease),
-            Some(Standing::Over) => return Effect::reply(Outcome::LeaseOver),
-            Some(Standing::GivenUp) => return Effect::reply(Outcome::GivenUp),
+            Some(TicketStatus::Good) => {}
+            Some(TicketStatus::Unknown) | None => return Effect::reply(Outcome::NoLease),
+            Some(TicketStatus::Over) => return Effect::reply(Outcome::LeaseOver),
+            Some(TicketStatus::GivenUp) => return Effect::reply(Outcome::GivenUp),
         }
         // A dead party breaks its generation, and this arrival starts the next one.
         let broken = self.has_dead(gathering, cx);
@@ -236,7 +236,7 @@ impl Handle<Arrive> for Barriers {
 impl Handle<Leave> for Barriers {
     fn handle(&self, gathering: &Gathering, leave: Leave, cx: &Context) -> Effect<Self, bool> {
         let me = ticket(leave.session, leave.era, leave.number);
-        self.warden.with(cx.id(), |tenancy, _| tenancy.give_up(cx.id(), me));
+        self.warden.with(cx.id(), |table, _| table.give_up(cx.id(), me));
         if gathering.arrived.contains_key(&me) {
             return Self::persist(Gathered::Broken {}).unstash().reply_with(true);
         }
@@ -253,18 +253,18 @@ impl Handle<Await> for Barriers {
         let Some(ttl_ms) = gathering.arrived.get(&me) else {
             return Effect::reply(Outcome::Unknown);
         };
-        let after = (Duration::from_millis(*ttl_ms) / LOOKS).max(LOOK_MIN);
-        let look = |tenancy: &mut Tenancy, now| tenancy.look(now, cx.id(), after);
+        let after = (Duration::from_millis(*ttl_ms) / SWEEPS_PER_LEASE).max(MIN_SWEEP_INTERVAL);
+        let look = |table: &mut LeaseTable, now| table.schedule_sweep(now, cx.id(), after);
         match self.warden.with(cx.id(), look) {
             Some(false) => Effect::stash(wait),
-            _ => Effect::stash(wait).timer(LOOK, after, Sweep {}),
+            _ => Effect::stash(wait).timer(SWEEP_TIMER, after, Sweep {}),
         }
     }
 }
 
 impl Handle<Sweep> for Barriers {
     fn handle(&self, gathering: &Gathering, _: Sweep, cx: &Context) -> Effect<Self, ()> {
-        self.warden.with(cx.id(), |tenancy, _| tenancy.looked(cx.id()));
+        self.warden.with(cx.id(), |table, _| table.clear_sweep(cx.id()));
         let broken = self.has_dead(gathering, cx).then_some(Gathered::Broken {});
         // The unstashed waiters schedule the next sweep.
         Self::persist_all(broken.into_iter().collect()).unstash().no_reply()
@@ -337,14 +337,14 @@ impl Barrier {
 
     async fn wait_inner(&self, timeout: Duration) -> Result<u64, CoordinationError> {
         self.session.inner.check()?;
-        let begun = Instant::now();
+        let started = Instant::now();
         let until = deadline(timeout);
         // Dropping this withdraws the arrival.
         let mut wanted = self.want()?;
         let arrived = async {
             tokio::select! {
                 biased;
-                heard = self.arrive(&mut wanted, until) => heard,
+                result = self.arrive(&mut wanted, until) => result,
                 error = self.session.inner.closed() => Err(error),
             }
         };
@@ -353,11 +353,11 @@ impl Barrier {
             Ok(Err(CoordinationError::Ask(_))) if Instant::now() >= until => {}
             // Nor does the end of the session.
             Ok(Err(CoordinationError::SessionEnded)) => {}
-            Ok(heard) => {
-                if matches!(heard, Ok(_) | Err(CoordinationError::Broken { .. })) {
+            Ok(result) => {
+                if matches!(result, Ok(_) | Err(CoordinationError::Broken { .. })) {
                     wanted.forget();
                 }
-                return heard;
+                return result;
             }
             Err(_) => {}
         }
@@ -366,7 +366,7 @@ impl Barrier {
             Ok(None) => {
                 self.session.inner.check()?;
                 let name = self.name().to_owned();
-                Err(CoordinationError::Timeout { name, waited: begun.elapsed() })
+                Err(CoordinationError::Timeout { name, waited: started.elapsed() })
             }
             Err(error) => {
                 let reason =
@@ -378,25 +378,29 @@ impl Barrier {
 
     /// Withdraws the party. Returns the generation if all parties arrived before the withdrawal, or
     /// an error if the outcome is unknown.
-    async fn give_up(&self, wanted: Wanted) -> Result<Option<u64>, AskError> {
+    async fn give_up(&self, wanted: TicketGuard) -> Result<Option<u64>, AskError> {
         let party = wanted.ticket;
-        wanted.give_back(TRY).await?;
-        match self.outcome(party, Instant::now() + TRY).await? {
+        wanted.give_back(ATTEMPT_TIMEOUT).await?;
+        match self.outcome(party, Instant::now() + ATTEMPT_TIMEOUT).await? {
             Outcome::Opened(generation) => Ok(Some(generation)),
             _ => Ok(None),
         }
     }
 
-    async fn arrive(&self, wanted: &mut Wanted, until: Instant) -> Result<u64, CoordinationError> {
+    async fn arrive(
+        &self,
+        wanted: &mut TicketGuard,
+        until: Instant,
+    ) -> Result<u64, CoordinationError> {
         let inner = &self.session.inner;
         let name = || self.name().to_owned();
-        let (mut since, mut may_be_heard) = (None, false);
+        let (mut since, mut may_have_arrived) = (None, false);
         loop {
             let leased = inner.leased(self.shard, wanted.ticket.era, since).await?;
             if !leased {
                 inner.check()?;
             }
-            let outcome = match (leased, may_be_heard) {
+            let outcome = match (leased, may_have_arrived) {
                 // The lease was lost. If the party had arrived, its generation breaks.
                 (false, false) => Ok(Outcome::Unknown),
                 // Alternatively, all parties may have arrived before the lease was lost.
@@ -407,12 +411,12 @@ impl Barrier {
                 Ok(Outcome::Waits) => self.outcome(wanted.ticket, until).await?,
                 Ok(outcome) => outcome,
                 // This future is dropped when the timeout expires.
-                Err(error) if inner.asks_again(&error) => {
-                    may_be_heard = true;
-                    sleep(PAUSE).await;
+                Err(error) if inner.should_retry(&error) => {
+                    may_have_arrived = true;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Err(error) if may_be_heard => {
+                Err(error) if may_have_arrived => {
                     let (shard, reason) = (self.shard, error.to_string());
                     return Err(AskError::OutcomeUnknown { shard, reason }.into());
                 }
@@ -431,14 +435,14 @@ impl Barrier {
                 Outcome::LeaseOver => inner.over(self.shard, wanted.ticket.era),
                 Outcome::Waits | Outcome::GivenUp | Outcome::Unknown => {
                     *wanted = self.want()?;
-                    (since, may_be_heard) = (None, false);
+                    (since, may_have_arrived) = (None, false);
                 }
             }
             tokio::task::yield_now().await;
         }
     }
 
-    fn want(&self) -> Result<Wanted, CoordinationError> {
+    fn want(&self) -> Result<TicketGuard, CoordinationError> {
         let wanted = self.session.inner.want(self.shard, self.entity.id(), &self.leave());
         wanted.ok_or_else(|| CoordinationError::TooManyTickets {
             name: self.name().to_owned(),
@@ -446,11 +450,11 @@ impl Barrier {
         })
     }
 
-    async fn ask(&self, wanted: &Wanted, until: Instant) -> Result<Outcome, AskError> {
+    async fn ask(&self, wanted: &TicketGuard, until: Instant) -> Result<Outcome, AskError> {
         let Ticket { session, era, number } = wanted.ticket;
         let ttl_ms = self.session.inner.ttl.as_millis() as u64;
         let arrive = Arrive { session: session.0, era, number, parties: self.parties, ttl_ms };
-        let ask = self.entity.ask(arrive).timeout(left(until).min(LEG));
+        let ask = self.entity.ask(arrive).timeout(left(until).min(LONG_POLL_TIMEOUT));
         // A repeated arrival counts once, so it is safe to retry after any outcome.
         match RequestId::new(&format!("{session}-{era}-{number}")) {
             Ok(id) => ask.request_id(id).await,
@@ -463,7 +467,7 @@ impl Barrier {
         let Ticket { session, era, number } = party;
         loop {
             let wait = Await { session: session.0, era, number };
-            match self.entity.ask(wait).timeout(left(until).min(LEG)).await {
+            match self.entity.ask(wait).timeout(left(until).min(LONG_POLL_TIMEOUT)).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) if Instant::now() >= until => return Err(error),
                 Err(error @ (AskError::ShuttingDown | AskError::NodeFailed { .. })) => {
@@ -472,16 +476,16 @@ impl Barrier {
                 // The request is read-only, so it can be retried any number of times.
                 Err(error) => tracing::debug!(%error, "barrier outcome request failed; retrying"),
             }
-            sleep(LOOK_MIN).await;
+            sleep(MIN_SWEEP_INTERVAL).await;
         }
     }
 
-    fn leave(&self) -> GiveBack {
+    fn leave(&self) -> ReleaseFn {
         let entity = self.entity.clone();
-        Arc::new(move |release, patience| {
+        Arc::new(move |release, timeout| {
             let (session, era, number) = (release.session, release.era, release.number);
             let leave = Leave { session, era, number };
-            let ask = entity.ask(leave).timeout(patience);
+            let ask = entity.ask(leave).timeout(timeout);
             let id = RequestId::new(&format!("{session:x}-{number}-end"));
             Box::pin(async move {
                 match id {

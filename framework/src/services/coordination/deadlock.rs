@@ -24,10 +24,10 @@ use super::{
 };
 
 /// How long a session waits for a lock before deadlock detection starts.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DETECTION_DELAY: Duration = Duration::from_secs(1);
 /// The maximum length of a detectable cycle.
 const MAX_LENGTH: usize = 16;
-const ANSWER: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A holder on the path, and what it waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,38 +41,38 @@ struct Step {
 }
 
 /// A cycle, and whether all reports behind it were made after a given instant.
-struct Circle {
+struct Cycle {
     steps: Vec<Step>,
     fresh: bool,
 }
 
 /// Completes when the session, waiting for `lock` with `ticket`, is deadlocked and must abort.
 /// Returns a description of each holder in the cycle.
-pub(super) async fn found(
+pub(super) async fn detect_deadlock(
     session: &Inner,
     lock: &str,
     ticket: Ticket,
     since_ms: u64,
 ) -> Vec<String> {
-    sleep(PATIENCE).await;
+    sleep(DETECTION_DELAY).await;
     let mut first: Option<(Vec<Step>, Instant)> = None;
     loop {
         let seen = first.as_ref().map(|(_, end)| *end);
-        let circle = look(session, lock, ticket, seen).await;
-        match (circle, &first) {
+        let cycle = find_cycle(session, lock, ticket, seen).await;
+        match (cycle, &first) {
             (None, _) => first = None,
-            (Some(circle), Some((steps, _))) if circle.steps == *steps => {
-                if circle.fresh && is_youngest(steps, (since_ms, session.id, ticket.number)) {
-                    return steps.iter().map(text).collect();
+            (Some(cycle), Some((steps, _))) if cycle.steps == *steps => {
+                if cycle.fresh && is_youngest(steps, (since_ms, session.id, ticket.number)) {
+                    return steps.iter().map(describe).collect();
                 }
             }
-            (Some(circle), _) => first = Some((circle.steps, Instant::now())),
+            (Some(cycle), _) => first = Some((cycle.steps, Instant::now())),
         }
         sleep(session.ttl / 3).await;
     }
 }
 
-fn text(step: &Step) -> String {
+fn describe(step: &Step) -> String {
     let Step { lock, holder, label, .. } = step;
     let name = if label.is_empty() { holder.session.to_string() } else { label.clone() };
     format!("{name} holds {lock:?}")
@@ -90,22 +90,27 @@ fn is_youngest(steps: &[Step], me: (u64, SessionId, u64)) -> bool {
 
 /// Follows the chain of waiting holders from the lock that `mine` waits for. Returns the cycle if
 /// the chain leads back to this session.
-async fn look(session: &Inner, lock: &str, mine: Ticket, seen: Option<Instant>) -> Option<Circle> {
-    let mut way = Circle { steps: Vec::new(), fresh: seen.is_some() };
+async fn find_cycle(
+    session: &Inner,
+    lock: &str,
+    mine: Ticket,
+    seen: Option<Instant>,
+) -> Option<Cycle> {
+    let mut path = Cycle { steps: Vec::new(), fresh: seen.is_some() };
     let mut known = BTreeSet::new();
     let mut lock = lock.to_owned();
-    while way.steps.len() < MAX_LENGTH {
+    while path.steps.len() < MAX_LENGTH {
         let asked = Instant::now();
         let entity = session.entity::<Permits<Locks>>(&lock).ok()?;
-        let blocker = entity.ask(Blocked {}).timeout(ANSWER).await.ok()?.pop()?;
+        let blocker = entity.ask(Blocked {}).timeout(REPLY_TIMEOUT).await.ok()?.pop()?;
         let Blocker { ticket, label, waits, age_ms } = blocker;
         let mut step = Step { lock, holder: ticket, label, wait: None };
         if ticket.session == session.id {
-            if !closes(ticket, mine, session.wants(entity.id(), ticket)) {
+            if !closes_cycle(ticket, mine, session.wants(entity.id(), ticket)) {
                 return None;
             }
-            way.steps.push(step);
-            return Some(way);
+            path.steps.push(step);
+            return Some(path);
         }
         // This cycle does not include this session. Its own members will detect it.
         if !known.insert(ticket.session) {
@@ -113,16 +118,16 @@ async fn look(session: &Inner, lock: &str, mine: Ticket, seen: Option<Instant>) 
         }
         let (_, next, number, since_ms) = waits.into_iter().find(is_lock)?;
         let since = seen.and_then(|seen| asked.checked_duration_since(seen));
-        way.fresh &= since.is_some_and(|since| Duration::from_millis(age_ms) < since);
+        path.fresh &= since.is_some_and(|since| Duration::from_millis(age_ms) < since);
         step.wait = Some((next.clone(), number, since_ms));
-        way.steps.push(step);
+        path.steps.push(step);
         lock = next;
     }
     None
 }
 
 /// Returns whether the session's own ticket `holder` blocks its waiting ticket `mine`.
-fn closes(holder: Ticket, mine: Ticket, wanted: bool) -> bool {
+fn closes_cycle(holder: Ticket, mine: Ticket, wanted: bool) -> bool {
     // The waiting ticket may already be the holder, with the reply in flight or lost. A ticket that
     // is no longer wanted is being released, or ends with its lease.
     holder != mine && wanted
@@ -142,9 +147,9 @@ mod tests {
     #[test]
     fn self_deadlock_requires_another_wanted_ticket() {
         let ticket = |number| Ticket { session: SessionId(5), era: 0, number };
-        assert!(closes(ticket(1), ticket(2), true));
-        assert!(!closes(ticket(2), ticket(2), true), "the ticket's own reply is in flight");
-        assert!(!closes(ticket(1), ticket(2), false), "the holding ticket was abandoned");
+        assert!(closes_cycle(ticket(1), ticket(2), true));
+        assert!(!closes_cycle(ticket(2), ticket(2), true), "the ticket's own reply is in flight");
+        assert!(!closes_cycle(ticket(1), ticket(2), false), "the holding ticket was abandoned");
     }
 
     #[test]

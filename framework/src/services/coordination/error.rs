@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::Effect as TookEffect;
+use duractor_journal::CommitStatus;
 
 use crate::entity::error::AskError;
 
@@ -95,13 +95,13 @@ impl CoordinationError {
     /// Returns whether the operation may have taken effect. A failed acquisition has no lasting
     /// effect: anything that it acquired is released in the background, within one lease duration.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
-            CoordinationError::Ask(error) => error.effect(),
+            CoordinationError::Ask(error) => error.commit_status(),
             CoordinationError::Lost { .. } | CoordinationError::Broken { .. } => {
-                TookEffect::Unknown
+                CommitStatus::Unknown
             }
-            _ => TookEffect::None,
+            _ => CommitStatus::None,
         }
     }
 }

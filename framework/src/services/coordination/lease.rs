@@ -26,10 +26,10 @@ pub(crate) const MAX_TTL: Duration = Duration::from_secs(3600);
 pub(crate) const MAX_SESSIONS: usize = 65_536;
 /// The maximum number of abandoned tickets remembered per session between renewals. Beyond this,
 /// the oldest are forgotten, and are freed by the session's next renewal.
-const MAX_GIVEN_UP: usize = 4096;
+const MAX_ABANDONED: usize = 4096;
 /// How long an expired lease is remembered if there is capacity, in multiples of its duration. This
 /// lets a session with a slow clock learn that its lease has expired.
-const FORGET: u32 = 4;
+const RETENTION_FACTOR: u32 = 4;
 /// The number of leases at which old ones are first pruned. Pruning repeats whenever the number
 /// doubles.
 const PRUNE_MIN: usize = 64;
@@ -70,7 +70,7 @@ pub(crate) enum Renewed {
 
 /// Whether a ticket is eligible to acquire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum TicketStatus {
     Good,
     /// The session has no lease here. It must renew and retry.
     Unknown,
@@ -95,7 +95,7 @@ struct Lease {
     next: u64,
     wanted: BTreeSet<u64>,
     /// The tickets abandoned since the last renewal.
-    given_up: BTreeSet<u64>,
+    abandoned: BTreeSet<u64>,
     waits: Vec<Wait>,
     /// Whether the lease was declared expired or its session has ended. This is permanent.
     over: bool,
@@ -111,7 +111,7 @@ impl Lease {
             renewed: since,
             next: 0,
             wanted: BTreeSet::new(),
-            given_up: BTreeSet::new(),
+            abandoned: BTreeSet::new(),
             waits: Vec::new(),
             over: true,
         }
@@ -123,12 +123,12 @@ impl Lease {
 
     fn wants(&self, number: u64) -> bool {
         let wanted = number >= self.next || self.wanted.contains(&number);
-        wanted && !self.given_up.contains(&number)
+        wanted && !self.abandoned.contains(&number)
     }
 }
 
 /// The leases of one shard during one ownership epoch.
-pub(crate) struct Tenancy {
+pub(crate) struct LeaseTable {
     pub(crate) epoch: Term,
     /// An instant no earlier than the start of the ownership epoch.
     since: Instant,
@@ -137,7 +137,7 @@ pub(crate) struct Tenancy {
     prune_at: usize,
     queues: BTreeMap<EntityId, Vec<Waiter>>,
     /// When each entity next sweeps for dead sessions.
-    looks: BTreeMap<EntityId, Instant>,
+    sweeps: BTreeMap<EntityId, Instant>,
     #[cfg(feature = "planted")]
     pub(crate) given: u64,
     /// The number of calls to `holds`.
@@ -145,7 +145,7 @@ pub(crate) struct Tenancy {
     pub(crate) asked: std::cell::Cell<usize>,
 }
 
-impl Tenancy {
+impl LeaseTable {
     pub(crate) fn new(epoch: Term, since: Instant) -> Self {
         Self {
             epoch,
@@ -153,7 +153,7 @@ impl Tenancy {
             leases: BTreeMap::new(),
             prune_at: PRUNE_MIN,
             queues: BTreeMap::new(),
-            looks: BTreeMap::new(),
+            sweeps: BTreeMap::new(),
             #[cfg(feature = "planted")]
             given: 0,
             #[cfg(test)]
@@ -171,7 +171,7 @@ impl Tenancy {
                 return Renewed::Over;
             }
             false
-        } else if self.has_room(now) {
+        } else if self.has_capacity(now) {
             // Anything held at the start of the epoch may belong to other sessions by now. The
             // previous release sends a nonzero `next` even for a new lease; it treats the rejection
             // as an expiry and starts another lease.
@@ -179,24 +179,25 @@ impl Tenancy {
         } else {
             return Renewed::Full;
         };
-        let given_up = BTreeSet::new();
-        let lease = Lease { era, ttl, renewed: now, next, wanted, given_up, waits, over };
+        let abandoned = BTreeSet::new();
+        let lease = Lease { era, ttl, renewed: now, next, wanted, abandoned, waits, over };
         let mut before = self.leases.insert(session, lease);
         // Keep the tickets that were abandoned while this renewal was in flight.
         if let (Some(before), Some(lease)) = (&mut before, self.leases.get_mut(&session)) {
-            lease.given_up = before.given_up.split_off(&next);
+            lease.abandoned = before.abandoned.split_off(&next);
         }
         if over { Renewed::Over } else { Renewed::Yes }
     }
 
-    fn has_room(&mut self, now: Instant) -> bool {
+    fn has_capacity(&mut self, now: Instant) -> bool {
         if self.leases.len() >= self.prune_at {
             let is_full = self.leases.len() >= MAX_SESSIONS;
             // An expired lease holds nothing, whether or not it is remembered. Forgetting an ended
             // session may make its holdings valid again for a while, which is less harmful than a
             // full shard.
             self.leases.retain(|_, lease| {
-                lease.is_alive(now) || (!is_full && now < lease.renewed + lease.ttl * FORGET)
+                lease.is_alive(now)
+                    || (!is_full && now < lease.renewed + lease.ttl * RETENTION_FACTOR)
             });
             self.prune_at = (2 * self.leases.len()).clamp(PRUNE_MIN, MAX_SESSIONS);
         }
@@ -207,7 +208,7 @@ impl Tenancy {
     pub(crate) fn end(&mut self, now: Instant, session: SessionId) {
         if let Some(lease) = self.leases.get_mut(&session) {
             (lease.era, lease.over) = (u32::MAX, true);
-        } else if now < self.since + MAX_TTL && self.has_room(now) {
+        } else if now < self.since + MAX_TTL && self.has_capacity(now) {
             self.leases.insert(session, Lease::ended(self.since));
         }
     }
@@ -220,24 +221,24 @@ impl Tenancy {
         {
             lease.wanted.remove(&ticket.number);
             if ticket.number >= lease.next {
-                lease.given_up.insert(ticket.number);
+                lease.abandoned.insert(ticket.number);
             }
-            if lease.given_up.len() > MAX_GIVEN_UP {
-                lease.given_up.pop_first();
+            if lease.abandoned.len() > MAX_ABANDONED {
+                lease.abandoned.pop_first();
             }
         }
     }
 
     /// Returns whether a ticket that holds nothing is eligible to acquire.
-    pub(crate) fn standing(&self, now: Instant, ticket: Ticket) -> Standing {
-        let Some(lease) = self.leases.get(&ticket.session) else { return Standing::Unknown };
+    pub(crate) fn ticket_status(&self, now: Instant, ticket: Ticket) -> TicketStatus {
+        let Some(lease) = self.leases.get(&ticket.session) else { return TicketStatus::Unknown };
         if lease.era < ticket.era {
-            return Standing::Unknown;
+            return TicketStatus::Unknown;
         }
         if lease.era > ticket.era || !lease.is_alive(now) {
-            return Standing::Over;
+            return TicketStatus::Over;
         }
-        if lease.wants(ticket.number) { Standing::Good } else { Standing::GivenUp }
+        if lease.wants(ticket.number) { TicketStatus::Good } else { TicketStatus::GivenUp }
     }
 
     /// Returns whether a holding ticket is still valid. `ttl` is its lease duration. If the session
@@ -286,27 +287,32 @@ impl Tenancy {
 
 /// Scheduling of sweeps for dead sessions. Each entity has one sweep timer, and setting it replaces
 /// the previous one.
-impl Tenancy {
+impl LeaseTable {
     /// Schedules a sweep within `after`, and returns whether the entity must set its timer. Returns
     /// false if an earlier sweep is scheduled, so that a steady stream of requests cannot postpone
     /// it indefinitely.
-    pub(crate) fn look(&mut self, now: Instant, entity: &EntityId, after: Duration) -> bool {
+    pub(crate) fn schedule_sweep(
+        &mut self,
+        now: Instant,
+        entity: &EntityId,
+        after: Duration,
+    ) -> bool {
         let at = now + after;
-        if self.looks.get(entity).is_some_and(|next| now < *next && *next <= at) {
+        if self.sweeps.get(entity).is_some_and(|next| now < *next && *next <= at) {
             return false;
         }
-        self.looks.insert(entity.clone(), at);
+        self.sweeps.insert(entity.clone(), at);
         true
     }
 
     /// Records that the entity's scheduled sweep has run.
-    pub(crate) fn looked(&mut self, entity: &EntityId) {
-        self.looks.remove(entity);
+    pub(crate) fn clear_sweep(&mut self, entity: &EntityId) {
+        self.sweeps.remove(entity);
     }
 }
 
 /// The FIFO wait queue of each entity.
-impl Tenancy {
+impl LeaseTable {
     /// Returns the number of live waiters ahead of a ticket, or of all live waiters if the ticket
     /// is not queued.
     pub(crate) fn ahead(&mut self, now: Instant, entity: &EntityId, ticket: Ticket) -> usize {
@@ -322,7 +328,7 @@ impl Tenancy {
         queue[..place].iter().any(|waiter| self.is_waiting(now, waiter))
     }
 
-    /// Appends a ticket to the queue unless it is already queued. Returns false if `most` tickets
+    /// Appends a ticket to the queue unless it is already queued. Returns false if `limit` tickets
     /// are waiting.
     pub(crate) fn queue(
         &mut self,
@@ -330,7 +336,7 @@ impl Tenancy {
         entity: &EntityId,
         (ticket, permits): (Ticket, u32),
         wait: Duration,
-        most: usize,
+        limit: usize,
     ) -> bool {
         let queue = self.queues.entry(entity.clone()).or_default();
         if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.ticket == ticket) {
@@ -339,7 +345,7 @@ impl Tenancy {
             return true;
         }
         // Nothing else prunes dead waiters while the permits are held.
-        if queue.len() >= most && self.waiting(now, entity) >= most {
+        if queue.len() >= limit && self.waiting(now, entity) >= limit {
             return false;
         }
         let queue = self.queues.entry(entity.clone()).or_default();
@@ -372,7 +378,7 @@ impl Tenancy {
     }
 
     fn is_waiting(&self, now: Instant, waiter: &Waiter) -> bool {
-        now < waiter.until && self.standing(now, waiter.ticket) == Standing::Good
+        now < waiter.until && self.ticket_status(now, waiter.ticket) == TicketStatus::Good
     }
 }
 
@@ -393,19 +399,19 @@ mod tests {
     #[test]
     fn repeated_request_keeps_queue_position() {
         let begin = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), begin);
+        let mut table = LeaseTable::new(Term(1), begin);
         for session in [ONE, TWO] {
-            tenancy.renew(begin, renewal(session, 1, 0, &[]));
+            table.renew(begin, renewal(session, 1, 0, &[]));
         }
         let (first, second) = (ticket(ONE, 1, 0), ticket(TWO, 1, 0));
-        let leg = Duration::from_secs(5);
-        assert!(tenancy.queue(begin, &entity(), (first, 1), leg, 9));
-        assert!(tenancy.queue(begin, &entity(), (second, 1), 2 * leg, 9));
-        let later = begin + leg - Duration::from_millis(1);
-        assert!(tenancy.queue(later, &entity(), (first, 1), leg, 9));
-        let at = begin + leg + Duration::from_millis(1);
-        assert_eq!(tenancy.ahead(at, &entity(), first), 0);
-        assert_eq!(tenancy.ahead(at, &entity(), second), 1);
+        let poll_timeout = Duration::from_secs(5);
+        assert!(table.queue(begin, &entity(), (first, 1), poll_timeout, 9));
+        assert!(table.queue(begin, &entity(), (second, 1), 2 * poll_timeout, 9));
+        let later = begin + poll_timeout - Duration::from_millis(1);
+        assert!(table.queue(later, &entity(), (first, 1), poll_timeout, 9));
+        let at = begin + poll_timeout + Duration::from_millis(1);
+        assert_eq!(table.ahead(at, &entity(), first), 0);
+        assert_eq!(table.ahead(at, &entity(), second), 1);
     }
 
     /// Cause: each new request reset the timer. Consequence: under a steady stream of requests, the
@@ -413,15 +419,18 @@ mod tests {
     #[test]
     fn requests_do_not_postpone_sweep() {
         let begin = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), begin);
+        let mut table = LeaseTable::new(Term(1), begin);
         let (second, entity) = (Duration::from_secs(1), entity());
-        assert!(tenancy.look(begin, &entity, 4 * second));
-        assert!(!tenancy.look(begin + second, &entity, 4 * second));
-        assert!(tenancy.look(begin + second, &entity, second), "an earlier sweep resets the timer");
-        tenancy.looked(&entity);
-        assert!(tenancy.look(begin + second, &entity, 4 * second));
+        assert!(table.schedule_sweep(begin, &entity, 4 * second));
+        assert!(!table.schedule_sweep(begin + second, &entity, 4 * second));
         assert!(
-            tenancy.look(begin + 9 * second, &entity, 4 * second),
+            table.schedule_sweep(begin + second, &entity, second),
+            "an earlier sweep resets the timer"
+        );
+        table.clear_sweep(&entity);
+        assert!(table.schedule_sweep(begin + second, &entity, 4 * second));
+        assert!(
+            table.schedule_sweep(begin + 9 * second, &entity, 4 * second),
             "the scheduled time has passed"
         );
     }
@@ -442,13 +451,13 @@ mod tests {
     #[test]
     fn new_owner_grants_full_lease() {
         let start = Instant::now();
-        let tenancy = Tenancy::new(Term(1), start);
+        let table = LeaseTable::new(Term(1), start);
         let held = ticket(ONE, 0, 1);
-        assert!(tenancy.holds(at(start, 9), held, TTL));
-        assert!(!tenancy.holds(at(start, 10), held, TTL));
+        assert!(table.holds(at(start, 9), held, TTL));
+        assert!(!table.holds(at(start, 10), held, TTL));
         assert_eq!(
-            tenancy.standing(start, held),
-            Standing::Unknown,
+            table.ticket_status(start, held),
+            TicketStatus::Unknown,
             "the session cannot acquire anything new"
         );
     }
@@ -456,18 +465,18 @@ mod tests {
     #[test]
     fn expired_lease_cannot_be_renewed() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
+        let mut table = LeaseTable::new(Term(1), start);
         let held = ticket(ONE, 0, 1);
         for secs in [0, 9, 18] {
-            assert_eq!(tenancy.renew(at(start, secs), renewal(ONE, 0, 2, &[1])), Renewed::Yes);
+            assert_eq!(table.renew(at(start, secs), renewal(ONE, 0, 2, &[1])), Renewed::Yes);
         }
-        assert!(tenancy.holds(at(start, 27), held, TTL));
-        assert!(!tenancy.holds(at(start, 28), held, TTL));
-        assert_eq!(tenancy.renew(at(start, 28), renewal(ONE, 0, 2, &[1])), Renewed::Over);
-        assert_eq!(tenancy.renew(at(start, 28), renewal(ONE, 1, 3, &[2])), Renewed::Yes);
-        assert!(!tenancy.holds(at(start, 29), held, TTL), "a new era does not revive the ticket");
-        assert!(tenancy.holds(at(start, 29), ticket(ONE, 1, 2), TTL));
-        assert_eq!(tenancy.standing(at(start, 29), held), Standing::Over);
+        assert!(table.holds(at(start, 27), held, TTL));
+        assert!(!table.holds(at(start, 28), held, TTL));
+        assert_eq!(table.renew(at(start, 28), renewal(ONE, 0, 2, &[1])), Renewed::Over);
+        assert_eq!(table.renew(at(start, 28), renewal(ONE, 1, 3, &[2])), Renewed::Yes);
+        assert!(!table.holds(at(start, 29), held, TTL), "a new era does not revive the ticket");
+        assert!(table.holds(at(start, 29), ticket(ONE, 1, 2), TTL));
+        assert_eq!(table.ticket_status(at(start, 29), held), TicketStatus::Over);
     }
 
     /// Cause: a machine and its clock were paused for longer than a lease. Its session then renewed
@@ -477,16 +486,16 @@ mod tests {
     #[test]
     fn paused_holder_cannot_resume_lease() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(2), start);
-        let moved = tenancy.renew(at(start, 9), renewal(ONE, 0, 2, &[1]));
+        let mut table = LeaseTable::new(Term(2), start);
+        let moved = table.renew(at(start, 9), renewal(ONE, 0, 2, &[1]));
         assert_eq!(moved, Renewed::Yes, "a live session renews within one lease");
         for _ in 0..2 {
-            let late = tenancy.renew(at(start, 10), renewal(TWO, 0, 2, &[1]));
+            let late = table.renew(at(start, 10), renewal(TWO, 0, 2, &[1]));
             assert_eq!(late, Renewed::Over);
         }
-        assert!(!tenancy.holds(at(start, 10), ticket(TWO, 0, 1), TTL));
-        assert_eq!(tenancy.renew(at(start, 10), renewal(TWO, 1, 3, &[2])), Renewed::Yes);
-        assert_eq!(tenancy.renew(at(start, 10), renewal(SessionId(3), 0, 0, &[])), Renewed::Yes);
+        assert!(!table.holds(at(start, 10), ticket(TWO, 0, 1), TTL));
+        assert_eq!(table.renew(at(start, 10), renewal(TWO, 1, 3, &[2])), Renewed::Yes);
+        assert_eq!(table.renew(at(start, 10), renewal(SessionId(3), 0, 0, &[])), Renewed::Yes);
     }
 
     /// Cause: expired leases were pruned only at the session limit, and even then were kept for
@@ -495,64 +504,64 @@ mod tests {
     #[test]
     fn expired_leases_are_pruned() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
+        let mut table = LeaseTable::new(Term(1), start);
         let new = |number: usize| renewal(SessionId(number as u128), 0, 0, &[]);
         for number in 0..1_000 {
-            assert_eq!(tenancy.renew(at(start, number as u64), new(number)), Renewed::Yes);
+            assert_eq!(table.renew(at(start, number as u64), new(number)), Renewed::Yes);
         }
-        assert!(tenancy.leases.len() < 100, "{}", tenancy.leases.len());
-        let mut tenancy = Tenancy::new(Term(1), start);
+        assert!(table.leases.len() < 100, "{}", table.leases.len());
+        let mut table = LeaseTable::new(Term(1), start);
         for number in 0..MAX_SESSIONS {
-            assert_eq!(tenancy.renew(start, new(number)), Renewed::Yes);
+            assert_eq!(table.renew(start, new(number)), Renewed::Yes);
         }
-        assert_eq!(tenancy.renew(at(start, 9), new(MAX_SESSIONS)), Renewed::Full);
-        assert_eq!(tenancy.renew(at(start, 10), new(MAX_SESSIONS)), Renewed::Yes);
+        assert_eq!(table.renew(at(start, 9), new(MAX_SESSIONS)), Renewed::Full);
+        assert_eq!(table.renew(at(start, 10), new(MAX_SESSIONS)), Renewed::Yes);
     }
 
     #[test]
     fn unwanted_tickets_are_freed() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
-        assert_eq!(tenancy.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
-        assert!(!tenancy.holds(start, ticket(ONE, 0, 1), TTL));
-        assert!(tenancy.holds(start, ticket(ONE, 0, 2), TTL));
+        let mut table = LeaseTable::new(Term(1), start);
+        assert_eq!(table.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
+        assert!(!table.holds(start, ticket(ONE, 0, 1), TTL));
+        assert!(table.holds(start, ticket(ONE, 0, 2), TTL));
         assert!(
-            tenancy.holds(start, ticket(ONE, 0, 3), TTL),
+            table.holds(start, ticket(ONE, 0, 3), TTL),
             "the ticket was issued after the renewal was sent"
         );
         let entity = EntityId::new("duractor.lock", "a").unwrap();
-        tenancy.give_up(&entity, ticket(ONE, 0, 3));
-        assert_eq!(tenancy.standing(start, ticket(ONE, 0, 3)), Standing::GivenUp);
-        assert_eq!(tenancy.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
+        table.give_up(&entity, ticket(ONE, 0, 3));
+        assert_eq!(table.ticket_status(start, ticket(ONE, 0, 3)), TicketStatus::GivenUp);
+        assert_eq!(table.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
         assert_eq!(
-            tenancy.standing(start, ticket(ONE, 0, 3)),
-            Standing::GivenUp,
+            table.ticket_status(start, ticket(ONE, 0, 3)),
+            TicketStatus::GivenUp,
             "the renewal is stale"
         );
-        assert_eq!(tenancy.renew(start, renewal(ONE, 0, 9, &[2, 3])), Renewed::Yes);
-        assert_eq!(tenancy.standing(start, ticket(ONE, 0, 3)), Standing::Good);
+        assert_eq!(table.renew(start, renewal(ONE, 0, 9, &[2, 3])), Renewed::Yes);
+        assert_eq!(table.ticket_status(start, ticket(ONE, 0, 3)), TicketStatus::Good);
     }
 
     #[test]
     fn dead_waiters_are_skipped() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
+        let mut table = LeaseTable::new(Term(1), start);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         for session in [ONE, TWO] {
-            assert_eq!(tenancy.renew(start, renewal(session, 0, 1, &[])), Renewed::Yes);
+            assert_eq!(table.renew(start, renewal(session, 0, 1, &[])), Renewed::Yes);
         }
         let (first, second, third) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1), ticket(TWO, 0, 2));
         let wait = Duration::from_secs(60);
         for waiter in [first, second, second] {
-            assert!(tenancy.queue(start, &entity, (waiter, 1), wait, 2));
+            assert!(table.queue(start, &entity, (waiter, 1), wait, 2));
         }
-        assert!(!tenancy.queue(start, &entity, (third, 1), wait, 2));
-        assert_eq!(tenancy.ahead(start, &entity, second), 1);
-        assert_eq!(tenancy.ahead(start, &entity, third), 2, "a newcomer is last");
-        assert_eq!(tenancy.renew(at(start, 5), renewal(TWO, 0, 2, &[1])), Renewed::Yes);
-        assert_eq!(tenancy.ahead(at(start, 10), &entity, second), 0, "the first waiter has died");
-        tenancy.end(at(start, 10), TWO);
-        assert_eq!(tenancy.waiting(at(start, 10), &entity), 0);
+        assert!(!table.queue(start, &entity, (third, 1), wait, 2));
+        assert_eq!(table.ahead(start, &entity, second), 1);
+        assert_eq!(table.ahead(start, &entity, third), 2, "a newcomer is last");
+        assert_eq!(table.renew(at(start, 5), renewal(TWO, 0, 2, &[1])), Renewed::Yes);
+        assert_eq!(table.ahead(at(start, 10), &entity, second), 0, "the first waiter has died");
+        table.end(at(start, 10), TWO);
+        assert_eq!(table.waiting(at(start, 10), &entity), 0);
     }
 
     /// Cause: dead waiters were pruned only when a request found the lock free. Consequence: while
@@ -561,15 +570,15 @@ mod tests {
     #[test]
     fn dead_waiters_do_not_fill_queue() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
+        let mut table = LeaseTable::new(Term(1), start);
         let (first, second) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1));
         let wait = Duration::from_secs(60);
-        assert_eq!(tenancy.renew(start, renewal(ONE, 0, 1, &[])), Renewed::Yes);
-        assert!(tenancy.queue(start, &entity(), (first, 1), wait, 1));
-        assert_eq!(tenancy.renew(at(start, 5), renewal(TWO, 0, 1, &[])), Renewed::Yes);
-        assert!(!tenancy.queue(at(start, 9), &entity(), (second, 1), wait, 1));
+        assert_eq!(table.renew(start, renewal(ONE, 0, 1, &[])), Renewed::Yes);
+        assert!(table.queue(start, &entity(), (first, 1), wait, 1));
+        assert_eq!(table.renew(at(start, 5), renewal(TWO, 0, 1, &[])), Renewed::Yes);
+        assert!(!table.queue(at(start, 9), &entity(), (second, 1), wait, 1));
         assert!(
-            tenancy.queue(at(start, 10), &entity(), (second, 1), wait, 1),
+            table.queue(at(start, 10), &entity(), (second, 1), wait, 1),
             "the first waiter has died"
         );
     }
@@ -580,22 +589,22 @@ mod tests {
     #[test]
     fn session_ended_before_renewal_holds_nothing() {
         let start = Instant::now();
-        let mut tenancy = Tenancy::new(Term(1), start);
+        let mut table = LeaseTable::new(Term(1), start);
         let held = ticket(ONE, 7, 1);
-        assert!(tenancy.holds(start, held, TTL));
-        tenancy.end(start, ONE);
-        assert!(!tenancy.holds(start, held, TTL));
+        assert!(table.holds(start, held, TTL));
+        table.end(start, ONE);
+        assert!(!table.holds(start, held, TTL));
         assert_eq!(
-            tenancy.renew(start, renewal(ONE, 7, 2, &[1])),
+            table.renew(start, renewal(ONE, 7, 2, &[1])),
             Renewed::Over,
             "the renewal is stale"
         );
         // Tombstones do not lock out new sessions.
         for number in 1..MAX_SESSIONS {
-            tenancy.end(start, SessionId(number as u128 + 9));
+            table.end(start, SessionId(number as u128 + 9));
         }
-        assert_eq!(tenancy.leases.len(), MAX_SESSIONS);
-        assert_eq!(tenancy.renew(start, renewal(TWO, 0, 1, &[])), Renewed::Yes);
-        assert_eq!(tenancy.leases.len(), 1);
+        assert_eq!(table.leases.len(), MAX_SESSIONS);
+        assert_eq!(table.renew(start, renewal(TWO, 0, 1, &[])), Renewed::Yes);
+        assert_eq!(table.leases.len(), 1);
     }
 }

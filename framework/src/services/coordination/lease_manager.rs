@@ -1,4 +1,4 @@
-//! A node's lease manager, with one [`Tenancy`] for each shard that it owns.
+//! A node's lease manager, with one [`LeaseTable`] for each shard that it owns.
 
 use std::{
     collections::BTreeMap,
@@ -8,27 +8,27 @@ use std::{
 use duractor_journal::{EntityId, ShardId};
 use tokio::time::Instant;
 
-use super::lease::Tenancy;
-use crate::runtime::node_context::Shared;
+use super::lease::LeaseTable;
+use crate::runtime::node_context::NodeContext;
 
 /// All leases that this node has granted.
 #[derive(Default)]
-pub(crate) struct Warden {
-    shared: OnceLock<Weak<Shared>>,
-    shards: Mutex<BTreeMap<ShardId, Tenancy>>,
+pub(crate) struct LeaseManager {
+    shared: OnceLock<Weak<NodeContext>>,
+    shards: Mutex<BTreeMap<ShardId, LeaseTable>>,
     #[cfg(feature = "planted")]
     wall: OnceLock<u64>,
 }
 
-impl Warden {
+impl LeaseManager {
     /// Attaches the lease manager to its node.
-    pub(crate) fn attach(&self, shared: &Arc<Shared>) {
+    pub(crate) fn attach(&self, shared: &Arc<NodeContext>) {
         // This is called only once.
         let _ = self.shared.set(Arc::downgrade(shared));
     }
 
     #[cfg(feature = "planted")]
-    fn planted_now(&self, shared: &Shared) -> Instant {
+    fn planted_now(&self, shared: &NodeContext) -> Instant {
         use crate::support::planted::{Planted, is};
         if !is(Planted::LeaseByWallClock) {
             return Instant::now();
@@ -45,7 +45,7 @@ impl Warden {
     pub(crate) fn with<R>(
         &self,
         entity: &EntityId,
-        look: impl FnOnce(&mut Tenancy, Instant) -> R,
+        f: impl FnOnce(&mut LeaseTable, Instant) -> R,
     ) -> Option<R> {
         let shared = self.shared.get()?.upgrade()?;
         let shard = entity.shard(shared.journal.shards());
@@ -60,10 +60,10 @@ impl Warden {
         let now = self.planted_now(&shared);
         // Unknown leases count from this instant, regardless of which request comes first and when.
         let since = if planted!(LeaseByWallClock) { now } else { hold.since(now) };
-        let tenancy = shards.entry(shard).or_insert_with(|| Tenancy::new(epoch, since));
-        if tenancy.epoch != epoch {
-            *tenancy = Tenancy::new(epoch, since);
+        let table = shards.entry(shard).or_insert_with(|| LeaseTable::new(epoch, since));
+        if table.epoch != epoch {
+            *table = LeaseTable::new(epoch, since);
         }
-        Some(look(tenancy, now))
+        Some(f(table, now))
     }
 }

@@ -1,6 +1,6 @@
 //! The entity at which sessions renew their leases, one per shard.
 //!
-//! It stores no events and passes each request to the [`Warden`] of the node that runs it. Like
+//! It stores no events and passes each request to the [`LeaseManager`] of the node that runs it. Like
 //! every entity reply, the reply to a renewal is sent only after the journal confirms that the node
 //! still owned the shard after the request arrived. A deposed owner therefore never acknowledges a
 //! renewal.
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ids::SessionId,
     lease::{MAX_TTL, Renewal, Renewed, Wait},
-    lease_manager::Warden,
+    lease_manager::LeaseManager,
     permits::Waits,
 };
 use crate::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle};
@@ -22,11 +22,11 @@ const KIND: &str = "duractor.leases";
 
 /// The lease renewal entity.
 pub(crate) struct Leases {
-    warden: Arc<Warden>,
+    warden: Arc<LeaseManager>,
 }
 
 impl Leases {
-    pub(crate) fn new(warden: Arc<Warden>) -> Self {
+    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
         Self { warden }
     }
 
@@ -103,7 +103,7 @@ impl Handle<Renew> for Leases {
             wanted: wanted.into_iter().collect(),
             waits: waits.into_iter().filter_map(wait).collect(),
         };
-        let renewed = self.warden.with(cx.id(), |tenancy, now| tenancy.renew(now, renewal));
+        let renewed = self.warden.with(cx.id(), |table, now| table.renew(now, renewal));
         Effect::reply(match renewed {
             Some(Renewed::Yes) => Standing::Renewed,
             Some(Renewed::Full) => Standing::TooManySessions,
@@ -115,7 +115,7 @@ impl Handle<Renew> for Leases {
 
 impl Handle<End> for Leases {
     fn handle(&self, (): &(), end: End, cx: &Context) -> Effect<Self, ()> {
-        self.warden.with(cx.id(), |tenancy, now| tenancy.end(now, SessionId(end.session)));
+        self.warden.with(cx.id(), |table, now| table.end(now, SessionId(end.session)));
         Effect::reply(())
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    acquire::{Guard, HolderInfo, Seat},
+    acquire::{Guard, HolderInfo, PermitHandle},
     error::CoordinationError,
     permits::Locks,
     session::Session,
@@ -36,7 +36,7 @@ use super::{
 /// ```
 #[derive(Clone)]
 pub struct Lock {
-    seat: Seat<Locks>,
+    handle: PermitHandle<Locks>,
 }
 
 impl Session {
@@ -46,7 +46,7 @@ impl Session {
     ///
     /// Returns [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn lock(&self, name: &str) -> Result<Lock, CoordinationError> {
-        Ok(Lock { seat: Seat::new(self, name, 1)? })
+        Ok(Lock { handle: PermitHandle::new(self, name, 1)? })
     }
 }
 
@@ -54,7 +54,7 @@ impl Lock {
     /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.seat.name()
+        self.handle.name()
     }
 
     /// Acquires the lock, waiting for at most `timeout`. Sessions are served in arrival order. With
@@ -74,8 +74,9 @@ impl Lock {
     ///
     /// No error leaves the lock held.
     pub async fn try_acquire(&self, timeout: Duration) -> Result<Guard, CoordinationError> {
-        let late = || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
-        self.seat.acquire(1, Some(timeout)).await?.ok_or_else(late)
+        let timed_out =
+            || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
+        self.handle.acquire(1, Some(timeout)).await?.ok_or_else(timed_out)
     }
 
     /// Acquires the lock, waiting without a time limit.
@@ -85,7 +86,7 @@ impl Lock {
     /// The same as for [`try_acquire`](Self::try_acquire), except that it never times out.
     pub async fn acquire(&self) -> Result<Guard, CoordinationError> {
         loop {
-            if let Some(guard) = self.seat.acquire(1, None).await? {
+            if let Some(guard) = self.handle.acquire(1, None).await? {
                 return Ok(guard);
             }
         }
@@ -97,7 +98,7 @@ impl Lock {
     ///
     /// Returns [`CoordinationError::Ask`] if the request to the lock's entity fails.
     pub async fn holder(&self) -> Result<Option<HolderInfo>, CoordinationError> {
-        Ok(self.seat.holders().await?.pop())
+        Ok(self.handle.holders().await?.pop())
     }
 
     /// Returns the number of sessions currently waiting for the lock.
@@ -106,6 +107,6 @@ impl Lock {
     ///
     /// Returns [`CoordinationError::Ask`] if the request to the lock's entity fails.
     pub async fn waiting(&self) -> Result<u64, CoordinationError> {
-        Ok(self.seat.holding().await?.waiting)
+        Ok(self.handle.holding().await?.waiting)
     }
 }

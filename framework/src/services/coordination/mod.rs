@@ -63,7 +63,7 @@ pub use semaphore::Semaphore;
 pub use session::Session;
 
 pub(crate) use barrier::Barriers;
-pub(crate) use lease_manager::Warden;
+pub(crate) use lease_manager::LeaseManager;
 pub(crate) use leases::Leases;
 pub(crate) use permits::{Locks, Permits, Semaphores};
 pub(crate) use sessions::Sessions;

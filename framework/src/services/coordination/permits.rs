@@ -1,6 +1,6 @@
 //! The entity behind locks and semaphores: the permits, their holders and the waiters.
 //!
-//! Only changes of holder are events. Leases and the wait queue live in the [`Warden`]'s memory.
+//! Only changes of holder are events. Leases and the wait queue live in the [`LeaseManager`]'s memory.
 //! Waiters are stashed commands, so they follow the entity when it moves. Leases expire lazily: an
 //! acquisition evicts dead holders and takes their place, and waiters trigger periodic sweeps.
 //!
@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use super::{
     ids::Ticket,
-    lease::{Standing, Tenancy},
-    lease_manager::Warden,
+    lease::{LeaseTable, TicketStatus},
+    lease_manager::LeaseManager,
 };
 use crate::{
     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
-    entity::effect::Unanswered,
+    entity::effect::EffectBuilder,
 };
 
 /// The maximum number of waiters per lock or semaphore. Further ones are rejected.
@@ -31,14 +31,14 @@ pub const MAX_PERMITS: u32 = 10_000;
 /// 4,096 events.
 const MAX_RELEASED: usize = 1_000;
 /// The number of sweeps for dead holders per lease duration, while sessions are waiting.
-const LOOKS: u32 = 4;
+const SWEEPS_PER_LEASE: u32 = 4;
 /// The minimum interval between sweeps.
-const LOOK_MIN: Duration = Duration::from_millis(20);
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum interval between sweeps. Each sweep also discards the stashed requests of waiters
 /// that have stopped waiting or have repeated their request, which they do every five seconds.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The name of the sweep timer.
-const LOOK: &str = "look";
+const SWEEP_TIMER: &str = "look";
 
 /// Selects the entity kind: lock or semaphore.
 pub(crate) trait Flavor: Send + Sync + 'static {
@@ -61,12 +61,12 @@ impl Flavor for Semaphores {
 
 /// The entity behind a lock or semaphore.
 pub(crate) struct Permits<F> {
-    warden: Arc<Warden>,
+    warden: Arc<LeaseManager>,
     flavor: PhantomData<fn() -> F>,
 }
 
 impl<F> Permits<F> {
-    pub(crate) fn new(warden: Arc<Warden>) -> Self {
+    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
         Self { warden, flavor: PhantomData }
     }
 }
@@ -74,10 +74,10 @@ impl<F> Permits<F> {
 impl<F: Flavor> Permits<F> {
     /// Persists the events and unstashes all waiters so that they retry. If the batch is full, more
     /// dead holders may remain, so an immediate sweep is scheduled.
-    fn change(events: Vec<Changed>) -> Unanswered<Self> {
-        let may_be_left = events.len() >= MAX_RELEASED;
+    fn change(events: Vec<Changed>) -> EffectBuilder<Self> {
+        let more_may_remain = events.len() >= MAX_RELEASED;
         let effect = Self::persist_all(events).unstash();
-        if may_be_left { effect.timer(LOOK, Duration::ZERO, Sweep {}) } else { effect }
+        if more_may_remain { effect.timer(SWEEP_TIMER, Duration::ZERO, Sweep {}) } else { effect }
     }
 }
 
@@ -248,8 +248,8 @@ pub(crate) fn ticket(session: u128, era: u32, number: u64) -> Ticket {
 
 /// Evicts dead holders, and returns release events for as many as fit in a batch. The rest are
 /// equally invalid and are released by the next batch.
-fn free(tenancy: &mut Tenancy, now: Instant, dead: &[&Holder]) -> Vec<Changed> {
-    dead.iter().for_each(|holder| tenancy.evict(now, holder.ticket));
+fn free(lease_table: &mut LeaseTable, now: Instant, dead: &[&Holder]) -> Vec<Changed> {
+    dead.iter().for_each(|holder| lease_table.evict(now, holder.ticket));
     let released = |holder: &&Holder| {
         let Ticket { session, era, number } = holder.ticket;
         Changed::Released { session: session.0, era, number, lost: true }
@@ -268,7 +268,8 @@ enum Decision {
 
 impl<F: Flavor> Handle<Acquire> for Permits<F> {
     fn handle(&self, table: &Table, acquire: Acquire, cx: &Context) -> Effect<Self, Acquired> {
-        let decide = |tenancy: &mut Tenancy, now| decide(tenancy, now, table, &acquire, cx);
+        let decide =
+            |lease_table: &mut LeaseTable, now| decide(lease_table, now, table, &acquire, cx);
         match self.warden.with(cx.id(), decide) {
             // This node does not own the shard, so the reply is never sent.
             None => Effect::reply(Acquired::NoLease),
@@ -278,65 +279,65 @@ impl<F: Flavor> Handle<Acquire> for Permits<F> {
             }
             Some(Decision::Wait(None)) => Effect::stash(acquire),
             Some(Decision::Wait(Some(after))) => {
-                Effect::stash(acquire).timer(LOOK, after, Sweep {})
+                Effect::stash(acquire).timer(SWEEP_TIMER, after, Sweep {})
             }
         }
     }
 }
 
 fn decide(
-    tenancy: &mut Tenancy,
+    lease_table: &mut LeaseTable,
     now: Instant,
     table: &Table,
     acquire: &Acquire,
     cx: &Context,
 ) -> Decision {
     let (entity, me) = (cx.id(), ticket(acquire.session, acquire.era, acquire.number));
-    let refused = match tenancy.standing(now, me) {
-        Standing::Good => None,
-        Standing::Unknown => Some(Acquired::NoLease),
-        Standing::Over => Some(Acquired::LeaseOver),
-        Standing::GivenUp => Some(Acquired::GivenUp),
+    let rejection = match lease_table.ticket_status(now, me) {
+        TicketStatus::Good => None,
+        TicketStatus::Unknown => Some(Acquired::NoLease),
+        TicketStatus::Over => Some(Acquired::LeaseOver),
+        TicketStatus::GivenUp => Some(Acquired::GivenUp),
     };
-    if let Some(refused) = refused {
-        tenancy.unqueue(entity, me);
-        return Decision::Reply(refused);
+    if let Some(rejection) = rejection {
+        lease_table.unqueue(entity, me);
+        return Decision::Reply(rejection);
     }
     // A waiter holds nothing, and only the first waiter needs to examine the holders. All waiters
     // retry after each release, which would take seconds if each examined thousands of holders.
-    if acquire.wait_ms > 0 && tenancy.is_behind(now, entity, me) {
-        return wait(tenancy, now, entity, acquire, false);
+    if acquire.wait_ms > 0 && lease_table.is_behind(now, entity, me) {
+        return wait(lease_table, now, entity, acquire, false);
     }
     if let Some(holder) = table.holder(me) {
         return Decision::Reply(Acquired::Token(holder.token));
     }
-    let alive = |holder: &&Holder| tenancy.holds(now, holder.ticket, holder.ttl());
+    let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
     let (live, dead): (Vec<_>, Vec<_>) = table.holders.iter().partition(alive);
     if acquire.of != table.size() && !live.is_empty() {
         return Decision::Reply(Acquired::OtherSize(table.size()));
     }
     let taken: u32 = live.iter().map(|holder| holder.permits).sum();
-    if taken + acquire.permits <= acquire.of && tenancy.ahead(now, entity, me) == 0 {
-        tenancy.unqueue(entity, me);
-        let mut events = free(tenancy, now, &dead);
+    if taken + acquire.permits <= acquire.of && lease_table.ahead(now, entity, me) == 0 {
+        lease_table.unqueue(entity, me);
+        let mut events = free(lease_table, now, &dead);
         if acquire.of != table.size() {
             events.push(Changed::Sized { permits: acquire.of });
         }
         let token = cx.revision().0 + events.len() as u64 + 1;
         #[cfg(feature = "planted")]
-        let token = planted_token(tenancy, token);
+        let token = planted_token(lease_table, token);
         events.push(granted(acquire, cx, token));
         return Decision::Grant(events, token);
     }
     if acquire.wait_ms == 0 {
         return Decision::Reply(Acquired::Taken);
     }
-    wait(tenancy, now, entity, acquire, !dead.is_empty())
+    wait(lease_table, now, entity, acquire, !dead.is_empty())
 }
 
 /// Queues the request. If a holder has died, schedules an immediate sweep.
 fn wait(
-    tenancy: &mut Tenancy,
+    lease_table: &mut LeaseTable,
     now: Instant,
     entity: &EntityId,
     acquire: &Acquire,
@@ -344,21 +345,22 @@ fn wait(
 ) -> Decision {
     let me = ticket(acquire.session, acquire.era, acquire.number);
     let wait = Duration::from_millis(acquire.wait_ms);
-    if !tenancy.queue(now, entity, (me, acquire.permits), wait, MAX_WAITERS) {
+    if !lease_table.queue(now, entity, (me, acquire.permits), wait, MAX_WAITERS) {
         return Decision::Reply(Acquired::TooManyWait);
     }
-    let after = Duration::from_millis(acquire.ttl_ms) / LOOKS;
-    let after = if has_dead { Duration::ZERO } else { after.clamp(LOOK_MIN, LOOK_MAX) };
-    Decision::Wait(tenancy.look(now, entity, after).then_some(after))
+    let after = Duration::from_millis(acquire.ttl_ms) / SWEEPS_PER_LEASE;
+    let after =
+        if has_dead { Duration::ZERO } else { after.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL) };
+    Decision::Wait(lease_table.schedule_sweep(now, entity, after).then_some(after))
 }
 
 #[cfg(feature = "planted")]
-fn planted_token(tenancy: &mut Tenancy, token: u64) -> u64 {
+fn planted_token(lease_table: &mut LeaseTable, token: u64) -> u64 {
     if !crate::support::planted::is(crate::support::planted::Planted::TokenInMemory) {
         return token;
     }
-    tenancy.given += 1;
-    tenancy.given
+    lease_table.given += 1;
+    lease_table.given
 }
 
 fn granted(acquire: &Acquire, cx: &Context, token: u64) -> Changed {
@@ -384,22 +386,22 @@ impl<F: Flavor> Handle<Release> for Permits<F> {
             let event = Changed::Released { session, era, number, lost: false };
             return Self::persist(event).unstash().reply_with(true);
         }
-        self.warden.with(cx.id(), |tenancy, _| tenancy.give_up(cx.id(), me));
+        self.warden.with(cx.id(), |lease_table, _| lease_table.give_up(cx.id(), me));
         nothing::<Self>().unstash().reply_with(false)
     }
 }
 
-fn nothing<E: EventSourced>() -> Unanswered<E> {
+fn nothing<E: EventSourced>() -> EffectBuilder<E> {
     E::persist_all(Vec::new())
 }
 
 impl<F: Flavor> Handle<Look> for Permits<F> {
     fn handle(&self, table: &Table, _: Look, cx: &Context) -> Effect<Self, Holding> {
         let size = table.size();
-        let look = |tenancy: &mut Tenancy, now| {
-            let alive = |holder: &&Holder| tenancy.holds(now, holder.ticket, holder.ttl());
+        let look = |lease_table: &mut LeaseTable, now| {
+            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let holders = table.holders.iter().filter(alive).cloned().collect();
-            Holding { size, holders, waiting: tenancy.waiting(now, cx.id()) as u64 }
+            Holding { size, holders, waiting: lease_table.waiting(now, cx.id()) as u64 }
         };
         let holding = self.warden.with(cx.id(), look);
         Effect::reply(holding.unwrap_or(Holding { size, holders: Vec::new(), waiting: 0 }))
@@ -408,11 +410,11 @@ impl<F: Flavor> Handle<Look> for Permits<F> {
 
 impl<F: Flavor> Handle<Sweep> for Permits<F> {
     fn handle(&self, table: &Table, _: Sweep, cx: &Context) -> Effect<Self, ()> {
-        let sweep = |tenancy: &mut Tenancy, now| {
-            tenancy.looked(cx.id());
-            let alive = |holder: &&Holder| tenancy.holds(now, holder.ticket, holder.ttl());
+        let sweep = |lease_table: &mut LeaseTable, now| {
+            lease_table.clear_sweep(cx.id());
+            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let dead: Vec<_> = table.holders.iter().filter(|holder| !alive(holder)).collect();
-            free(tenancy, now, &dead)
+            free(lease_table, now, &dead)
         };
         let events = self.warden.with(cx.id(), sweep).unwrap_or_default();
         // The unstashed waiters schedule the next sweep.
@@ -439,10 +441,10 @@ pub(crate) type Waits = (String, String, u64, u64);
 
 impl<F: Flavor> Handle<Blocked> for Permits<F> {
     fn handle(&self, table: &Table, _: Blocked, cx: &Context) -> Effect<Self, Vec<Blocker>> {
-        let look = |tenancy: &mut Tenancy, now| {
-            let alive = |holder: &&Holder| tenancy.holds(now, holder.ticket, holder.ttl());
+        let look = |lease_table: &mut LeaseTable, now| {
+            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let blocker = |holder: &Holder| {
-                let (waits, age) = tenancy.waits(now, holder.ticket.session);
+                let (waits, age) = lease_table.waits(now, holder.ticket.session);
                 let named = |wait: super::lease::Wait| {
                     let (kind, key) = (wait.entity.kind().to_owned(), wait.entity.key().to_owned());
                     (kind, key, wait.ticket, wait.since_ms)
@@ -480,7 +482,7 @@ mod tests {
     #[test]
     fn permits_of_many_dead_holders_are_freed() {
         let (start, ttl_ms) = (Instant::now(), 10_000);
-        let (mut tenancy, now) = (Tenancy::new(Term(1), start), start + TTL);
+        let (mut lease_table, now) = (LeaseTable::new(Term(1), start), start + TTL);
         let holder = |number: u64| {
             let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
             Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms, since }
@@ -493,11 +495,11 @@ mod tests {
         let mut acquire = |session: u128, permits: u32, table: &Table| {
             let (id, wanted, waits) = (SessionId(session), BTreeSet::new(), Vec::new());
             let renewal = Renewal { session: id, era: 0, ttl: TTL, next: 0, wanted, waits };
-            assert_eq!(tenancy.renew(now, renewal), Renewed::Yes);
+            assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
             let (era, number, wait_ms, label, node) = (0, 1, 0, String::new(), 0);
             let acquire =
                 Acquire { session, era, number, permits, of: ALL, wait_ms, ttl_ms, label, node };
-            decide(&mut tenancy, now, table, &acquire, &cx)
+            decide(&mut lease_table, now, table, &acquire, &cx)
         };
         let Decision::Grant(events, _) = acquire(2, ALL, &table) else {
             panic!("expected the permits to be granted")
@@ -516,7 +518,7 @@ mod tests {
     fn only_first_waiter_examines_holders() {
         const MANY: u64 = 1_000;
         let (now, ttl_ms, wait_ms) = (Instant::now(), 10_000, 5_000);
-        let mut tenancy = Tenancy::new(Term(1), now);
+        let mut lease_table = LeaseTable::new(Term(1), now);
         let holder = |number: u64| {
             let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
             Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms, since }
@@ -524,29 +526,30 @@ mod tests {
         let mut table = Table { size: MANY as u32, holders: (1..=MANY).map(holder).collect() };
         let (id, wanted, waits) = (SessionId(2), BTreeSet::new(), Vec::new());
         let renewal = Renewal { session: id, era: 0, ttl: TTL, next: 0, wanted, waits };
-        assert_eq!(tenancy.renew(now, renewal), Renewed::Yes);
+        assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
         let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
         let (revision, now_ms) = (Seq(MANY), Timestamp(0));
         let cx = Context { entity, revision, now: now_ms, request_id: None, origin: None };
         // Lets each waiter retry in turn. Returns the number of grants and the number of holder
         // checks.
-        let mut all_ask = |table: &mut Table| {
-            let (mut got, before) = (0, tenancy.asked.get());
+        let mut retry_all = |table: &mut Table| {
+            let (mut got, before) = (0, lease_table.asked.get());
             for number in 1..=MANY {
                 let (session, era, of, label, node) = (2, 0, MANY as u32, String::new(), 0);
                 let acquire =
                     Acquire { session, era, number, permits: 1, of, wait_ms, ttl_ms, label, node };
-                if let Decision::Grant(events, _) = decide(&mut tenancy, now, table, &acquire, &cx)
+                if let Decision::Grant(events, _) =
+                    decide(&mut lease_table, now, table, &acquire, &cx)
                 {
                     events.iter().for_each(|event| Permits::<Semaphores>::apply(table, event));
                     got += 1;
                 }
             }
-            (got, tenancy.asked.get() - before)
+            (got, lease_table.asked.get() - before)
         };
-        assert_eq!(all_ask(&mut table).0, 0, "all permits are held");
+        assert_eq!(retry_all(&mut table).0, 0, "all permits are held");
         table.holders.truncate(MANY as usize - 2);
-        let (got, asked) = all_ask(&mut table);
+        let (got, asked) = retry_all(&mut table);
         assert_eq!(got, 2, "the next waiter becomes the head of the queue");
         assert!(asked <= 3 * MANY as usize, "{asked}");
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    acquire::{Guard, HolderInfo, Seat},
+    acquire::{Guard, HolderInfo, PermitHandle},
     error::CoordinationError,
     permits::{MAX_PERMITS, Semaphores},
     session::Session,
@@ -16,7 +16,7 @@ use super::{
 /// clone.
 #[derive(Clone)]
 pub struct Semaphore {
-    seat: Seat<Semaphores>,
+    handle: PermitHandle<Semaphores>,
     permits: u32,
 }
 
@@ -34,7 +34,7 @@ impl Session {
             let (name, reason) = (name.to_owned(), "a semaphore must have 1 to 10000 permits");
             return Err(CoordinationError::Invalid { name, wanted: permits, reason });
         }
-        Ok(Semaphore { seat: Seat::new(self, name, permits)?, permits })
+        Ok(Semaphore { handle: PermitHandle::new(self, name, permits)?, permits })
     }
 }
 
@@ -42,7 +42,7 @@ impl Semaphore {
     /// Returns the semaphore's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.seat.name()
+        self.handle.name()
     }
 
     fn check(&self, permits: u32) -> Result<(), CoordinationError> {
@@ -74,8 +74,9 @@ impl Semaphore {
         timeout: Duration,
     ) -> Result<Guard, CoordinationError> {
         self.check(permits)?;
-        let late = || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
-        self.seat.acquire(permits, Some(timeout)).await?.ok_or_else(late)
+        let timed_out =
+            || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
+        self.handle.acquire(permits, Some(timeout)).await?.ok_or_else(timed_out)
     }
 
     /// Acquires `permits` permits, all or none, waiting without a time limit.
@@ -86,7 +87,7 @@ impl Semaphore {
     pub async fn acquire(&self, permits: u32) -> Result<Guard, CoordinationError> {
         self.check(permits)?;
         loop {
-            if let Some(guard) = self.seat.acquire(permits, None).await? {
+            if let Some(guard) = self.handle.acquire(permits, None).await? {
                 return Ok(guard);
             }
         }
@@ -98,7 +99,7 @@ impl Semaphore {
     ///
     /// Returns [`CoordinationError::Ask`] if the request to the semaphore's entity fails.
     pub async fn holders(&self) -> Result<Vec<HolderInfo>, CoordinationError> {
-        self.seat.holders().await
+        self.handle.holders().await
     }
 
     /// Returns the number of permits that are currently available.
@@ -107,7 +108,7 @@ impl Semaphore {
     ///
     /// Returns [`CoordinationError::Ask`] if the request to the semaphore's entity fails.
     pub async fn free(&self) -> Result<u32, CoordinationError> {
-        let holding = self.seat.holding().await?;
+        let holding = self.handle.holding().await?;
         let taken: u32 = holding.holders.iter().map(|holder| holder.permits).sum();
         Ok(holding.size.max(self.permits).saturating_sub(taken))
     }

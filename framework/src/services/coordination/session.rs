@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Effect as TookEffect, EntityId, ShardId};
+use duractor_journal::{CommitStatus, EntityId, ShardId};
 use tokio::{
     runtime::Handle,
     sync::Notify,
@@ -26,18 +26,18 @@ use super::{
     leases::{End, Leases, Renew, Standing},
     options::SessionOptions,
     permits::{Flavor, Locks, Permits, Semaphores, Sweep, Waits},
-    side::Side,
+    side::SessionLease,
 };
 use crate::{
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
-    runtime::{entity_ref::EntityRef, node_context::Shared},
+    runtime::{entity_ref::EntityRef, node_context::NodeContext},
     support::task::until,
 };
 
 /// The time limit for one attempt to renew a lease or release a ticket.
-pub(super) const TRY: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between failed attempts.
-pub(super) const PAUSE: Duration = Duration::from_millis(30);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// A coordination session on this node. Everything that it holds is lost when it ends or its
 /// process dies.
@@ -59,7 +59,7 @@ pub(crate) struct Inner {
     /// Whether the session reports what it waits for, for deadlock detection.
     pub(super) deadlocks: bool,
     pub(super) node: u64,
-    pub(super) shared: Weak<Shared>,
+    pub(super) shared: Weak<NodeContext>,
     /// The node's runtime. Renewals and the release of dropped tickets run on it, whichever task
     /// acquired them.
     pub(super) runtime: Handle,
@@ -75,11 +75,15 @@ pub(crate) struct Inner {
 pub(super) struct State {
     /// The number of the next ticket.
     pub(super) next: u64,
-    pub(super) sides: BTreeMap<ShardId, Side>,
+    pub(super) sides: BTreeMap<ShardId, SessionLease>,
 }
 
 impl Session {
-    pub(crate) fn open(shared: &Arc<Shared>, kinds: &Arc<Kinds>, options: SessionOptions) -> Self {
+    pub(crate) fn open(
+        shared: &Arc<NodeContext>,
+        kinds: &Arc<Kinds>,
+        options: SessionOptions,
+    ) -> Self {
         let node = shared.router.as_ref().map_or(0, |router| router.me().to_u64());
         let inner = Inner {
             id: SessionId::draw(shared.env.entropy.as_ref()),
@@ -112,14 +116,14 @@ impl Session {
             let mut state = self.inner.lock();
             let now = Instant::now();
             let used = state.sides.iter_mut().filter_map(|(shard, side)| {
-                side.look(now);
+                side.check_expiry(now);
                 side.is_used().then(|| (*shard, side.end()))
             });
             used.collect()
         };
         let ends = used.into_iter().map(|(shard, held)| async move {
             let leases = self.inner.leases(shard).ok()?;
-            leases.ask(End { session: self.inner.id.0 }).timeout(TRY).await.ok()?;
+            leases.ask(End { session: self.inner.id.0 }).timeout(ATTEMPT_TIMEOUT).await.ok()?;
             held.iter().for_each(|entity| self.inner.sweep(entity));
             Some(())
         });
@@ -144,7 +148,7 @@ impl Inner {
     /// acquire the held permits once they are released or the lease expires.
     pub(super) fn close(&self) {
         self.ended.store(true, Relaxed);
-        self.lock().sides.values().for_each(Side::wake);
+        self.lock().sides.values().for_each(SessionLease::wake);
         self.changed.notify_waiters();
         self.loss.notify_waiters();
     }
@@ -172,19 +176,19 @@ impl Inner {
     /// Returns whether a waiter should retry after this error, which is the case if the entity was
     /// slow or its shard temporarily has no owner. A ticket counts only once, whatever the outcome
     /// of earlier requests.
-    pub(super) fn asks_again(&self, error: &AskError) -> bool {
-        let passes = matches!(
+    pub(super) fn should_retry(&self, error: &AskError) -> bool {
+        let is_transient = matches!(
             error,
             AskError::Timeout { .. }
                 | AskError::Expired { .. }
                 | AskError::NotOwner { .. }
                 | AskError::Unavailable { .. }
                 | AskError::OutcomeUnknown { .. }
-                | AskError::Aborted { effect: TookEffect::Unknown, .. }
+                | AskError::Aborted { effect: CommitStatus::Unknown, .. }
                 | AskError::Lost { .. }
         );
         // A node that is shutting down reports the same errors for its remote requests.
-        passes && self.shared.upgrade().is_some_and(|shared| shared.check_open().is_ok())
+        is_transient && self.shared.upgrade().is_some_and(|shared| shared.check_open().is_ok())
     }
 
     pub(super) fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
@@ -202,11 +206,11 @@ impl Inner {
     }
 
     /// Starts the renewal task for a shard's lease unless it is running.
-    pub(super) fn see_to_it(self: &Arc<Self>, shard: ShardId, side: &mut Side) {
-        if side.kept.is_none() {
+    pub(super) fn ensure_renewal_task(self: &Arc<Self>, shard: ShardId, side: &mut SessionLease) {
+        if side.renewal_task.is_none() {
             let woken = Arc::new(Notify::new());
-            (side.kept, side.refused) = (Some(woken.clone()), false);
-            self.runtime.spawn(keep(Arc::downgrade(self), shard, woken));
+            (side.renewal_task, side.rejected) = (Some(woken.clone()), false);
+            self.runtime.spawn(renewal_loop(Arc::downgrade(self), shard, woken));
         }
     }
 
@@ -229,7 +233,7 @@ impl Inner {
             if lease.is_some() && fresh {
                 return Some(Ok(true));
             }
-            side.refused.then_some(Err(CoordinationError::TooManySessions { limit: MAX_SESSIONS }))
+            side.rejected.then_some(Err(CoordinationError::TooManySessions { limit: MAX_SESSIONS }))
         })
         .await
     }
@@ -298,13 +302,13 @@ impl Inner {
     pub(super) fn is_idle(&self) -> bool {
         let now = Instant::now();
         self.lock().sides.values_mut().all(|side| {
-            side.look(now);
+            side.check_expiry(now);
             side.is_idle()
         })
     }
 
     fn waits(&self, state: &State) -> Vec<Waits> {
-        let all = state.sides.values().filter(|_| self.deadlocks).flat_map(Side::waits);
+        let all = state.sides.values().filter(|_| self.deadlocks).flat_map(SessionLease::waits);
         let named = all.map(|wait| {
             let (kind, key) = (wait.entity.kind().to_owned(), wait.entity.key().to_owned());
             (kind, key, wait.ticket, wait.since_ms)
@@ -320,9 +324,9 @@ impl Inner {
         let mut state = self.lock();
         let next = state.next;
         let side = state.sides.get_mut(&shard)?;
-        side.look(now);
+        side.check_expiry(now);
         if side.is_idle() || self.ended.load(Relaxed) {
-            side.kept = None;
+            side.renewal_task = None;
             drop(state);
             // The lease may have expired without notifying the tasks that wait for its renewal.
             self.changed.notify_waiters();
@@ -345,11 +349,11 @@ impl Inner {
 
     async fn renew(&self, shard: ShardId, renew: Renew) -> Result<(), CoordinationError> {
         let (era, sent) = (renew.era, Instant::now());
-        let patience = TRY.min(self.ttl / 4);
-        match self.leases(shard)?.ask(renew).timeout(patience).await? {
+        let timeout = ATTEMPT_TIMEOUT.min(self.ttl / 4);
+        match self.leases(shard)?.ask(renew).timeout(timeout).await? {
             Standing::Renewed => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
-                    side.refused = false;
+                    side.rejected = false;
                     side.renewed(Instant::now(), era, sent);
                 }
             }
@@ -358,7 +362,7 @@ impl Inner {
             }
             Standing::TooManySessions => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
-                    side.refused = true;
+                    side.rejected = true;
                 }
                 return Err(CoordinationError::TooManySessions { limit: MAX_SESSIONS });
             }
@@ -369,7 +373,7 @@ impl Inner {
 }
 
 /// Renews a session's lease in a shard for as long as the session has tickets there.
-async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
+async fn renewal_loop(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
     loop {
         let Some(inner) = session.upgrade() else { return };
         let at = match inner.due(shard) {
@@ -385,7 +389,7 @@ async fn keep(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
                     // The lease may have expired in the meantime.
                     inner.changed.notify_waiters();
                     drop(inner);
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             },
@@ -409,7 +413,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::services::coordination::wanted::GiveBack;
+    use crate::services::coordination::wanted::ReleaseFn;
 
     const SHARD: ShardId = ShardId(0);
     const TTL: Duration = Duration::from_secs(9);
@@ -438,9 +442,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lease_expiry_wakes_renewal_waiters() {
         let session = session();
-        let mut side = Side::new(TTL);
+        let mut side = SessionLease::new(TTL);
         // Prevent a background renewal task from starting.
-        side.kept = Some(Arc::default());
+        side.renewal_task = Some(Arc::default());
         side.renewed(Instant::now(), 0, Instant::now());
         session.lock().sides.insert(SHARD, side);
         let since = session.force(SHARD) + Duration::from_secs(1);
@@ -457,8 +461,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lease_waiter_gets_session_limit_error() {
         let session = session();
-        let mut side = Side::new(TTL);
-        side.refused = true;
+        let mut side = SessionLease::new(TTL);
+        side.rejected = true;
         session.lock().sides.insert(SHARD, side);
         let refused = session.leased(SHARD, 0, None).await;
         assert!(matches!(refused, Err(CoordinationError::TooManySessions { .. })), "{refused:?}");
@@ -468,9 +472,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn first_renewal_is_marked_as_new_lease() {
         let session = session();
-        let mut side = Side::new(TTL);
+        let mut side = SessionLease::new(TTL);
         // Prevent a background renewal task from starting.
-        side.kept = Some(Arc::default());
+        side.renewal_task = Some(Arc::default());
         let entity = EntityId::new(Locks::KIND, "a").unwrap();
         assert_eq!(side.want(1, &entity, 0), Some(0));
         session.lock().sides.insert(SHARD, side);
@@ -485,9 +489,9 @@ mod tests {
 
     /// A waker that counts its wakeups.
     #[derive(Default)]
-    struct Woken(AtomicUsize);
+    struct CountingWaker(AtomicUsize);
 
-    impl Wake for Woken {
+    impl Wake for CountingWaker {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Relaxed);
         }
@@ -498,20 +502,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn release_does_not_wake_other_holders() {
         let session = session();
-        let mut side = Side::new(TTL);
+        let mut side = SessionLease::new(TTL);
         // Prevent a background renewal task from starting.
-        side.kept = Some(Arc::default());
+        side.renewal_task = Some(Arc::default());
         side.renewed(Instant::now(), 0, Instant::now());
         session.lock().sides.insert(SHARD, side);
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(CountingWaker::default());
         let waker = Waker::from(woken.clone());
         let mut cx = Context::from_waker(&waker);
         let mut lost = pin!(session.lost(SHARD, 0));
         assert!(lost.as_mut().poll(&mut cx).is_pending());
         let entity = EntityId::new(Locks::KIND, "a").unwrap();
-        let give_back: GiveBack = Arc::new(|_, _| Box::pin(async { Ok(true) }));
+        let give_back: ReleaseFn = Arc::new(|_, _| Box::pin(async { Ok(true) }));
         let other = session.want(SHARD, &entity, &give_back).unwrap();
-        assert!(other.give_back(TRY).await.unwrap());
+        assert!(other.give_back(ATTEMPT_TIMEOUT).await.unwrap());
         assert_eq!(woken.0.load(Relaxed), 0);
         session.over(SHARD, 0);
         assert_eq!(woken.0.load(Relaxed), 1);

@@ -14,11 +14,11 @@ use super::{
     options::SessionOptions,
     session::{Inner, Session},
 };
-use crate::{entity::context::Kinds, runtime::node_context::Shared};
+use crate::{entity::context::Kinds, runtime::node_context::NodeContext};
 
 /// How long a shutdown waits for held permits to be released.
-const RETURN: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// All sessions of one node, including the node's own.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(crate) fn open(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<NodeContext>,
         kinds: &Arc<Kinds>,
         options: SessionOptions,
     ) -> Session {
@@ -54,7 +54,7 @@ impl Sessions {
     /// Returns the node's own session, opening it with these options on first use.
     pub(crate) fn own(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<NodeContext>,
         kinds: &Arc<Kinds>,
         options: &SessionOptions,
     ) -> &Session {
@@ -66,7 +66,7 @@ impl Sessions {
     /// lease expires, because its holder may still be working. Sessions opened later cannot acquire
     /// anything.
     pub(crate) async fn settle(&self) {
-        let until = Instant::now() + RETURN;
+        let until = Instant::now() + RELEASE_TIMEOUT;
         let all: Vec<_> = {
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
             self.closed.store(true, Relaxed);
@@ -74,7 +74,7 @@ impl Sessions {
         };
         all.iter().for_each(|session| session.close());
         while !all.iter().all(|session| session.is_idle()) && Instant::now() < until {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -20,13 +20,13 @@ use super::lease::Wait;
 pub(crate) const MAX_TICKETS: usize = 10_000;
 
 /// The number of renewals per lease duration.
-const RENEWALS: u32 = 3;
+const RENEWALS_PER_LEASE: u32 = 3;
 /// The safety margin: the session trusts a lease for its duration minus the duration divided by
 /// this.
-const CAUTION: u32 = 10;
+const SAFETY_MARGIN_DIVISOR: u32 = 10;
 
 /// A session's lease and tickets in one shard.
-pub(crate) struct Side {
+pub(crate) struct SessionLease {
     ttl: Duration,
     era: u32,
     /// The instant until which the lease is certainly valid.
@@ -36,17 +36,17 @@ pub(crate) struct Side {
     /// When the owner reported that it has no lease. A renewal sent at or after this instant is
     /// required.
     forced: Option<Instant>,
-    tickets: BTreeMap<u64, Wanted>,
+    tickets: BTreeMap<u64, TicketState>,
     /// The number of tickets being released.
     pub(crate) returning: usize,
     /// Wakes the renewal task before its next renewal is due. `None` if the task is not running.
-    pub(crate) kept: Option<Arc<Notify>>,
+    pub(crate) renewal_task: Option<Arc<Notify>>,
     /// Whether the owner rejected the last renewal because of its session limit.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
 }
 
 /// A ticket that is waiting or holding.
-struct Wanted {
+struct TicketState {
     entity: EntityId,
     /// When the wait began, by the wall clock. `None` once the ticket holds.
     since_ms: Option<u64>,
@@ -54,14 +54,14 @@ struct Wanted {
 
 /// The contents of a renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Due {
+pub(crate) struct RenewalContents {
     pub(crate) era: u32,
     /// Whether this era has no lease yet.
     pub(crate) begins: bool,
     pub(crate) wanted: BTreeSet<u64>,
 }
 
-impl Side {
+impl SessionLease {
     pub(crate) fn new(ttl: Duration) -> Self {
         Self {
             ttl,
@@ -71,13 +71,13 @@ impl Side {
             forced: None,
             tickets: BTreeMap::new(),
             returning: 0,
-            kept: None,
-            refused: false,
+            renewal_task: None,
+            rejected: false,
         }
     }
 
     /// Expires the lease if its time has passed, and returns whether this call expired it.
-    pub(crate) fn look(&mut self, now: Instant) -> bool {
+    pub(crate) fn check_expiry(&mut self, now: Instant) -> bool {
         let over = self.until.is_some_and(|until| until <= now);
         if over {
             self.lose();
@@ -109,8 +109,8 @@ impl Side {
 
     /// Records the acknowledgement of a renewal of this era that was sent at `sent`.
     pub(crate) fn renewed(&mut self, now: Instant, era: u32, sent: Instant) {
-        self.look(now);
-        let until = sent + (self.ttl - self.ttl / CAUTION);
+        self.check_expiry(now);
+        let until = sent + (self.ttl - self.ttl / SAFETY_MARGIN_DIVISOR);
         if era == self.era && until > now {
             self.until = self.until.max(Some(until));
             self.renewed = self.renewed.max(Some(sent));
@@ -131,7 +131,7 @@ impl Side {
     pub(crate) fn next_renewal(&self, now: Instant) -> Instant {
         match self.renewed {
             Some(sent) if self.forced.is_none_or(|forced| forced <= sent) => {
-                sent + self.ttl / RENEWALS
+                sent + self.ttl / RENEWALS_PER_LEASE
             }
             _ => now,
         }
@@ -139,7 +139,7 @@ impl Side {
 
     /// Returns the instant until which this era's lease is certainly valid.
     pub(crate) fn until(&mut self, now: Instant, era: u32) -> Option<Instant> {
-        self.look(now);
+        self.check_expiry(now);
         self.until.filter(|_| era == self.era)
     }
 
@@ -148,14 +148,14 @@ impl Side {
         if self.tickets.len() >= MAX_TICKETS {
             return None;
         }
-        let wanted = Wanted { entity: entity.clone(), since_ms: Some(since_ms) };
+        let wanted = TicketState { entity: entity.clone(), since_ms: Some(since_ms) };
         self.tickets.insert(number, wanted);
         Some(self.era)
     }
 
     /// Marks a waiting ticket as holding. Returns false if its era has ended.
-    pub(crate) fn got(&mut self, now: Instant, era: u32, number: u64) -> bool {
-        self.look(now);
+    pub(crate) fn mark_held(&mut self, now: Instant, era: u32, number: u64) -> bool {
+        self.check_expiry(now);
         match self.tickets.get_mut(&number) {
             Some(wanted) if era == self.era && self.until.is_some() => {
                 wanted.since_ms = None;
@@ -167,7 +167,7 @@ impl Side {
 
     /// Returns whether a ticket is waiting or holding.
     pub(crate) fn wants(&mut self, now: Instant, era: u32, number: u64) -> bool {
-        self.look(now);
+        self.check_expiry(now);
         era == self.era && self.tickets.contains_key(&number)
     }
 
@@ -177,8 +177,8 @@ impl Side {
 
     /// Wakes the renewal task.
     pub(crate) fn wake(&self) {
-        if let Some(keeper) = &self.kept {
-            keeper.notify_one();
+        if let Some(task) = &self.renewal_task {
+            task.notify_one();
         }
     }
 
@@ -194,10 +194,10 @@ impl Side {
         self.tickets.is_empty() && self.returning == 0
     }
 
-    pub(crate) fn due(&mut self, now: Instant) -> Due {
-        self.look(now);
+    pub(crate) fn due(&mut self, now: Instant) -> RenewalContents {
+        self.check_expiry(now);
         let wanted = self.tickets.keys().copied().collect();
-        Due { era: self.era, begins: self.until.is_none(), wanted }
+        RenewalContents { era: self.era, begins: self.until.is_none(), wanted }
     }
 
     #[cfg(feature = "planted")]
@@ -237,12 +237,12 @@ mod tests {
         start + Duration::from_secs(secs)
     }
 
-    fn side(start: Instant) -> Side {
-        let mut side = Side::new(TTL);
+    fn side(start: Instant) -> SessionLease {
+        let mut side = SessionLease::new(TTL);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         assert_eq!(side.want(1, &entity, 0), Some(0));
         side.renewed(at(start, 2), 0, start);
-        assert!(side.got(at(start, 2), 0, 1));
+        assert!(side.mark_held(at(start, 2), 0, 1));
         side
     }
 
@@ -270,7 +270,7 @@ mod tests {
         side.renewed(at(start, 9), 0, at(start, 8));
         assert_eq!(side.until(at(start, 9), 0), None);
         assert_eq!(side.era(), 1);
-        assert!(!side.got(at(start, 9), 0, 1));
+        assert!(!side.mark_held(at(start, 9), 0, 1));
         assert!(side.due(at(start, 9)).wanted.is_empty());
         assert!(!side.wants(at(start, 9), 0, 1), "the lost ticket blocks no other session");
         side.renewed(at(start, 10), 1, at(start, 9));
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn tickets_are_bounded() {
-        let mut side = Side::new(TTL);
+        let mut side = SessionLease::new(TTL);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         for number in 0..MAX_TICKETS as u64 {
             assert!(side.want(number, &entity, 0).is_some());

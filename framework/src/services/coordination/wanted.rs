@@ -9,23 +9,23 @@ use tokio::time::{Instant, sleep};
 use super::{
     ids::Ticket,
     permits::Release,
-    session::{Inner, PAUSE, TRY},
-    side::Side,
+    session::{ATTEMPT_TIMEOUT, Inner, RETRY_DELAY},
+    side::SessionLease,
 };
 use crate::entity::error::AskError;
 
 /// A function that releases a ticket at its entity.
-pub(super) type GiveBack =
+pub(super) type ReleaseFn =
     Arc<dyn Fn(Release, Duration) -> BoxFuture<'static, Result<bool, AskError>> + Send + Sync>;
 
 /// An active ticket, which is released when this guard is dropped.
-pub(super) struct Wanted {
+pub(super) struct TicketGuard {
     pub(super) session: Arc<Inner>,
     pub(super) shard: ShardId,
     pub(super) ticket: Ticket,
     /// When the ticket was issued, by the node's wall clock.
     pub(super) since_ms: u64,
-    give_back: GiveBack,
+    give_back: ReleaseFn,
     armed: bool,
 }
 
@@ -36,33 +36,33 @@ impl Inner {
         self: &Arc<Self>,
         shard: ShardId,
         entity: &EntityId,
-        give_back: &GiveBack,
-    ) -> Option<Wanted> {
+        give_back: &ReleaseFn,
+    ) -> Option<TicketGuard> {
         let since_ms = self.now_ms();
         let mut state = self.lock();
         let number = state.next;
-        let side = state.sides.entry(shard).or_insert_with(|| Side::new(self.ttl));
-        side.look(Instant::now());
+        let side = state.sides.entry(shard).or_insert_with(|| SessionLease::new(self.ttl));
+        side.check_expiry(Instant::now());
         let era = side.want(number, entity, since_ms)?;
-        self.see_to_it(shard, side);
+        self.ensure_renewal_task(shard, side);
         state.next += 1;
         drop(state);
         let (session, give_back) = (self.clone(), give_back.clone());
         let ticket = Ticket { session: self.id, era, number };
-        Some(Wanted { session, shard, ticket, since_ms, give_back, armed: true })
+        Some(TicketGuard { session, shard, ticket, since_ms, give_back, armed: true })
     }
 }
 
-impl Wanted {
+impl TicketGuard {
     /// Marks the ticket as holding, and returns whether its lease is still certainly valid.
-    pub(super) fn got(&self) -> bool {
+    pub(super) fn mark_held(&self) -> bool {
         if self.session.check().is_err() {
             return false;
         }
         let mut state = self.session.lock();
         let side = state.sides.get_mut(&self.shard);
         let Ticket { era, number, .. } = self.ticket;
-        side.is_some_and(|side| side.got(Instant::now(), era, number))
+        side.is_some_and(|side| side.mark_held(Instant::now(), era, number))
     }
 
     #[cfg(feature = "planted")]
@@ -89,7 +89,7 @@ impl Wanted {
 
     /// Abandons the ticket. The returned guard counts it as being released until its entity has
     /// been notified.
-    fn give_up(&mut self) -> Option<Returning> {
+    fn give_up(&mut self) -> Option<PendingRelease> {
         if !std::mem::take(&mut self.armed) {
             return None;
         }
@@ -98,23 +98,23 @@ impl Wanted {
         side.give_up(self.ticket.number);
         side.returning += 1;
         drop(state);
-        Some(Returning { session: self.session.clone(), shard: self.shard })
+        Some(PendingRelease { session: self.session.clone(), shard: self.shard })
     }
 
     /// Releases the ticket, and returns whether it was held until then. The session's lease decides
     /// this, because the entity may already have learned of the release from a renewal or from an
     /// earlier attempt whose reply was lost.
-    pub(super) async fn give_back(mut self, patience: Duration) -> Result<bool, AskError> {
+    pub(super) async fn give_back(mut self, timeout: Duration) -> Result<bool, AskError> {
         let held = self.session.leased_until(self.shard, self.ticket.era).is_some();
         let (release, give_back) = (self.release(), self.give_back.clone());
         let returning = self.give_up();
         // Spawn a task, so that the release continues if the caller stops waiting.
         let first = self.session.runtime.spawn(async move {
-            let first = give_back(release.clone(), patience).await;
+            let first = give_back(release.clone(), timeout).await;
             if first.is_err()
                 && let Some(returning) = returning
             {
-                tokio::spawn(returning.go_on(release, give_back));
+                tokio::spawn(returning.retry(release, give_back));
             }
             first
         });
@@ -128,7 +128,7 @@ impl Wanted {
     }
 }
 
-impl Drop for Wanted {
+impl Drop for TicketGuard {
     fn drop(&mut self) {
         #[cfg(feature = "planted")]
         if self.is_forgotten() {
@@ -136,37 +136,37 @@ impl Drop for Wanted {
         }
         let (release, give_back) = (self.release(), self.give_back.clone());
         if let Some(returning) = self.give_up() {
-            self.session.runtime.spawn(returning.go_on(release, give_back));
+            self.session.runtime.spawn(returning.retry(release, give_back));
         }
     }
 }
 
 /// A ticket being released. The lease is renewed while one exists, because a renewal also reports
 /// that the ticket is no longer wanted.
-struct Returning {
+struct PendingRelease {
     session: Arc<Inner>,
     shard: ShardId,
 }
 
-impl Returning {
+impl PendingRelease {
     /// Retries the release until the entity has received it or any lease must have expired.
-    async fn go_on(self, release: Release, give_back: GiveBack) {
+    async fn retry(self, release: Release, give_back: ReleaseFn) {
         let until = Instant::now() + self.session.ttl * 2;
-        let mut pause = PAUSE;
+        let mut pause = RETRY_DELAY;
         while Instant::now() < until {
-            match give_back(release.clone(), TRY).await {
+            match give_back(release.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(_) | Err(AskError::ShuttingDown | AskError::NodeFailed { .. }) => return,
                 Err(error) => tracing::debug!(%error, "ticket release failed; retrying"),
             }
             sleep(pause).await;
             // Back off exponentially: there may be thousands of tickets, and the entity may reject
             // them all.
-            pause = TRY.min(pause * 2);
+            pause = ATTEMPT_TIMEOUT.min(pause * 2);
         }
     }
 }
 
-impl Drop for Returning {
+impl Drop for PendingRelease {
     fn drop(&mut self) {
         if let Some(side) = self.session.lock().sides.get_mut(&self.shard) {
             side.returning = side.returning.saturating_sub(1);

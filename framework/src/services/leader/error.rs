@@ -1,6 +1,6 @@
 //! Errors of leader-only work.
 
-use duractor_journal::{Effect as TookEffect, Member};
+use duractor_journal::{CommitStatus, Member};
 
 use crate::codec::{CodecError, command::Command};
 
@@ -13,8 +13,8 @@ pub struct LeaderInfo {
     pub address: Option<String>,
 }
 
-/// An error from leader-only work. [`LeaderError::effect`] reports whether the work may have
-/// started, and [`LeaderError::may_pass`] whether a retry may succeed.
+/// An error from leader-only work. [`LeaderError::commit_status`] reports whether the work may have
+/// started, and [`LeaderError::is_transient`] whether a retry may succeed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaderError {
@@ -69,7 +69,7 @@ pub enum LeaderError {
         /// The cause.
         reason: String,
         /// Whether the handler may have been called.
-        effect: TookEffect,
+        effect: CommitStatus,
     },
     /// A remote leader returned an error that has no variant of its own on this node.
     #[error("leader {leader} returned an error: {error}")]
@@ -79,8 +79,8 @@ pub enum LeaderError {
         /// The leader's error message.
         error: String,
         /// Whether the handler may have been called.
-        effect: TookEffect,
-        /// See [`LeaderError::may_pass`].
+        effect: CommitStatus,
+        /// See [`LeaderError::is_transient`].
         may_pass: bool,
     },
     /// The node is shutting down.
@@ -99,24 +99,24 @@ impl LeaderError {
         LeaderError::Reply { name: C::NAME.to_owned(), error }
     }
 
-    /// Returns whether the work may have been done, fully or in part. With [`TookEffect::None`], it
+    /// Returns whether the work may have been done, fully or in part. With [`CommitStatus::None`], it
     /// is safe to retry.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
             LeaderError::LeadershipLost
             | LeaderError::Reply { .. }
             | LeaderError::Failed { .. }
-            | LeaderError::Timeout => TookEffect::Unknown,
+            | LeaderError::Timeout => CommitStatus::Unknown,
             LeaderError::Unreachable { effect, .. } | LeaderError::Remote { effect, .. } => *effect,
-            _ => TookEffect::None,
+            _ => CommitStatus::None,
         }
     }
 
     /// Returns whether the error is transient, so that the same call may succeed later, for example
     /// on the next leader. Otherwise retrying is pointless.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             LeaderError::NotLeader { .. }
             | LeaderError::LeadershipLost

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    Effect, Env, Member, Transport,
+    CommitStatus, Env, Member, Transport,
     transport::{Channel, Event, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
@@ -22,8 +22,8 @@ use super::{
     wire::{Call, Frame},
 };
 use crate::{
-    net::{framing::Refusal, pending_requests::Pending},
-    sharding::router::{Late, class_of},
+    net::{framing::Refusal, pending_requests::PendingRequests},
+    sharding::router::{DeferredReplies, class_of},
     support::task::deadline,
 };
 
@@ -39,7 +39,7 @@ pub trait Forward: Send + Sync + 'static {
     /// Sends the call to the leader and waits at most `timeout` for the reply.
     ///
     /// Calls that fail with [`LeaderError::NotLeader`], or with [`LeaderError::Unreachable`] and
-    /// [`Effect::None`], are retried. Return these errors only if the handler was not called.
+    /// [`CommitStatus::None`], are retried. Return these errors only if the handler was not called.
     fn forward(
         &self,
         to: LeaderInfo,
@@ -57,8 +57,8 @@ pub(super) trait Host: Send + Sync {
 pub(super) struct Links {
     transport: Arc<dyn Transport>,
     host: OnceLock<Weak<dyn Host>>,
-    pending: Pending<Result<Bytes, Refusal>>,
-    late: Arc<Late>,
+    pending: PendingRequests<Result<Bytes, Refusal>>,
+    late: Arc<DeferredReplies>,
     handled: Arc<Semaphore>,
     me: Weak<Links>,
 }
@@ -67,14 +67,14 @@ impl Links {
     /// Starts listening for calls from other nodes.
     pub(super) fn start(transport: Arc<dyn Transport>, env: &Env) -> Arc<Self> {
         let links = Arc::new_cyclic(|me| Self {
-            late: Late::new(transport.clone(), Channel::Leader),
+            late: DeferredReplies::new(transport.clone(), Channel::Leader),
             transport,
             host: OnceLock::new(),
-            pending: Pending::new(env.entropy.next_u64()),
+            pending: PendingRequests::new(env.entropy.next_u64()),
             handled: Arc::new(Semaphore::new(MAX_CALLS)),
             me: me.clone(),
         });
-        links.transport.listen(Channel::Leader, Arc::new(Ear(Arc::downgrade(&links))));
+        links.transport.listen(Channel::Leader, Arc::new(EventReceiver(Arc::downgrade(&links))));
         links
     }
 
@@ -87,29 +87,30 @@ impl Links {
         self: Arc<Self>,
         to: Member,
         call: LeaderCall,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, LeaderError> {
         let busy = |_| LeaderError::Busy { limit: MAX_CALLS };
-        let mut question = self.pending.ask(to, MAX_CALLS).map_err(busy)?;
-        let id = question.id;
+        let mut request = self.pending.ask(to, MAX_CALLS).map_err(busy)?;
+        let id = request.id;
         let LeaderCall { name, version, payload } = call;
-        let timeout_ms = patience.as_millis() as u64;
+        let timeout_ms = time_limit.as_millis() as u64;
         let frame = Frame::Call(Call { id, name, version, timeout_ms, payload }).encode();
         let unreachable = |reason, effect| LeaderError::Unreachable { leader: to, reason, effect };
-        let frame = frame.map_err(|reason| unreachable(reason, Effect::None))?;
-        if let Err(error) = self.tell(to, &frame) {
-            return Err(unreachable(error.to_string(), Effect::None));
+        let frame = frame.map_err(|reason| unreachable(reason, CommitStatus::None))?;
+        if let Err(error) = self.send_frame(to, &frame) {
+            return Err(unreachable(error.to_string(), CommitStatus::None));
         }
-        match timeout(patience, &mut question.answer).await {
+        match timeout(time_limit, &mut request.response).await {
             Ok(Ok(answer)) => answer.map_err(|refusal| refusal.leader_error(to)),
-            Ok(Err(_)) => {
-                Err(unreachable("the link to the leader was lost".to_owned(), Effect::Unknown))
-            }
+            Ok(Err(_)) => Err(unreachable(
+                "the link to the leader was lost".to_owned(),
+                CommitStatus::Unknown,
+            )),
             Err(_) => Err(LeaderError::Timeout),
         }
     }
 
-    fn called(self: &Arc<Self>, from: Member, call: Call) {
+    fn on_call(self: &Arc<Self>, from: Member, call: Call) {
         let Call { id, name, version, timeout_ms, payload } = call;
         let until = deadline(Duration::from_millis(timeout_ms));
         let back = (from, id, until);
@@ -130,14 +131,14 @@ impl Links {
         });
     }
 
-    fn tell(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
+    fn send_frame(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
         self.transport.send(to, Channel::Leader, class_of(frame), frame.clone())
     }
 
     /// Sends the result of a call to its remote caller, which waits until `until`.
     fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, LeaderError>) {
         let frame = Frame::Answer { id, answer: answer.map_err(Refusal::from) }.encode();
-        let sent = frame.and_then(|frame| match self.tell(to, &frame) {
+        let sent = frame.and_then(|frame| match self.send_frame(to, &frame) {
             Err(SendError::Full) if self.late.send(to, frame.clone(), until) => Ok(()),
             sent => sent.map_err(|error| error.to_string()),
         });
@@ -149,8 +150,8 @@ impl Links {
 
     fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
         match Frame::decode(frame) {
-            Ok(Frame::Call(call)) => self.called(from, call),
-            Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
+            Ok(Frame::Call(call)) => self.on_call(from, call),
+            Ok(Frame::Answer { id, answer }) => self.pending.on_response(from, id, answer),
             Err(error) => {
                 tracing::error!(%from, error, "received a malformed frame on the leader channel")
             }
@@ -173,9 +174,9 @@ impl Forward for Links {
 }
 
 /// Receiver of transport events.
-struct Ear(Weak<Links>);
+struct EventReceiver(Weak<Links>);
 
-impl Receiver for Ear {
+impl Receiver for EventReceiver {
     fn event(&self, event: Event) {
         let Some(links) = self.0.upgrade() else { return };
         match event {
@@ -193,21 +194,21 @@ mod tests {
         atomic::{AtomicBool, Ordering::SeqCst},
     };
 
-    use duractor_journal::transport::Class;
+    use duractor_journal::transport::Priority;
     use tokio::time::sleep;
 
     use super::*;
-    use crate::net::mock_transport::{PEER, StandIn, Wire};
+    use crate::net::mock_transport::{MockTransport, PEER, Wire};
 
     /// A mock link that accepts either all frames or none.
     #[derive(Default)]
-    struct Line {
+    struct MockLink {
         full: AtomicBool,
-        sent: Mutex<Vec<Class>>,
+        sent: Mutex<Vec<Priority>>,
     }
 
-    impl StandIn for Line {
-        fn send(&self, class: Class, _: Bytes) -> Result<(), SendError> {
+    impl MockTransport for MockLink {
+        fn send(&self, class: Priority, _: Bytes) -> Result<(), SendError> {
             if self.full.load(SeqCst) {
                 return Err(SendError::Full);
             }
@@ -221,18 +222,18 @@ mod tests {
     /// election timeout. Fix: large ones are sent as Bulk.
     #[tokio::test(start_paused = true)]
     async fn large_calls_and_replies_do_not_delay_heartbeats() {
-        let line = Wire::new(Line::default());
-        let links = Links::start(line.clone(), &Env::production());
-        let patience = Duration::from_secs(1);
+        let link = Wire::new(MockLink::default());
+        let links = Links::start(link.clone(), &Env::production());
+        let time_limit = Duration::from_secs(1);
         for bytes in [0, 1 << 20] {
             let payload = Bytes::from(vec![0; bytes]);
-            links.answer((PEER, 1, Instant::now() + patience), Ok(payload.clone()));
+            links.answer((PEER, 1, Instant::now() + time_limit), Ok(payload.clone()));
             let call = LeaderCall { name: "Put".to_owned(), version: 1, payload };
-            let answer = links.clone().ask(PEER, call, patience).await;
+            let answer = links.clone().ask(PEER, call, time_limit).await;
             assert!(matches!(answer, Err(LeaderError::Timeout)), "the mock link never replies");
         }
-        let sent = line.sent.lock().unwrap().clone();
-        assert_eq!(sent, [Class::Data, Class::Data, Class::Bulk, Class::Bulk]);
+        let sent = link.sent.lock().unwrap().clone();
+        assert_eq!(sent, [Priority::Data, Priority::Data, Priority::Bulk, Priority::Bulk]);
     }
 
     /// Cause: a reply was dropped if the link's send queue was full. Consequence: its caller waited
@@ -240,16 +241,20 @@ mod tests {
     /// capacity.
     #[tokio::test(start_paused = true)]
     async fn full_link_defers_reply_and_makes_call_retryable() {
-        let line = Wire::new(Line::default());
-        let links = Links::start(line.clone(), &Env::production());
-        let patience = Duration::from_secs(1);
-        line.full.store(true, SeqCst);
-        links.answer((PEER, 1, Instant::now() + patience), Ok(Bytes::new()));
+        let link = Wire::new(MockLink::default());
+        let links = Links::start(link.clone(), &Env::production());
+        let time_limit = Duration::from_secs(1);
+        link.full.store(true, SeqCst);
+        links.answer((PEER, 1, Instant::now() + time_limit), Ok(Bytes::new()));
         let call = LeaderCall { name: "Put".to_owned(), version: 1, payload: Bytes::new() };
-        let error = links.clone().ask(PEER, call, patience).await.unwrap_err();
-        assert_eq!((error.effect(), error.may_pass()), (Effect::None, true), "{error}");
-        line.full.store(false, SeqCst);
-        sleep(patience / 2).await;
-        assert_eq!(line.sent.lock().unwrap().len(), 1);
+        let error = links.clone().ask(PEER, call, time_limit).await.unwrap_err();
+        assert_eq!(
+            (error.commit_status(), error.is_transient()),
+            (CommitStatus::None, true),
+            "{error}"
+        );
+        link.full.store(false, SeqCst);
+        sleep(time_limit / 2).await;
+        assert_eq!(link.sent.lock().unwrap().len(), 1);
     }
 }

@@ -82,8 +82,8 @@ impl Handlers {
             return Err(LeaderError::UnknownHandler { name });
         };
         // The handler's code starts here, and may panic before its first `await`.
-        let begun =
+        let started =
             std::panic::catch_unwind(AssertUnwindSafe(|| run(leadership, version, payload)));
-        begun.map_err(|panic| LeaderError::Failed { name, reason: panic_text(panic.as_ref()) })
+        started.map_err(|panic| LeaderError::Failed { name, reason: panic_text(panic.as_ref()) })
     }
 }

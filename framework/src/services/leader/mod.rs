@@ -27,7 +27,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{Effect, Env, Member, ShardId, Term, Transport};
+use duractor_journal::{CommitStatus, Env, Member, ShardId, Term, Transport};
 use futures_util::{
     Stream, StreamExt,
     future::BoxFuture,
@@ -39,8 +39,8 @@ use self::forward::{Host, Links};
 use crate::{
     cluster::Cluster,
     codec::command::{Command, decode_reply},
-    runtime::node_context::{Guest, Shared},
-    sharding::ownership::Hold,
+    runtime::node_context::{NodeContext, OwnershipGuard},
+    sharding::ownership::ShardOwnership,
     support::task::deadline,
 };
 
@@ -50,11 +50,11 @@ pub(crate) use handlers::Handlers;
 pub use handlers::{LeaderCall, Leadership};
 
 /// The shard whose owner is the cluster leader.
-const SYSTEM: ShardId = ShardId(0);
+const SYSTEM_SHARD: ShardId = ShardId(0);
 /// The member id of a node without a cluster.
-const ALONE: Member = Member::new(1, 1);
+const STANDALONE_MEMBER: Member = Member::new(1, 1);
 /// The delay between attempts to reach the leader.
-const LOOK: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// This node's handle to the cluster leader. A node without a cluster is its own leader.
 ///
@@ -65,7 +65,7 @@ pub struct Leader {
 }
 
 struct Inner {
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     cluster: Option<Cluster>,
     handlers: Handlers,
     forward: Option<Arc<dyn Forward>>,
@@ -83,7 +83,7 @@ pub(crate) struct Setup {
 }
 
 impl Leader {
-    pub(crate) fn new(shared: &Arc<Shared>, setup: Setup, env: &Env) -> Self {
+    pub(crate) fn new(shared: &Arc<NodeContext>, setup: Setup, env: &Env) -> Self {
         let Setup { cluster, transport, handlers, forward } = setup;
         let links = transport.map(|transport| Links::start(transport, env));
         let by_links = links.clone().map(|links| links as Arc<dyn Forward>);
@@ -142,8 +142,8 @@ impl Leader {
         &self,
         work: impl FnOnce(Leadership) -> F,
     ) -> Result<F::Output, LeaderError> {
-        let begun = self.inner.begin(|leadership| Ok(work(leadership)))?;
-        begun.run().await
+        let started = self.inner.begin(|leadership| Ok(work(leadership)))?;
+        started.run().await
     }
 
     /// Calls this command's handler on this node, without forwarding. This is for callers that
@@ -152,7 +152,7 @@ impl Leader {
     /// # Errors
     ///
     /// Returns [`LeaderError::NotLeader`] if this node is not the leader. For any error,
-    /// [`LeaderError::effect`] reports whether the handler may have been called.
+    /// [`LeaderError::commit_status`] reports whether the handler may have been called.
     pub async fn call<C: Command>(&self, command: C) -> Result<C::Reply, LeaderError> {
         let reply = self.handle(encoded(&command)?).await?;
         decode_reply::<C>(&reply).map_err(LeaderError::reply::<C>)
@@ -173,7 +173,7 @@ impl Leader {
     /// - [`LeaderError::UnknownHandler`] if the leader has no handler for the command.
     /// - [`LeaderError::Failed`] if the handler panicked.
     ///
-    /// See [`LeaderError`] for the other variants. [`LeaderError::effect`] reports whether the
+    /// See [`LeaderError`] for the other variants. [`LeaderError::commit_status`] reports whether the
     /// handler may have been called.
     pub async fn forward<C: Command>(
         &self,
@@ -184,17 +184,17 @@ impl Leader {
         let call = encoded(&command)?;
         let mut last = LeaderError::NotLeader { leader: None };
         while Instant::now() < until {
-            if self.inner.shared.refusal().is_some() {
+            if self.inner.shared.closed_error().is_some() {
                 return Err(LeaderError::ShuttingDown);
             }
-            match self.inner.once(call.clone(), until).await {
+            match self.inner.attempt(call.clone(), until).await {
                 Ok(reply) => {
                     return decode_reply::<C>(&reply).map_err(LeaderError::reply::<C>);
                 }
                 Err(
-                    again @ (LeaderError::NotLeader { .. }
-                    | LeaderError::Unreachable { effect: Effect::None, .. }),
-                ) => last = again,
+                    retryable @ (LeaderError::NotLeader { .. }
+                    | LeaderError::Unreachable { effect: CommitStatus::None, .. }),
+                ) => last = retryable,
                 #[cfg(feature = "planted")]
                 Err(error)
                     if crate::support::planted::is(
@@ -205,7 +205,7 @@ impl Leader {
                 }
                 Err(error) => return Err(error),
             }
-            sleep(LOOK).await;
+            sleep(RETRY_DELAY).await;
         }
         Err(last)
     }
@@ -216,7 +216,7 @@ impl Leader {
     /// # Errors
     ///
     /// Returns [`LeaderError::NotLeader`] if this node is not the leader. For any error,
-    /// [`LeaderError::effect`] reports whether the handler may have been called.
+    /// [`LeaderError::commit_status`] reports whether the handler may have been called.
     pub async fn handle(&self, call: LeaderCall) -> Result<Bytes, LeaderError> {
         self.inner.handle(call).await
     }
@@ -228,16 +228,18 @@ fn encoded<C: Command>(command: &C) -> Result<LeaderCall, LeaderError> {
 }
 
 /// Work started under a leadership.
-struct Begun<F> {
-    shared: Arc<Shared>,
+struct LeaderWork<F> {
+    shared: Arc<NodeContext>,
     token: Term,
     work: F,
-    _guest: Guest,
+    _guest: OwnershipGuard,
 }
 
-impl<F: Future> Begun<F> {
+impl<F: Future> LeaderWork<F> {
     async fn run(self) -> Result<F::Output, LeaderError> {
-        let Some(shard) = self.shared.shard(SYSTEM) else { return Err(LeaderError::ShuttingDown) };
+        let Some(shard) = self.shared.shard(SYSTEM_SHARD) else {
+            return Err(LeaderError::ShuttingDown);
+        };
         tokio::select! {
             biased;
             () = self.shared.lost(&shard.hold, self.token), if !planted!(LeaderGoesOn) => {
@@ -249,8 +251,8 @@ impl<F: Future> Begun<F> {
 }
 
 impl Inner {
-    fn hold(&self) -> Option<&Hold> {
-        self.shared.shard(SYSTEM).map(|shard| &shard.hold)
+    fn hold(&self) -> Option<&ShardOwnership> {
+        self.shared.shard(SYSTEM_SHARD).map(|shard| &shard.hold)
     }
 
     fn token(&self) -> Option<Term> {
@@ -259,7 +261,7 @@ impl Inner {
     }
 
     fn me(&self) -> Member {
-        self.shared.router.as_ref().map_or(ALONE, |router| router.me())
+        self.shared.router.as_ref().map_or(STANDALONE_MEMBER, |router| router.me())
     }
 
     fn current(&self) -> Option<LeaderInfo> {
@@ -268,9 +270,9 @@ impl Inner {
         // the shard use it.
         let elsewhere = || {
             let router = self.shared.router.as_ref();
-            router.filter(|_| !self.shared.journal.has_replica(SYSTEM))?.known(SYSTEM)
+            router.filter(|_| !self.shared.journal.has_replica(SYSTEM_SHARD))?.known(SYSTEM_SHARD)
         };
-        let other = || hold.believed().or_else(elsewhere);
+        let other = || hold.known_leader().or_else(elsewhere);
         let member = if hold.epoch().is_some() { Some(self.me()) } else { other() }?;
         let address = self
             .cluster
@@ -281,27 +283,27 @@ impl Inner {
 
     async fn differs_from(&self, last: Option<Option<LeaderInfo>>) -> Option<LeaderInfo> {
         let Some(hold) = self.hold() else { return std::future::pending().await };
-        let look = || Some(self.current()).filter(|now| Some(now) != last.as_ref());
-        hold.until(look).await
+        let changed = || Some(self.current()).filter(|now| Some(now) != last.as_ref());
+        hold.until(changed).await
     }
 
     fn begin<F>(
         &self,
         work: impl FnOnce(Leadership) -> Result<F, LeaderError>,
-    ) -> Result<Begun<F>, LeaderError> {
+    ) -> Result<LeaderWork<F>, LeaderError> {
         let not_leader = || LeaderError::NotLeader { leader: self.current() };
         let token = self.token().ok_or_else(not_leader)?;
-        let guest = Guest::enter(&self.shared, SYSTEM);
+        let guest = OwnershipGuard::enter(&self.shared, SYSTEM_SHARD);
         // A handoff ends the ownership epoch and then counts the ownership guards, so check again.
         if self.token() != Some(token) {
             return Err(not_leader());
         }
         let work = work(Leadership { token: token.0 })?;
-        Ok(Begun { shared: self.shared.clone(), token, work, _guest: guest })
+        Ok(LeaderWork { shared: self.shared.clone(), token, work, _guest: guest })
     }
 
     /// Makes one attempt, either locally or at the current leader.
-    async fn once(&self, call: LeaderCall, until: Instant) -> Result<Bytes, LeaderError> {
+    async fn attempt(&self, call: LeaderCall, until: Instant) -> Result<Bytes, LeaderError> {
         if self.token().is_some() {
             let handled = timeout_at(until, self.handle(call)).await;
             return handled.unwrap_or(Err(LeaderError::Timeout));
@@ -319,12 +321,12 @@ impl Inner {
 
 impl Host for Inner {
     fn handle(&self, call: LeaderCall) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
-        let begun = self.begin(|leadership| self.handlers.begin(leadership, call));
+        let started = self.begin(|leadership| self.handlers.begin(leadership, call));
         // Keep the node's components alive for as long as the work runs.
         let inner = self.me.upgrade();
         Box::pin(async move {
             let _inner = inner;
-            begun?.run().await?
+            started?.run().await?
         })
     }
 }

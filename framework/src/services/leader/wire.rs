@@ -38,7 +38,7 @@ pub(super) struct Call {
 /// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
 /// the end; a release that does not know one returns [`LeaderError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum Why {
+enum ErrorDetail {
     NotLeader { leader: Option<(u64, Option<String>)> },
     LeadershipLost,
     UnknownHandler(String),
@@ -49,25 +49,27 @@ enum Why {
     Malformed { name: String, version: u16, reason: String },
 }
 
-impl Why {
+impl ErrorDetail {
     fn of(error: LeaderError) -> Option<Self> {
         Some(match error {
             LeaderError::NotLeader { leader } => {
                 let leader = leader.map(|leader| (leader.member.to_u64(), leader.address));
-                Why::NotLeader { leader }
+                ErrorDetail::NotLeader { leader }
             }
-            LeaderError::LeadershipLost => Why::LeadershipLost,
-            LeaderError::UnknownHandler { name } => Why::UnknownHandler(name),
-            LeaderError::Failed { name, reason } => Why::Failed { name, reason: short(reason) },
-            LeaderError::Busy { limit } => Why::Busy(limit as u64),
-            LeaderError::Timeout => Why::Timeout,
+            LeaderError::LeadershipLost => ErrorDetail::LeadershipLost,
+            LeaderError::UnknownHandler { name } => ErrorDetail::UnknownHandler(name),
+            LeaderError::Failed { name, reason } => {
+                ErrorDetail::Failed { name, reason: short(reason) }
+            }
+            LeaderError::Busy { limit } => ErrorDetail::Busy(limit as u64),
+            LeaderError::Timeout => ErrorDetail::Timeout,
             // Another node will lead soon.
-            LeaderError::ShuttingDown => Why::NotLeader { leader: None },
+            LeaderError::ShuttingDown => ErrorDetail::NotLeader { leader: None },
             LeaderError::Codec(CodecError::UnknownVersion { name, version, newest }) => {
-                Why::UnknownVersion { name, version, newest }
+                ErrorDetail::UnknownVersion { name, version, newest }
             }
             LeaderError::Codec(CodecError::Malformed { name, version, reason }) => {
-                Why::Malformed { name, version, reason: short(reason) }
+                ErrorDetail::Malformed { name, version, reason: short(reason) }
             }
             LeaderError::Codec(_)
             | LeaderError::Reply { .. }
@@ -80,32 +82,32 @@ impl Why {
 impl From<LeaderError> for Refusal {
     fn from(error: LeaderError) -> Self {
         let text = error.to_string();
-        Refusal::new(error.effect(), error.may_pass(), text, Why::of(error))
+        Refusal::new(error.commit_status(), error.is_transient(), text, ErrorDetail::of(error))
     }
 }
 
 impl Refusal {
     /// Converts this into the error for a caller that contacted `leader`.
     pub(super) fn leader_error(self, leader: Member) -> LeaderError {
-        let Some(why) = self.why::<Why>() else {
+        let Some(why) = self.why::<ErrorDetail>() else {
             let (effect, may_pass) = (self.effect(), self.may_pass);
             return LeaderError::Remote { leader, error: self.text, effect, may_pass };
         };
         match why {
-            Why::NotLeader { leader } => {
+            ErrorDetail::NotLeader { leader } => {
                 let info =
                     |(member, address)| LeaderInfo { member: Member::from_u64(member), address };
                 LeaderError::NotLeader { leader: leader.map(info) }
             }
-            Why::LeadershipLost => LeaderError::LeadershipLost,
-            Why::UnknownHandler(name) => LeaderError::UnknownHandler { name },
-            Why::Failed { name, reason } => LeaderError::Failed { name, reason },
-            Why::Busy(limit) => LeaderError::Busy { limit: limit as usize },
-            Why::Timeout => LeaderError::Timeout,
-            Why::UnknownVersion { name, version, newest } => {
+            ErrorDetail::LeadershipLost => LeaderError::LeadershipLost,
+            ErrorDetail::UnknownHandler(name) => LeaderError::UnknownHandler { name },
+            ErrorDetail::Failed { name, reason } => LeaderError::Failed { name, reason },
+            ErrorDetail::Busy(limit) => LeaderError::Busy { limit: limit as usize },
+            ErrorDetail::Timeout => LeaderError::Timeout,
+            ErrorDetail::UnknownVersion { name, version, newest } => {
                 CodecError::UnknownVersion { name, version, newest }.into()
             }
-            Why::Malformed { name, version, reason } => {
+            ErrorDetail::Malformed { name, version, reason } => {
                 CodecError::Malformed { name, version, reason }.into()
             }
         }
@@ -147,7 +149,7 @@ pub(crate) fn any_bytes(data: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use duractor_journal::Effect;
+    use duractor_journal::CommitStatus;
 
     use super::*;
 
@@ -192,9 +194,9 @@ mod tests {
             CodecError::UnknownVersion { name: name(), version: 2, newest: 1 },
             CodecError::Malformed { name: name(), version: 2, reason: "r".into() },
         ] {
-            let there =
+            let received =
                 Refusal::from(LeaderError::Codec(error.clone())).leader_error(Member::new(1, 1));
-            assert!(matches!(there, LeaderError::Codec(same) if same == error), "{error:?}");
+            assert!(matches!(received, LeaderError::Codec(same) if same == error), "{error:?}");
         }
     }
 
@@ -205,31 +207,42 @@ mod tests {
         let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
             panic!("{frame:?}")
         };
-        let there = refusal.leader_error(Member::new(1, 1));
-        assert!(matches!(&there, LeaderError::Remote { error, .. } if error == "new"), "{there}");
-        assert_eq!((there.effect(), there.may_pass()), (Effect::None, true));
+        let received = refusal.leader_error(Member::new(1, 1));
+        assert!(
+            matches!(&received, LeaderError::Remote { error, .. } if error == "new"),
+            "{received}"
+        );
+        assert_eq!((received.commit_status(), received.is_transient()), (CommitStatus::None, true));
     }
 
     #[test]
     fn remote_errors_keep_commit_status_and_transience() {
         let leader = Member::new(1, 1);
-        let no_code = CodecError::Encode { name: "n".into(), reason: "r".into() };
+        let encode_error = CodecError::Encode { name: "n".into(), reason: "r".into() };
         let unreachable = |effect| LeaderError::Unreachable { leader, reason: "r".into(), effect };
         for error in [
             LeaderError::NotLeader { leader: None },
             LeaderError::LeadershipLost,
             LeaderError::UnknownHandler { name: "n".into() },
             LeaderError::Failed { name: "n".into(), reason: "r".into() },
-            LeaderError::Reply { name: "n".into(), error: no_code },
+            LeaderError::Reply { name: "n".into(), error: encode_error },
             LeaderError::Busy { limit: 3 },
             LeaderError::Timeout,
             LeaderError::ShuttingDown,
-            unreachable(Effect::None),
-            unreachable(Effect::Unknown),
+            unreachable(CommitStatus::None),
+            unreachable(CommitStatus::Unknown),
         ] {
-            let there = Refusal::from(error.clone()).leader_error(leader);
-            assert_eq!(there.effect(), error.effect(), "{error:?} became {there:?}");
-            assert_eq!(there.may_pass(), error.may_pass(), "{error:?} became {there:?}");
+            let received = Refusal::from(error.clone()).leader_error(leader);
+            assert_eq!(
+                received.commit_status(),
+                error.commit_status(),
+                "{error:?} became {received:?}"
+            );
+            assert_eq!(
+                received.is_transient(),
+                error.is_transient(),
+                "{error:?} became {received:?}"
+            );
         }
     }
 }

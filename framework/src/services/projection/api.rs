@@ -5,7 +5,7 @@ use std::future::{Future, ready};
 use duractor_journal::{Position, Seq, ShardId, Timestamp};
 
 use crate::{
-    entity::{erased_effect::SideError, event_sourced::EventSourced},
+    entity::{erased_effect::BoxError, event_sourced::EventSourced},
     services::singleton::Singleton,
 };
 
@@ -85,7 +85,7 @@ pub trait Projection: Send + Sync + 'static {
         &self,
         chunk: Chunk<<Self::Entity as EventSourced>::Event>,
         worker: &Singleton,
-    ) -> impl Future<Output = Result<(), SideError>> + Send;
+    ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Returns where to resume in the [worker's shard](Singleton::shard). Defaults to
     /// [`Resume::Recorded`]. It is called whenever the worker starts and, after [`Resume::After`],
@@ -99,7 +99,7 @@ pub trait Projection: Send + Sync + 'static {
     /// # Errors
     ///
     /// Errors are handled as for [`project`](Self::project).
-    fn resume(&self, worker: &Singleton) -> impl Future<Output = Result<Resume, SideError>> + Send {
+    fn resume(&self, worker: &Singleton) -> impl Future<Output = Result<Resume, BoxError>> + Send {
         let _ = worker;
         ready(Ok(Resume::Recorded))
     }

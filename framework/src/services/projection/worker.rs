@@ -13,13 +13,13 @@ use super::{
 use crate::{
     codec::event::Event,
     entity::{
-        erased_effect::{SideError, panic_text},
+        erased_effect::{BoxError, panic_text},
         error::AskError,
         event_sourced::EventSourced,
         system_state::is_reserved,
     },
     runtime::{entity_ref::EntityRef, error::NodeError},
-    services::singleton::{Plan, Singleton},
+    services::singleton::{Singleton, SingletonSpec},
 };
 
 /// The delay between advancing and recording the position. Each record costs a commit, and
@@ -27,21 +27,21 @@ use crate::{
 const RECORD_AFTER: Duration = Duration::from_secs(1);
 /// How long to go without a chunk before checking the position that a read model stores. The read
 /// model may have been cleared or restored from a backup.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of records of other kinds after which the projection advances without an event.
 /// Reading them takes a few milliseconds. It cannot advance immediately, because the cursor's own
 /// events are such records.
-const PASSED: usize = 10_000;
+const MAX_SKIPPED_RECORDS: usize = 10_000;
 
 /// Returns the plan for a projection's workers.
-pub(crate) fn plan<P: Projection>(projection: P) -> Result<Plan, NodeError> {
+pub(crate) fn plan<P: Projection>(projection: P) -> Result<SingletonSpec, NodeError> {
     // Reject a name that is too long for a cursor key here, instead of in every worker.
     cursor_of(P::NAME, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
     let projection = Arc::new(projection);
-    Plan::each(P::NAME, move |worker| run(projection.clone(), worker))
+    SingletonSpec::each(P::NAME, move |worker| run(projection.clone(), worker))
 }
 
-async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), SideError> {
+async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), BoxError> {
     let resume = projection.resume(&worker).await?;
     let mut progress = Progress::begin(P::NAME, &worker, resume).await?;
     let followed = AssertUnwindSafe(follow(projection.as_ref(), &worker, &mut progress));
@@ -59,16 +59,16 @@ async fn follow<P: Projection>(
     projection: &P,
     worker: &Singleton,
     progress: &mut Progress,
-) -> Result<(), SideError> {
+) -> Result<(), BoxError> {
     let shard = worker.shard();
     let mut tail = worker.journal()?.tail(shard, progress.at);
-    let mut passed = 0;
+    let mut skipped = 0;
     loop {
         let records = tokio::select! {
             biased;
             () = worker.ending() => return Ok(()),
             () = progress.is_due() => {
-                if matches!(progress.kept, Kept::Cursor { .. }) {
+                if matches!(progress.store, PositionStore::Cursor { .. }) {
                     progress.record().await?;
                 } else if projection.resume(worker).await? == Resume::After(progress.at) {
                     progress.reach(progress.at);
@@ -80,13 +80,13 @@ async fn follow<P: Projection>(
             records = tail.next() => records.ok_or(AskError::ShuttingDown)??,
         };
         let Some(through) = records.last().map(|last| last.position) else { continue };
-        passed += records.len();
+        skipped += records.len();
         let events = events_of::<P::Entity>(records)?;
-        if !events.is_empty() || passed >= PASSED {
+        if !events.is_empty() || skipped >= MAX_SKIPPED_RECORDS {
             let chunk = Chunk { shard, after: progress.at, through, events };
             projection.project(chunk, worker).await?;
             progress.reach(through);
-            passed = 0;
+            skipped = 0;
         }
         // An in-memory log or read model never yields, and catching up may take a long time.
         tokio::task::yield_now().await;
@@ -96,7 +96,7 @@ async fn follow<P: Projection>(
 /// Decodes the events of one kind from records, skipping system events.
 fn events_of<E: EventSourced>(
     records: Vec<EventRecord>,
-) -> Result<Vec<Committed<E::Event>>, SideError> {
+) -> Result<Vec<Committed<E::Event>>, BoxError> {
     let mut events = Vec::new();
     for EventRecord { entity, seq, position, timestamp, event, .. } in records {
         if entity.kind() != E::KIND || is_reserved(&event.name) {
@@ -115,11 +115,11 @@ fn events_of<E: EventSourced>(
 /// A worker's position.
 struct Progress {
     at: Position,
-    kept: Kept,
+    store: PositionStore,
 }
 
 /// Where the position is stored for the next worker.
-enum Kept {
+enum PositionStore {
     /// In the shard's cursor. `record_at` is `None` if the cursor is up to date.
     Cursor { cursor: EntityRef<Cursors>, record_at: Option<Instant> },
     /// In the read model, which is queried again at `ask_at`.
@@ -127,37 +127,41 @@ enum Kept {
 }
 
 impl Progress {
-    async fn begin(name: &str, worker: &Singleton, resume: Resume) -> Result<Self, SideError> {
+    async fn begin(name: &str, worker: &Singleton, resume: Resume) -> Result<Self, BoxError> {
         if let Resume::After(at) = resume {
-            return Ok(Self { at, kept: Kept::ReadModel { ask_at: Instant::now() + ASK_AGAIN } });
+            return Ok(Self {
+                at,
+                store: PositionStore::ReadModel { ask_at: Instant::now() + RECHECK_INTERVAL },
+            });
         }
         let id = cursor_of(name, worker.shard(), worker.journal()?.shards())?;
         let cursor = worker.entity::<Cursors>(id.key())?;
         let at = cursor.ask(Reach { position: Position::ZERO }).await?;
-        Ok(Self { at, kept: Kept::Cursor { cursor, record_at: None } })
+        Ok(Self { at, store: PositionStore::Cursor { cursor, record_at: None } })
     }
 
     fn reach(&mut self, position: Position) {
         self.at = position;
-        match &mut self.kept {
-            Kept::Cursor { record_at, .. } => {
+        match &mut self.store {
+            PositionStore::Cursor { record_at, .. } => {
                 record_at.get_or_insert_with(|| Instant::now() + RECORD_AFTER);
             }
-            Kept::ReadModel { ask_at } => *ask_at = Instant::now() + ASK_AGAIN,
+            PositionStore::ReadModel { ask_at } => *ask_at = Instant::now() + RECHECK_INTERVAL,
         }
     }
 
     async fn is_due(&self) {
-        match self.kept {
-            Kept::Cursor { record_at: Some(due), .. } | Kept::ReadModel { ask_at: due } => {
+        match self.store {
+            PositionStore::Cursor { record_at: Some(due), .. }
+            | PositionStore::ReadModel { ask_at: due } => {
                 sleep_until(due).await;
             }
-            Kept::Cursor { record_at: None, .. } => pending().await,
+            PositionStore::Cursor { record_at: None, .. } => pending().await,
         }
     }
 
-    async fn record(&mut self) -> Result<(), SideError> {
-        if let Kept::Cursor { cursor, record_at } = &mut self.kept
+    async fn record(&mut self) -> Result<(), BoxError> {
+        if let PositionStore::Cursor { cursor, record_at } = &mut self.store
             && record_at.take().is_some()
         {
             cursor.ask(Reach { position: self.at }).await?;

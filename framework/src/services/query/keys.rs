@@ -13,16 +13,16 @@ use crate::{
     Command,
     codec::command::encode_reply,
     entity::{error::AskError, system_state::is_reserved},
-    runtime::{node_context::Shared, wakeups::agenda_of},
-    sharding::router::Arrived,
+    runtime::{node_context::NodeContext, wakeups::wakeup_index_of},
+    sharding::router::InboundCommand,
 };
 
 /// The number of entities, of any kind, that one request scans. The limit ensures a reply before
 /// the timeout even if few entities match.
-const LOOK: usize = 1024;
+const SCAN_LIMIT: usize = 1024;
 
 /// The timeout for one request.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests up to `max` further entities of a kind in one shard. It is addressed to the shard's
 /// wakeup index, the only entity known to be in every shard.
@@ -74,18 +74,18 @@ impl Search {
     }
 
     /// Returns the next request and the entity to send it to, or `None` if the search is complete.
-    pub(crate) fn question(&self) -> Result<Option<(EntityId, Keys)>, AskError> {
+    pub(crate) fn next_request(&self) -> Result<Option<(EntityId, Keys)>, AskError> {
         let missing = self.max.saturating_sub(self.keys.len());
         if missing == 0 || self.shard.0 >= self.shards {
             return Ok(None);
         }
-        let agenda = agenda_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
+        let agenda = wakeup_index_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
         let (kind, after) = (self.kind.to_owned(), self.after.clone());
         Ok(Some((agenda, Keys { kind, after, max: missing as u64 })))
     }
 
     /// Adds a page of results and advances the position.
-    pub(crate) fn answered(&mut self, found: Found) {
+    pub(crate) fn add_page(&mut self, found: Found) {
         self.keys.extend(found.keys);
         self.after = found.next;
         if self.after.is_none() {
@@ -95,10 +95,10 @@ impl Search {
 }
 
 impl Found {
-    /// Selects the entities of a kind from a scan of [`LOOK`] entities. A shorter scan marks the
+    /// Selects the entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter scan marks the
     /// end of the shard.
     fn among(entities: Vec<EntityId>, kind: &str, max: u64) -> Self {
-        let is_end = entities.len() < LOOK;
+        let is_end = entities.len() < SCAN_LIMIT;
         let mut found = Self::default();
         for entity in entities {
             if found.keys.len() as u64 >= max {
@@ -117,16 +117,16 @@ impl Found {
 }
 
 /// Handles a request for a shard that this node owns.
-pub(crate) fn arrived(shared: Arc<Shared>, arrived: Arrived) {
+pub(crate) fn arrived(shared: Arc<NodeContext>, arrived: InboundCommand) {
     tokio::spawn(async move {
-        let Arrived { entity, version, payload, reply, .. } = arrived;
+        let InboundCommand { entity, version, payload, reply, .. } = arrived;
         let shard = entity.shard(shared.journal.shards());
         reply.send(answer(&shared, shard, version, &payload).await);
     });
 }
 
 async fn answer(
-    shared: &Shared,
+    shared: &NodeContext,
     shard: ShardId,
     version: u16,
     payload: &[u8],
@@ -137,7 +137,7 @@ async fn answer(
         return Err(AskError::UnknownCommand { kind, command: Keys::NAME.to_owned() });
     }
     shared.confirm(shard).await?;
-    let entities = shared.journal.entities(shard, after.as_ref(), LOOK).await;
+    let entities = shared.journal.entities(shard, after.as_ref(), SCAN_LIMIT).await;
     let found = Found::among(entities.map_err(AskError::Journal)?, &kind, max);
     encode_reply::<Keys>(&found).map_err(AskError::Codec)
 }
@@ -164,21 +164,21 @@ mod tests {
 
     #[test]
     fn search_resumes_after_last_scanned_entity() {
-        let mut looked = vec![id("other", "1"); LOOK];
-        (looked[3], looked[5]) = (id("k", "a"), id("k", "b"));
-        let last = looked[LOOK - 1].clone();
-        let found = |max| Found::among(looked.clone(), "k", max);
+        let mut scanned = vec![id("other", "1"); SCAN_LIMIT];
+        (scanned[3], scanned[5]) = (id("k", "a"), id("k", "b"));
+        let last = scanned[SCAN_LIMIT - 1].clone();
+        let found = |max| Found::among(scanned.clone(), "k", max);
         assert_eq!(found(1), Found { keys: vec!["a".into()], next: Some(id("k", "a")) });
         assert_eq!(found(9), Found { keys: vec!["a".into(), "b".into()], next: Some(last) });
-        let end = Found::among(looked[..9].to_vec(), "k", 9);
+        let end = Found::among(scanned[..9].to_vec(), "k", 9);
         assert_eq!(end, Found { keys: vec!["a".into(), "b".into()], next: None });
 
         let mut search = Search::begin("k", None, 5, 2).expect("valid");
         for (shard, missing, found) in [(0, 5, found(9)), (0, 3, end), (1, 1, found(1))] {
-            let (agenda, keys) = search.question().expect("valid").expect("not done");
+            let (agenda, keys) = search.next_request().expect("valid").expect("not done");
             assert_eq!((agenda.shard(2), keys.max), (ShardId(shard), missing));
-            search.answered(found);
+            search.add_page(found);
         }
-        assert!(search.question().expect("valid").is_none(), "enough keys were found");
+        assert!(search.next_request().expect("valid").is_none(), "enough keys were found");
     }
 }

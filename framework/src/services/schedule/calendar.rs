@@ -20,13 +20,13 @@ use crate::runtime::error::NodeError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     expression: String,
-    patience: Option<Duration>,
+    max_lateness: Option<Duration>,
 }
 
 impl Schedule {
     /// Creates a schedule from a cron expression. The expression is validated when the node starts.
     pub fn cron(expression: impl Into<String>) -> Self {
-        Self { expression: expression.into(), patience: None }
+        Self { expression: expression.into(), max_lateness: None }
     }
 
     /// Skips an occurrence that could not start within `after`, for example because the whole
@@ -40,7 +40,7 @@ impl Schedule {
     /// earlier ones are skipped.
     #[must_use]
     pub fn skip_missed(self, after: Duration) -> Self {
-        Self { patience: Some(after), ..self }
+        Self { max_lateness: Some(after), ..self }
     }
 }
 
@@ -123,8 +123,8 @@ impl Calendar {
             // leave it half done. But one that keeps failing must not block others forever: those
             // that are due, or that should precede it because a clock that was far ahead started
             // it.
-            let is_held_up = |other: Timestamp| other <= now || other < begun;
-            let gives_up = failed && self.after(begun.min(now)).is_some_and(is_held_up);
+            let is_blocked = |other: Timestamp| other <= now || other < begun;
+            let gives_up = failed && self.after(begun.min(now)).is_some_and(is_blocked);
             return if gives_up { Next::GiveUp(begun) } else { Next::Run(begun) };
         }
         let Some(due) = self.after(record.settled) else { return Next::Never };
@@ -132,8 +132,8 @@ impl Calendar {
             return Next::Wait(due);
         }
         let latest = self.latest(now).filter(|latest| *latest > due).unwrap_or(due);
-        match self.schedule.patience {
-            Some(patience) if now.since(latest) > patience => Next::Skip(latest),
+        match self.schedule.max_lateness {
+            Some(max_lateness) if now.since(latest) > max_lateness => Next::Skip(latest),
             _ => Next::Run(latest),
         }
     }

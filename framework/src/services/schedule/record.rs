@@ -19,7 +19,7 @@ use crate::{
 const KIND: &str = "duractor.schedule";
 
 /// The maximum skew between the clocks of healthy nodes.
-const AHEAD: Duration = Duration::from_secs(10);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 /// Returns the id of the named schedule's record.
 pub(super) fn record_of(name: &str) -> Result<EntityId, InvalidId> {
@@ -92,7 +92,7 @@ pub(crate) struct Superseded {
 impl Record {
     /// Returns whether a clock that was far ahead settled future occurrences.
     pub(super) fn is_ahead(&self, now: Timestamp) -> bool {
-        self.settled.since(now) > AHEAD
+        self.settled.since(now) > MAX_CLOCK_SKEW
     }
 
     /// Returns the event for a step, if the step changes anything.

@@ -11,19 +11,19 @@ use super::{
     record::{Advance, Record, Schedules, Step, Superseded, record_of},
 };
 use crate::{
-    entity::erased_effect::{SideError, panic_text},
+    entity::erased_effect::{BoxError, panic_text},
     runtime::error::NodeError,
-    services::singleton::{Plan, Singleton},
+    services::singleton::{Singleton, SingletonSpec},
 };
 
 /// The maximum interval between checks of the wall clock, which may have been adjusted.
-const LOOK_AT_CLOCK: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How late an awaited occurrence may be without counting as missed. Timers fire late, and a clock
 /// adjustment is noticed only at the next check.
-const PUNCTUAL: Duration = Duration::from_secs(10);
+const MAX_TIMER_LATENESS: Duration = Duration::from_secs(10);
 /// The initial delay before a failed occurrence is retried. It doubles up to the maximum below.
-const AGAIN_MIN: Duration = Duration::from_millis(100);
-const AGAIN_MAX: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// A running occurrence of a schedule. See
 /// [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
@@ -71,7 +71,7 @@ impl Occurrence {
     }
 }
 
-type Run = dyn Fn(Occurrence) -> BoxFuture<'static, Result<(), SideError>> + Send + Sync;
+type Run = dyn Fn(Occurrence) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
 
 /// Returns the plan for a schedule's singleton. It runs in its record's shard, so that both move
 /// together.
@@ -79,20 +79,21 @@ pub(crate) fn plan<F>(
     name: &str,
     schedule: Schedule,
     run: impl Fn(Occurrence) -> F + Send + Sync + 'static,
-) -> Result<Plan, NodeError>
+) -> Result<SingletonSpec, NodeError>
 where
-    F: Future<Output = Result<(), SideError>> + Send + 'static,
+    F: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
     let id = record_of(name)?;
     let calendar = Arc::new(Calendar::new(name, schedule)?);
     let run: Arc<Run> = Arc::new(move |occurrence| run(occurrence).boxed());
-    Ok(Plan::at(id, move |singleton| {
+    Ok(SingletonSpec::at(id, move |singleton| {
         let (calendar, run) = (calendar.clone(), run.clone());
-        Keeper { calendar, singleton, run, awaited: None, failures: 0, held_up: false }.keep()
+        ScheduleRunner { calendar, singleton, run, awaited: None, failures: 0, blocked: false }
+            .run_loop()
     }))
 }
 
-struct Keeper {
+struct ScheduleRunner {
     calendar: Arc<Calendar>,
     singleton: Singleton,
     run: Arc<Run>,
@@ -101,17 +102,17 @@ struct Keeper {
     /// The number of consecutive failures of the started occurrence.
     failures: u32,
     /// Whether the warning about a clock that was ahead has been logged.
-    held_up: bool,
+    blocked: bool,
 }
 
-impl Keeper {
+impl ScheduleRunner {
     /// Runs due occurrences until the singleton must finish. A failure to update the record ends
     /// the run, and the singleton is restarted.
-    async fn keep(mut self) -> Result<(), SideError> {
+    async fn run_loop(mut self) -> Result<(), BoxError> {
         let mut record = self.set(self.singleton.now()?).await?;
         while !self.singleton.is_ending() {
             let now = self.singleton.now()?;
-            if self.is_held_up(&record, now) {
+            if self.is_blocked(&record, now) {
                 // The schedule may have been reset.
                 record = self.set(now).await?;
             }
@@ -122,7 +123,7 @@ impl Keeper {
                 Next::Never => Duration::MAX,
                 Next::Run(at) => {
                     record = self.advance(Step::Begin(at)).await?;
-                    match self.once(at).await {
+                    match self.run_occurrence(at).await {
                         Ok(()) => {
                             self.failures = 0;
                             record = self.done(at).await?;
@@ -131,7 +132,7 @@ impl Keeper {
                         Err(error) => {
                             tracing::warn!(name, at = at.0, error, "a scheduled occurrence failed");
                             self.failures += 1;
-                            AGAIN_MAX.min(AGAIN_MIN * (1 << (self.failures - 1).min(7)))
+                            RETRY_MAX.min(RETRY_MIN * (1 << (self.failures - 1).min(7)))
                         }
                     }
                 }
@@ -158,15 +159,15 @@ impl Keeper {
         Ok(())
     }
 
-    async fn set(&self, now: Timestamp) -> Result<Record, SideError> {
+    async fn set(&self, now: Timestamp) -> Result<Record, BoxError> {
         self.advance(Step::Set(self.calendar.expression().to_owned(), now)).await
     }
 
     /// Returns whether the schedule is blocked because an occurrence ran while a clock was far
     /// ahead. Logs this once.
-    fn is_held_up(&mut self, record: &Record, now: Timestamp) -> bool {
-        let held_up = record.is_ahead(now);
-        if held_up && !self.held_up {
+    fn is_blocked(&mut self, record: &Record, now: Timestamp) -> bool {
+        let blocked = record.is_ahead(now);
+        if blocked && !self.blocked {
             let (name, until) = (self.singleton.name(), record.settled.0);
             tracing::warn!(
                 name,
@@ -176,8 +177,8 @@ impl Keeper {
                  the schedule"
             );
         }
-        self.held_up = held_up;
-        held_up
+        self.blocked = blocked;
+        blocked
     }
 
     /// Returns the next action.
@@ -188,15 +189,17 @@ impl Keeper {
             self.awaited = Some(due);
         }
         match next {
-            Next::Skip(at) if awaited == Some(at) && now.since(at) <= PUNCTUAL => Next::Run(at),
+            Next::Skip(at) if awaited == Some(at) && now.since(at) <= MAX_TIMER_LATENESS => {
+                Next::Run(at)
+            }
             next => next,
         }
     }
 
     /// Records that an occurrence is complete, retrying for as long as necessary, for example while
     /// the disk is full. An occurrence that is not recorded would run again.
-    async fn done(&self, at: Timestamp) -> Result<Record, SideError> {
-        let mut pause = AGAIN_MIN;
+    async fn done(&self, at: Timestamp) -> Result<Record, BoxError> {
+        let mut pause = RETRY_MIN;
         loop {
             let error = match self.advance(Step::Done(at)).await {
                 Ok(record) => return Ok(record),
@@ -218,12 +221,12 @@ impl Keeper {
                 () = self.singleton.closing() => return Err(error),
                 () = sleep(pause) => {}
             }
-            pause = (pause * 2).min(AGAIN_MAX);
+            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 
-    async fn once(&self, at: Timestamp) -> Result<(), String> {
-        let occurrence = Occurrence { singleton: self.singleton.again(), at };
+    async fn run_occurrence(&self, at: Timestamp) -> Result<(), String> {
+        let occurrence = Occurrence { singleton: self.singleton.next_run(), at };
         let run = self.run.clone();
         let ran = AssertUnwindSafe(async move { run(occurrence).await }).catch_unwind().await;
         match ran {
@@ -233,26 +236,26 @@ impl Keeper {
         }
     }
 
-    async fn advance(&self, step: Step) -> Result<Record, SideError> {
+    async fn advance(&self, step: Step) -> Result<Record, BoxError> {
         #[cfg(feature = "planted")]
-        let step = self.spoil(step).await?;
-        self.tell(step).await
+        let step = self.inject_planted_bug(step).await?;
+        self.send_step(step).await
     }
 
     /// Planted bug: records an occurrence's start only together with its end.
     #[cfg(feature = "planted")]
-    async fn spoil(&self, step: Step) -> Result<Step, SideError> {
+    async fn inject_planted_bug(&self, step: Step) -> Result<Step, BoxError> {
         if !crate::support::planted::is(crate::support::planted::Planted::ScheduleUnrecorded) {
             return Ok(step);
         }
         if let Step::Done(at) = step {
-            self.tell(Step::Begin(at)).await?;
+            self.send_step(Step::Begin(at)).await?;
         }
         let nothing = Step::Set(self.calendar.expression().to_owned(), Timestamp(0));
         Ok(if matches!(step, Step::Begin(_)) { nothing } else { step })
     }
 
-    async fn tell(&self, step: Step) -> Result<Record, SideError> {
+    async fn send_step(&self, step: Step) -> Result<Record, BoxError> {
         let record = self.singleton.entity::<Schedules>(self.singleton.name())?;
         // Runs under one leadership are already sequential, so the epoch suffices as a token.
         Ok(record.ask(Advance { token: self.singleton.epoch().0, step }).await??)
@@ -263,7 +266,7 @@ impl Keeper {
         tokio::select! {
             biased;
             () = self.singleton.ending() => true,
-            () = sleep(wait.min(LOOK_AT_CLOCK)) => false,
+            () = sleep(wait.min(CLOCK_CHECK_INTERVAL)) => false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Transaction errors.
 
 use bytes::Bytes;
-use duractor_journal::{Effect as TookEffect, EntityId, ShardId};
+use duractor_journal::{CommitStatus, EntityId, ShardId};
 
 use crate::{
     codec::command::{Command, decode_reply},
@@ -10,7 +10,7 @@ use crate::{
 
 /// Error returned by a transaction.
 ///
-/// [`TransactionError::effect`] reports whether the transaction may have taken effect. A
+/// [`TransactionError::commit_status`] reports whether the transaction may have taken effect. A
 /// transaction never takes effect partially.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -23,7 +23,7 @@ pub enum TransactionError {
     /// was executed, and the transaction can be retried.
     ///
     /// Returned only if the transaction ran out of time or [retries are
-    /// disabled](crate::Transaction::once).
+    /// disabled](crate::Transaction::with_generated_request_id).
     #[error("{entity} is locked by another transaction")]
     Conflict {
         /// The locked entity.
@@ -82,21 +82,21 @@ impl Veto {
 impl TransactionError {
     /// Returns whether the transaction may have taken effect.
     ///
-    /// [`TookEffect::None`] means that no part of it has taken effect or ever will. With a
+    /// [`CommitStatus::None`] means that no part of it has taken effect or ever will. With a
     /// [`request_id`](crate::Transaction::request_id), this covers only finished runs; another run
     /// that is still in progress may yet commit.
     #[must_use]
-    pub fn effect(&self) -> TookEffect {
+    pub fn commit_status(&self) -> CommitStatus {
         match self {
-            TransactionError::OutcomeUnknown { .. } => TookEffect::Unknown,
-            _ => TookEffect::None,
+            TransactionError::OutcomeUnknown { .. } => CommitStatus::Unknown,
+            _ => CommitStatus::None,
         }
     }
 
     /// Converts this error to `OutcomeUnknown`, because an earlier attempt may have committed or
     /// may still be in progress.
     pub(super) fn after_unknown(self, shard: ShardId) -> Self {
-        if self.effect() == TookEffect::Unknown {
+        if self.commit_status() == CommitStatus::Unknown {
             return self;
         }
         let reason =

@@ -17,7 +17,7 @@ use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
-    Effect as TookEffect, EntityId, RequestId,
+    CommitStatus, EntityId, RequestId,
     record::{MAX_REQUEST_ID_BYTES, MAX_TOGETHER},
     wait::Boxed,
 };
@@ -31,7 +31,7 @@ use crate::{
         command::{Command, decode_reply},
     },
     entity::{command_set::check_known, effect::Handle, error::AskError, txn::Part},
-    runtime::{entity_ref::EntityRef, node_context::Shared},
+    runtime::{entity_ref::EntityRef, node_context::NodeContext},
     support::task::deadline,
 };
 
@@ -41,10 +41,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// Prepared entities serve no other commands meanwhile. If the driver of a cross-shard transaction
 /// dies, they wait this long before querying the coordinator.
-const PREPARE: Duration = Duration::from_secs(5);
-/// Average initial backoff after a conflict. It doubles with each retry, up to `WAIT_MAX`.
-const WAIT_MIN: Duration = Duration::from_millis(4);
-const WAIT_MAX: Duration = Duration::from_millis(250);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Average initial backoff after a conflict. It doubles with each retry, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(4);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// A set of commands on several entities that are executed atomically. Created by
 /// [`Node::transaction`](crate::Node::transaction).
@@ -116,31 +116,31 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// ```
 #[must_use = "a transaction does nothing until it is run"]
 pub struct Transaction {
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     parts: Vec<Part>,
     /// The first command that failed to encode or that its entity does not accept.
-    unfit: Option<(EntityId, AskError)>,
+    invalid_command: Option<(EntityId, AskError)>,
     request_id: Option<RequestId>,
     timeout: Duration,
     once: bool,
     /// Whether all of the entities deduplicate requests.
-    remember: bool,
+    all_deduplicate: bool,
 }
 
 /// Key for looking up the reply to one command of a transaction.
 #[derive(Debug)]
-pub struct Ticket<C> {
+pub struct ReplyKey<C> {
     entity: EntityId,
     command: PhantomData<fn() -> C>,
 }
 
 /// The replies of a committed transaction.
 #[derive(Debug, Clone)]
-pub struct Done {
+pub struct TransactionReplies {
     replies: Vec<(EntityId, Bytes)>,
 }
 
-impl Done {
+impl TransactionReplies {
     /// Returns the reply to the command identified by `ticket`.
     ///
     /// # Errors
@@ -153,17 +153,25 @@ impl Done {
     ///   reply;
     /// - this run is a duplicate, and a command that was read-only in the first run vetoes in this
     ///   one.
-    pub fn reply<C: Command>(&self, ticket: &Ticket<C>) -> Result<C::Reply, CodecError> {
+    pub fn reply<C: Command>(&self, ticket: &ReplyKey<C>) -> Result<C::Reply, CodecError> {
         let reply = self.replies.iter().find(|(entity, _)| *entity == ticket.entity);
         decode_reply::<C>(reply.map_or(&[][..], |(_, reply)| reply))
     }
 }
 
 impl Transaction {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let (parts, unfit) = (Vec::new(), None);
-        let (once, remember) = (false, true);
-        Self { shared, parts, unfit, request_id: None, timeout: TIMEOUT, once, remember }
+    pub(crate) fn new(shared: Arc<NodeContext>) -> Self {
+        let (parts, invalid_command) = (Vec::new(), None);
+        let (once, all_deduplicate) = (false, true);
+        Self {
+            shared,
+            parts,
+            invalid_command,
+            request_id: None,
+            timeout: TIMEOUT,
+            once,
+            all_deduplicate,
+        }
     }
 
     /// Adds a command for `entity` and returns the key for looking up its reply.
@@ -173,17 +181,17 @@ impl Transaction {
         &mut self,
         entity: &EntityRef<E>,
         command: C,
-    ) -> Ticket<C> {
+    ) -> ReplyKey<C> {
         let known = check_known::<E, C>();
         let encoded = known.and_then(|()| command.encode().map_err(AskError::Codec));
         let payload = encoded.unwrap_or_else(|error| {
-            self.unfit.get_or_insert((entity.id().clone(), error));
+            self.invalid_command.get_or_insert((entity.id().clone(), error));
             Bytes::new()
         });
-        self.remember &= entity.kind.settings().dedup_count > 0;
+        self.all_deduplicate &= entity.kind.settings().dedup_count > 0;
         let (command, version) = (C::NAME.to_owned(), C::VERSION);
         self.parts.push(Part { entity: entity.id().clone(), command, version, payload });
-        Ticket { entity: entity.id().clone(), command: PhantomData }
+        ReplyKey { entity: entity.id().clone(), command: PhantomData }
     }
 
     /// Sets a request ID, which makes the transaction safe to retry.
@@ -222,7 +230,7 @@ impl Transaction {
     ///
     /// A conflict with another transaction is returned as [`TransactionError::Conflict`]. The
     /// transaction is not retried either if the entities do not prepare in time.
-    pub fn once(mut self) -> Self {
+    pub fn with_generated_request_id(mut self) -> Self {
         self.once = true;
         self
     }
@@ -242,28 +250,28 @@ impl Transaction {
     /// - [`TransactionError::Invalid`] if it has no commands, too many, or two for one entity.
     /// - [`TransactionError::OutcomeUnknown`] if it may have committed.
     ///
-    /// The error's [`effect`](TransactionError::effect) reports whether the transaction may have
+    /// The error's [`effect`](TransactionError::commit_status) reports whether the transaction may have
     /// taken effect.
-    pub async fn run(self) -> Result<Done, TransactionError> {
+    pub async fn run(self) -> Result<TransactionReplies, TransactionError> {
         self.run_boxed().await
     }
 
     #[inline(never)]
-    fn run_boxed(self) -> Boxed<'static, Result<Done, TransactionError>> {
+    fn run_boxed(self) -> Boxed<'static, Result<TransactionReplies, TransactionError>> {
         Boxed::new(self.run_inner())
     }
 
-    async fn run_inner(mut self) -> Result<Done, TransactionError> {
+    async fn run_inner(mut self) -> Result<TransactionReplies, TransactionError> {
         self.check()?;
         let deadline = deadline(self.timeout);
         let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.parts));
-        let id = self.request_id.map(|id| known_by(&id, &parts));
+        let id = self.request_id.map(|id| transaction_key(&id, &parts));
         let shards = shared.journal.shards();
         let shard = parts[0].entity.shard(shards);
         let together = parts.iter().all(|part| part.entity.shard(shards) == shard);
         // On a single shard, an entity without deduplication would execute a retry again.
-        let repeatable = id.is_some() && (!together || self.remember);
-        let mut wait = WAIT_MIN;
+        let repeatable = id.is_some() && (!together || self.all_deduplicate);
+        let mut wait = BACKOFF_MIN;
         let mut unknown = false;
         loop {
             let work = (shared.clone(), parts.clone(), id.clone());
@@ -280,12 +288,12 @@ impl Transaction {
             let error = match attempt.await {
                 Ok(Ok(replies)) => {
                     let entities = parts.iter().map(|part| part.entity.clone());
-                    return Ok(Done { replies: entities.zip(replies).collect() });
+                    return Ok(TransactionReplies { replies: entities.zip(replies).collect() });
                 }
                 Ok(Err(error)) => error,
                 Err(_) => return Err(lost(&parts)),
             };
-            unknown |= error.effect() == TookEffect::Unknown;
+            unknown |= error.commit_status() == CommitStatus::Unknown;
             // Wait at least half of `wait`, with jitter so that conflicting transactions do not
             // collide again.
             let random = shared.env.entropy.next_u64() % (wait.as_micros() as u64 + 1);
@@ -297,19 +305,20 @@ impl Transaction {
                 let is_certain = !together && matches!(error, TransactionError::Vetoed(_));
                 // Only the entities know about an earlier run with this ID, and this run may not
                 // have reached them.
-                let is_open = together && id.is_some() && !single_shard::all_have_looked(&error);
+                let is_open =
+                    together && id.is_some() && !single_shard::all_checked_duplicate(&error);
                 return Err(match (unknown && !is_certain) || is_open {
                     true => error.after_unknown(shard),
                     false => error,
                 });
             }
             sleep(pause).await;
-            wait = (wait * 2).min(WAIT_MAX);
+            wait = (wait * 2).min(BACKOFF_MAX);
         }
     }
 
     fn check(&mut self) -> Result<(), TransactionError> {
-        if let Some((entity, error)) = self.unfit.take() {
+        if let Some((entity, error)) = self.invalid_command.take() {
             return Err(TransactionError::Failed { entity, error });
         }
         let invalid = |reason: String| Err(TransactionError::Invalid { reason });
@@ -331,7 +340,7 @@ impl Transaction {
 ///
 /// The same ID with different entities is a different transaction. The key is stored, so its format
 /// must never change.
-fn known_by(id: &RequestId, parts: &[Part]) -> String {
+fn transaction_key(id: &RequestId, parts: &[Part]) -> String {
     // Kinds and keys cannot contain line feeds.
     let entities: Vec<String> = parts.iter().map(|part| part.entity.to_string()).collect();
     let name = format!("{}/{:032x}", id.as_str(), xxh3_128(entities.join("\n").as_bytes()));
@@ -375,10 +384,10 @@ fn failed(part: &Part, error: AskError) -> TransactionError {
 }
 
 /// Converts the error of a command that carried the whole transaction to a transaction error.
-fn of_all(part: &Part, error: AskError) -> TransactionError {
-    match error.effect() {
-        TookEffect::None => failed(part, error),
-        TookEffect::Unknown => TransactionError::OutcomeUnknown { error },
+fn transaction_error(part: &Part, error: AskError) -> TransactionError {
+    match error.commit_status() {
+        CommitStatus::None => failed(part, error),
+        CommitStatus::Unknown => TransactionError::OutcomeUnknown { error },
     }
 }
 
@@ -394,8 +403,9 @@ mod tests {
             let (entity, command) = (EntityId::new("purse", key).unwrap(), "Move".to_owned());
             Part { entity, command, version: 1, payload: Bytes::new() }
         };
-        let name =
-            |id: &str, keys: [&str; 2]| known_by(&RequestId::new(id).unwrap(), &keys.map(part));
+        let name = |id: &str, keys: [&str; 2]| {
+            transaction_key(&RequestId::new(id).unwrap(), &keys.map(part))
+        };
         assert_eq!(name("t-17", ["a", "b"]), "t-17/531ca4a64c9cabc7b3d9b0986021c4de");
         assert_eq!(name("t-17", ["a", "c"]), "t-17/cc78d8e601a432b698669e60c9778f50");
         assert_eq!(name("t\n17", ["a", "b"]), "d88762c5d3bd53905b5e42bbf3afbe8f");

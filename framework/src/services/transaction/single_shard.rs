@@ -6,16 +6,16 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use duractor_journal::{AppendBatch, Effect as TookEffect, JournalError, RequestId, ShardId};
+use duractor_journal::{AppendBatch, CommitStatus, JournalError, RequestId, ShardId};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    PREPARE,
+    PREPARE_TIMEOUT,
     error::{TransactionError, Veto},
-    of_all,
+    transaction_error,
 };
 use crate::{
     codec::{
@@ -23,30 +23,30 @@ use crate::{
         command::{Command, decode_reply, encode_reply},
     },
     entity::{
-        envelope::Away,
+        envelope::RemoteReply,
         erased_effect::Options,
-        error::{AskError, is_about_batch},
+        error::{AskError, is_batch_rejected},
         txn::{DoTogether, Part, Prepare, Promise, RawStep, Ready, Settled, Stopped, Together},
     },
     runtime::{
         dispatch,
-        node_context::{AnyKind, CLAIM, Shard, Shared, not_claimed},
+        node_context::{CLAIM_TIMEOUT, DynRegistry, NodeContext, Shard, not_claimed},
     },
-    sharding::router::Arrived,
+    sharding::router::InboundCommand,
 };
 
 /// Sends a transaction to the shard's owner. `tries` holds whether retries are idempotent, and the
 /// deadline.
 pub(super) async fn ask(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     parts: &[Part],
     request_id: Option<String>,
     tries: (bool, Instant),
 ) -> Result<Vec<Bytes>, TransactionError> {
     let first = &parts[0];
     let command = DoTogether { parts: parts.to_vec(), request_id };
-    let done = dispatch::ask_for_all(shared, &first.entity, &command, tries).await;
-    let (together, unknown) = done.map_err(|error| of_all(first, error))?;
+    let done = dispatch::ask_tracking_attempts(shared, &first.entity, &command, tries).await;
+    let (together, unknown) = done.map_err(|error| transaction_error(first, error))?;
     let (part, why) = match together {
         Together::Done(replies) => return Ok(replies),
         Together::Stopped { part, why } => (part, why),
@@ -66,22 +66,26 @@ pub(super) async fn ask(
 }
 
 /// Executes a transaction that arrived at the shard's owner.
-pub(crate) fn arrived(shared: Arc<Shared>, kinds: Weak<Vec<Arc<dyn AnyKind>>>, arrived: Arrived) {
-    let Arrived { entity, version, payload, options, reply, .. } = arrived;
+pub(crate) fn arrived(
+    shared: Arc<NodeContext>,
+    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
+    arrived: InboundCommand,
+) {
+    let InboundCommand { entity, version, payload, options, reply, .. } = arrived;
     let command = match DoTogether::decode(version, &payload) {
         Ok(command) => command,
         Err(error) => return reply.send(Err(AskError::Codec(error))),
     };
     tokio::spawn(async move {
         let shard = entity.shard(shared.journal.shards());
-        let done = carry_out(&shared, shard, &kinds, command, &options).await;
+        let done = execute(&shared, shard, &kinds, command, &options).await;
         let encode = |done| encode_reply::<DoTogether>(&done).map_err(AskError::Codec);
         reply.send(done.and_then(encode));
     });
 }
 
 /// An entity's response to its command.
-enum Said {
+enum Vote {
     Ready(Ready, oneshot::Receiver<Result<Bytes, AskError>>),
     /// The request was already executed.
     Repeat(Bytes),
@@ -89,10 +93,10 @@ enum Said {
     Failed(AskError),
 }
 
-async fn carry_out(
-    shared: &Arc<Shared>,
+async fn execute(
+    shared: &Arc<NodeContext>,
     shard: ShardId,
-    kinds: &Weak<Vec<Arc<dyn AnyKind>>>,
+    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
     command: DoTogether,
     options: &Options,
 ) -> Result<Together, AskError> {
@@ -103,20 +107,22 @@ async fn carry_out(
     // Wait for ownership before locking any entity: locked entities block a shard handoff, while
     // the others would wait for it to end.
     let Some(Shard { hold, .. }) = shared.shard(shard) else { return Err(AskError::ShuttingDown) };
-    timeout(CLAIM, hold.tenure()).await.unwrap_or_else(|_| Err(not_claimed(shard)))?;
-    let until = deadline.min(Instant::now() + PREPARE);
+    timeout(CLAIM_TIMEOUT, hold.settled_epoch())
+        .await
+        .unwrap_or_else(|_| Err(not_claimed(shard)))?;
+    let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
     let options = Options { request_id, deadline: Some(until), ..Options::default() };
     let asked: Vec<_> = parts.iter().map(|part| consider(kinds, part, &options)).collect();
-    let mut said = Vec::with_capacity(asked.len());
+    let mut voted = Vec::with_capacity(asked.len());
     for (asked, part) in asked.into_iter().zip(&parts) {
-        let heard = tokio::select! {
+        let response = tokio::select! {
             biased;
-            heard = hear(asked, part, until) => heard,
-            goes = hold.handed_over() => Said::Failed(goes),
+            response = await_vote(asked, part, until) => response,
+            handoff_error = hold.handoff_started() => Vote::Failed(handoff_error),
         };
-        said.push(heard);
+        voted.push(response);
     }
-    write(shared, &parts, said, (options.request_id.is_some(), deadline)).await
+    write(shared, &parts, voted, (options.request_id.is_some(), deadline)).await
 }
 
 fn invalid(error: &dyn std::fmt::Display) -> AskError {
@@ -124,18 +130,22 @@ fn invalid(error: &dyn std::fmt::Display) -> AskError {
     AskError::Codec(CodecError::Malformed { name, version: DoTogether::VERSION, reason })
 }
 
-type Asked = (oneshot::Receiver<Ready>, oneshot::Receiver<Result<Bytes, AskError>>);
+type PendingVote = (oneshot::Receiver<Ready>, oneshot::Receiver<Result<Bytes, AskError>>);
 
 /// Asks a local entity to evaluate its command.
-fn consider(kinds: &Weak<Vec<Arc<dyn AnyKind>>>, part: &Part, options: &Options) -> Asked {
-    let ((ready, readies), (tell, answer)) = (oneshot::channel(), oneshot::channel());
-    let reply = Away::new(part.entity.clone(), move |answer| {
+fn consider(
+    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
+    part: &Part,
+    options: &Options,
+) -> PendingVote {
+    let ((ready, readies), (tell, reply_result)) = (oneshot::channel(), oneshot::channel());
+    let reply = RemoteReply::new(part.entity.clone(), move |reply_result| {
         // The caller may have stopped waiting.
-        let _ = tell.send(answer);
+        let _ = tell.send(reply_result);
     });
     let Some(kinds) = kinds.upgrade() else {
         reply.send(Err(AskError::ShuttingDown));
-        return (readies, answer);
+        return (readies, reply_result);
     };
     match kinds.iter().find(|kind| kind.name() == part.entity.kind()) {
         Some(kind) => {
@@ -147,36 +157,40 @@ fn consider(kinds: &Weak<Vec<Arc<dyn AnyKind>>>, part: &Part, options: &Options)
             reply.send(Err(AskError::UnknownCommand { kind, command }));
         }
     }
-    (readies, answer)
+    (readies, reply_result)
 }
 
 /// Waits for an entity's response.
-async fn hear((ready, mut answer): Asked, part: &Part, deadline: Instant) -> Said {
-    let heard = timeout_at(deadline, async {
+async fn await_vote(
+    (ready, mut reply_result): PendingVote,
+    part: &Part,
+    deadline: Instant,
+) -> Vote {
+    let response = timeout_at(deadline, async {
         tokio::select! {
             biased;
             Ok(ready) = ready => Ok(ready),
-            answer = &mut answer => Err(answer),
+            reply_result = &mut reply_result => Err(reply_result),
         }
     });
-    match heard.await {
-        Ok(Ok(ready)) => Said::Ready(ready, answer),
+    match response.await {
+        Ok(Ok(ready)) => Vote::Ready(ready, reply_result),
         Ok(Err(Ok(Ok(bytes)))) => match decode_reply::<Prepare>(&bytes) {
-            Ok(Promise::Prepared { reply, .. }) => Said::Repeat(reply),
-            Ok(Promise::Stopped(why)) => Said::Stopped(why),
-            Err(error) => Said::Failed(AskError::Codec(error)),
+            Ok(Promise::Prepared { reply, .. }) => Vote::Repeat(reply),
+            Ok(Promise::Stopped(why)) => Vote::Stopped(why),
+            Err(error) => Vote::Failed(AskError::Codec(error)),
         },
-        Ok(Err(Ok(Err(error)))) => Said::Failed(error),
-        Ok(Err(Err(_))) => Said::Failed(AskError::Lost { entity: part.entity.clone() }),
-        Err(_) => Said::Failed(AskError::Expired { entity: part.entity.clone() }),
+        Ok(Err(Ok(Err(error)))) => Vote::Failed(error),
+        Ok(Err(Err(_))) => Vote::Failed(AskError::Lost { entity: part.entity.clone() }),
+        Err(_) => Vote::Failed(AskError::Expired { entity: part.entity.clone() }),
     }
 }
 
 /// Returns whether an attempt that failed with `error` had every entity check for a duplicate
 /// request.
-pub(super) fn all_have_looked(error: &TransactionError) -> bool {
+pub(super) fn all_checked_duplicate(error: &TransactionError) -> bool {
     match error {
-        TransactionError::Failed { error, .. } => has_looked(error),
+        TransactionError::Failed { error, .. } => checked_duplicate(error),
         _ => true,
     }
 }
@@ -185,13 +199,13 @@ pub(super) fn all_have_looked(error: &TransactionError) -> bool {
 /// does before evaluating the command.
 ///
 /// An error that another node reported only as text does not show this.
-fn has_looked(error: &AskError) -> bool {
+fn checked_duplicate(error: &AskError) -> bool {
     match error {
         AskError::Crashed { .. }
         | AskError::NotInTransaction { .. }
         | AskError::NotTogether { .. } => true,
         AskError::Codec(error) => matches!(error, CodecError::Encode { .. }),
-        AskError::Journal(error) => is_about_batch(error),
+        AskError::Journal(error) => is_batch_rejected(error),
         _ => false,
     }
 }
@@ -201,45 +215,45 @@ fn has_looked(error: &AskError) -> bool {
 /// If any entity remembers the request, the transaction has already committed, whatever the others
 /// respond. `may_repeat` is true if there may have been an earlier run.
 async fn write(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     parts: &[Part],
-    said: Vec<Said>,
+    voted: Vec<Vote>,
     (may_repeat, deadline): (bool, Instant),
 ) -> Result<Together, AskError> {
-    let before = said.iter().any(|said| matches!(said, Said::Repeat(_)));
+    let before = voted.iter().any(|voted| matches!(voted, Vote::Repeat(_)));
     // An error that leaves the outcome unknown takes precedence over a rejection.
     let (mut stopped, mut open) = (None, None);
     let mut readies = Vec::new();
     let mut replies = Vec::new();
-    for (place, said) in said.into_iter().enumerate() {
+    for (place, voted) in voted.into_iter().enumerate() {
         let stop = |why| Ok(Together::Stopped { part: place as u32, why });
-        match said {
-            Said::Repeat(reply) => replies.push(reply),
+        match voted {
+            Vote::Repeat(reply) => replies.push(reply),
             // The entity did not veto the committed run, and this reply would be mistaken for a
             // rejection of it.
-            Said::Stopped(Stopped::Vetoed(_)) if before => replies.push(Bytes::new()),
-            Said::Stopped(Stopped::UnderWay) => {
+            Vote::Stopped(Stopped::Vetoed(_)) if before => replies.push(Bytes::new()),
+            Vote::Stopped(Stopped::UnderWay) => {
                 let why = "an earlier attempt of the transaction is still in progress";
-                open.get_or_insert(maybe_carried_out(shared, parts, why));
+                open.get_or_insert(outcome_unknown(shared, parts, why));
             }
             // The transaction is one log entry, so all of it committed. This entity has forgotten
             // the request and its reply.
-            Said::Ready(ready, _) if before && ready.batch.is_some() => {
+            Vote::Ready(ready, _) if before && ready.batch.is_some() => {
                 replies.push(Bytes::new());
                 ready.settle.settle(Settled::Aborted);
             }
-            Said::Ready(Ready { batch, reply, settle }, answer) => {
+            Vote::Ready(Ready { batch, reply, settle }, reply_result) => {
                 replies.push(reply);
-                readies.push((batch, settle, answer));
+                readies.push((batch, settle, reply_result));
             }
-            Said::Stopped(why) => {
+            Vote::Stopped(why) => {
                 stopped.get_or_insert(stop(why));
             }
-            Said::Failed(error) if may_repeat && !has_looked(&error) => {
-                open.get_or_insert(nothing_happened(error));
+            Vote::Failed(error) if may_repeat && !checked_duplicate(&error) => {
+                open.get_or_insert(without_effect(error));
             }
-            Said::Failed(error) => {
-                stopped.get_or_insert(Err(nothing_happened(error)));
+            Vote::Failed(error) => {
+                stopped.get_or_insert(Err(without_effect(error)));
             }
         }
     }
@@ -250,15 +264,15 @@ async fn write(
                 let why = format!(
                     "the transaction already committed, but this retry failed with: {stopped:?}"
                 );
-                Err(maybe_carried_out(shared, parts, &why))
+                Err(outcome_unknown(shared, parts, &why))
             }
             false => stopped,
         };
     }
     let mut batches: Vec<AppendBatch> = Vec::new();
     let mut waiting = Vec::new();
-    for (batch, settle, answer) in readies {
-        waiting.push((batch.is_some(), settle, answer));
+    for (batch, settle, reply_result) in readies {
+        waiting.push((batch.is_some(), settle, reply_result));
         batches.extend(batch);
     }
     let mut written = match batches.is_empty() {
@@ -270,28 +284,28 @@ async fn write(
     }
     .into_iter();
     let wrote = before || written.len() > 0;
-    let mut looks = Vec::new();
-    for (writes, settle, answer) in waiting {
+    let mut reads = Vec::new();
+    for (writes, settle, reply_result) in waiting {
         let last = if writes { written.next().map(|appended| appended.last_seq) } else { None };
         settle.settle(Settled::Committed { last });
         if !writes {
-            looks.push(answer);
+            reads.push(reply_result);
         }
     }
     // Read-only replies are valid once this node has confirmed that no other node wrote meanwhile.
-    for look in looks {
-        let made_sure = match timeout_at(deadline, look).await {
+    for read in reads {
+        let read_error = match timeout_at(deadline, read).await {
             Ok(Ok(Ok(_))) => continue,
             Ok(Ok(Err(error))) => error,
             Ok(Err(_)) | Err(_) => AskError::Lost { entity: parts[0].entity.clone() },
         };
         return Err(match wrote {
-            true => maybe_carried_out(
+            true => outcome_unknown(
                 shared,
                 parts,
-                &format!("the transaction committed, but confirming a read failed: {made_sure}"),
+                &format!("the transaction committed, but confirming a read failed: {read_error}"),
             ),
-            false => nothing_happened(made_sure),
+            false => without_effect(read_error),
         });
     }
     Ok(Together::Done(replies))
@@ -300,36 +314,36 @@ async fn write(
 type Waiting = (bool, crate::entity::txn::Settle, oneshot::Receiver<Result<Bytes, AskError>>);
 
 /// Reports a failed journal append to the entities and returns the error for the caller.
-fn refused(shared: &Arc<Shared>, waiting: Vec<Waiting>, error: JournalError) -> AskError {
-    let settled = match error.effect() {
-        TookEffect::None => Settled::Aborted,
-        TookEffect::Unknown => Settled::Unknown(error.clone()),
+fn refused(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalError) -> AskError {
+    let settled = match error.commit_status() {
+        CommitStatus::None => Settled::Aborted,
+        CommitStatus::Unknown => Settled::Unknown(error.clone()),
     };
     waiting.into_iter().for_each(|(_, settle, _)| settle.settle(settled.clone()));
-    shared.refused(&error);
+    shared.on_journal_error(&error);
     match error {
         JournalError::StaleEpoch { shard, .. } => AskError::NotOwner { shard, leader: None },
         // An earlier batch of one of the entities was rejected. Its next incarnation will have the
         // correct sequence number.
         JournalError::WrongExpectedSeq { .. } => {
-            AskError::Aborted { cause: error.to_string(), effect: TookEffect::None }
+            AskError::Aborted { cause: error.to_string(), effect: CommitStatus::None }
         }
         error => AskError::journal(error),
     }
 }
 
-fn maybe_carried_out(shared: &Arc<Shared>, parts: &[Part], why: &str) -> AskError {
+fn outcome_unknown(shared: &Arc<NodeContext>, parts: &[Part], why: &str) -> AskError {
     let shard = parts[0].entity.shard(shared.journal.shards());
     AskError::OutcomeUnknown { shard, reason: why.to_owned() }
 }
 
 /// Marks an error as having had no effect: the entity only evaluated its command, so nothing was
 /// written.
-fn nothing_happened(error: AskError) -> AskError {
-    match error.effect() {
-        TookEffect::None => error,
-        TookEffect::Unknown => {
-            AskError::Aborted { cause: error.to_string(), effect: TookEffect::None }
+fn without_effect(error: AskError) -> AskError {
+    match error.commit_status() {
+        CommitStatus::None => error,
+        CommitStatus::Unknown => {
+            AskError::Aborted { cause: error.to_string(), effect: CommitStatus::None }
         }
     }
 }

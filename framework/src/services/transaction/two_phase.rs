@@ -23,12 +23,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::Effect as TookEffect;
+use duractor_journal::CommitStatus;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    PREPARE,
+    PREPARE_TIMEOUT,
     error::{TransactionError, Veto},
     failed,
 };
@@ -38,24 +38,24 @@ use crate::{
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
         txn_coordinator::{Commit, Look, Verdict, coordinator},
     },
-    runtime::{dispatch, node_context::Shared},
+    runtime::{dispatch, node_context::NodeContext},
 };
 
-/// How long after [`PREPARE`] a prepared entity waits before querying the decision.
+/// How long after [`PREPARE_TIMEOUT`] a prepared entity waits before querying the decision.
 const GRACE: Duration = Duration::from_millis(500);
 /// How long the driver keeps sending the decision. Entities that have not received it by then query
 /// the coordinator.
-const TELL: Duration = Duration::from_secs(10);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the reply to the caller waits for the entities to receive the decision.
 ///
 /// The decision is already final and no other result is observable, but the caller's next
 /// transaction would otherwise conflict with this one.
 const LINGER: Duration = Duration::from_millis(100);
 /// Delay before resending the decision to an entity that was not reached.
-const AGAIN: Duration = Duration::from_millis(100);
+const NOTIFY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     parts: &Arc<[Part]>,
     id: Option<String>,
     deadline: Instant,
@@ -64,28 +64,30 @@ pub(super) async fn run(
     let fresh = || format!("{:016x}{attempt:016x}", shared.env.entropy.next_u64());
     let may_repeat = id.is_some();
     let tx = TxId { id: id.unwrap_or_else(fresh), attempt };
-    if may_repeat && let Some(replies) = earlier(shared, parts, &tx, deadline).await? {
+    if may_repeat && let Some(replies) = committed_replies(shared, parts, &tx, deadline).await? {
         return Ok(replies);
     }
-    let until = deadline.min(Instant::now() + PREPARE);
+    let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
     let done = match prepare(shared, parts, &tx, may_repeat, until).await {
         Ok(promised) => commit(shared, parts, tx.clone(), promised, deadline).await,
         Err(error) => {
-            tell(shared, parts, tx.clone(), None);
+            notify(shared, parts, tx.clone(), None);
             Err(error)
         }
     };
     match done {
         // Another attempt with the same ID may have committed meanwhile. If that cannot be
         // determined, the failure of this attempt does not prove that the transaction failed.
-        Err(error) if may_repeat => earlier(shared, parts, &tx, deadline).await?.ok_or(error),
+        Err(error) if may_repeat => {
+            committed_replies(shared, parts, &tx, deadline).await?.ok_or(error)
+        }
         done => done,
     }
 }
 
 /// Returns the replies of an earlier committed attempt, if there is one.
-async fn earlier(
-    shared: &Arc<Shared>,
+async fn committed_replies(
+    shared: &Arc<NodeContext>,
     parts: &[Part],
     tx: &TxId,
     deadline: Instant,
@@ -100,7 +102,7 @@ async fn earlier(
 /// Asks all entities to prepare. `may_repeat` is true if there may have been an earlier attempt
 /// with the same ID.
 async fn prepare(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     parts: &[Part],
     tx: &TxId,
     may_repeat: bool,
@@ -120,10 +122,10 @@ async fn prepare(
     };
     let promises = join_all(parts.iter().map(ask)).await;
     let (mut numbers, mut replies) = (Vec::new(), Vec::new());
-    let (mut stopped, mut under_way) = (None, None);
+    let (mut stopped, mut in_progress) = (None, None);
     for (promise, part) in promises.into_iter().zip(parts) {
         let entity = part.entity.clone();
-        let why = match promise {
+        let failure = match promise {
             Ok(Promise::Prepared { number, reply }) => {
                 numbers.push(number);
                 replies.push(reply);
@@ -139,7 +141,7 @@ async fn prepare(
                 let shard = entity.shard(shared.journal.shards());
                 let reason =
                     "an earlier attempt of the transaction is still in progress".to_owned();
-                under_way = Some(AskError::OutcomeUnknown { shard, reason });
+                in_progress = Some(AskError::OutcomeUnknown { shard, reason });
                 continue;
             }
             Ok(Promise::Stopped(Stopped::Conflict)) => TransactionError::Conflict { entity },
@@ -147,21 +149,21 @@ async fn prepare(
                 failed(part, AskError::NotTogether { entity, reason })
             }
             // This entity may also be locked by an earlier attempt.
-            Err(error) if may_repeat && error.effect() == TookEffect::Unknown => {
-                under_way = Some(error);
+            Err(error) if may_repeat && error.commit_status() == CommitStatus::Unknown => {
+                in_progress = Some(error);
                 continue;
             }
             Err(error) => failed(part, error),
         };
-        stopped.get_or_insert(why);
+        stopped.get_or_insert(failure);
     }
-    let under_way = under_way.map(|error| TransactionError::OutcomeUnknown { error });
-    under_way.or(stopped).map_or(Ok((numbers, replies)), Err)
+    let in_progress = in_progress.map(|error| TransactionError::OutcomeUnknown { error });
+    in_progress.or(stopped).map_or(Ok((numbers, replies)), Err)
 }
 
 /// Asks the coordinator to commit, then sends its decision to all entities.
 async fn commit(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeContext>,
     parts: &Arc<[Part]>,
     tx: TxId,
     (numbers, replies): (Vec<u64>, Vec<Bytes>),
@@ -176,22 +178,22 @@ async fn commit(
     };
     match dispatch::ask(shared, &to, &command, (true, deadline)).await {
         Ok(Verdict::Committed) => {
-            let told = tell(shared, parts, tx, Some(numbers));
+            let notified = notify(shared, parts, tx, Some(numbers));
             // Entities not reached in time are notified later or query the coordinator.
-            let _ = timeout(LINGER, told).await;
+            let _ = timeout(LINGER, notified).await;
             Ok(replies)
         }
         Ok(Verdict::Another(replies)) => {
-            tell(shared, parts, tx, None);
+            notify(shared, parts, tx, None);
             Ok(replies)
         }
         Ok(Verdict::Aborted) => {
-            tell(shared, parts, tx, None);
+            notify(shared, parts, tx, None);
             Err(TransactionError::Aborted)
         }
         // The coordinator has not decided, and nothing else will ask it to commit this attempt.
-        Err(error) if error.effect() == TookEffect::None => {
-            tell(shared, parts, tx, None);
+        Err(error) if error.commit_status() == CommitStatus::None => {
+            notify(shared, parts, tx, None);
             Err(failed(&parts[0], error))
         }
         // The entities will query the coordinator themselves.
@@ -203,44 +205,44 @@ async fn commit(
 ///
 /// If `committed` is `Some`, the preparations with those numbers are committed. Otherwise,
 /// everything prepared for this attempt is aborted.
-fn tell(
-    shared: &Arc<Shared>,
+fn notify(
+    shared: &Arc<NodeContext>,
     parts: &Arc<[Part]>,
     tx: TxId,
     committed: Option<Vec<u64>>,
 ) -> tokio::task::JoinHandle<()> {
     let (shared, parts) = (shared.clone(), parts.clone());
     tokio::spawn(async move {
-        let until = Instant::now() + TELL;
+        let until = Instant::now() + NOTIFY_TIMEOUT;
         let commit = committed.is_some();
         let numbers = committed.unwrap_or_default();
-        let tell = parts.iter().enumerate().map(|(place, part)| {
+        let notify = parts.iter().enumerate().map(|(place, part)| {
             let number = numbers.get(place).copied();
-            tell_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
+            notify_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
         });
         #[cfg(feature = "planted")]
-        let tell = tell.take(
+        let notify = notify.take(
             match crate::support::planted::is(crate::support::planted::Planted::CoordinatorForgets)
             {
                 true => parts.len() - 1,
                 false => parts.len(),
             },
         );
-        join_all(tell).await;
+        join_all(notify).await;
     })
 }
 
-async fn tell_one(shared: &Arc<Shared>, part: &Part, decide: Decide, until: Instant) {
+async fn notify_one(shared: &Arc<NodeContext>, part: &Part, decide: Decide, until: Instant) {
     loop {
-        let told = dispatch::ask(shared, &part.entity, &decide, (true, until)).await;
-        let Err(error) = told else { return };
+        let notified = dispatch::ask(shared, &part.entity, &decide, (true, until)).await;
+        let Err(error) = notified else { return };
         tracing::debug!(entity = %part.entity, %error, "failed to deliver the transaction \
                                                         decision to the entity");
         // Checked after the first try, so that a node that is shutting down still unlocks the
         // entities it can reach.
-        if shared.refusal().is_some() || Instant::now() >= until {
+        if shared.closed_error().is_some() || Instant::now() >= until {
             return;
         }
-        sleep(AGAIN).await;
+        sleep(NOTIFY_RETRY_DELAY).await;
     }
 }

@@ -9,59 +9,59 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Class, SendError},
+    transport::{Channel, Priority, SendError},
 };
 use tokio::time::{Instant, sleep};
 
 /// The interval between attempts to send deferred replies.
-pub(super) const AGAIN: Duration = Duration::from_millis(5);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Frames larger than this are sent as Bulk.
-const LONG: usize = 64 << 10;
+const BULK_THRESHOLD: usize = 64 << 10;
 
 /// The maximum bytes of replies queued per lane, which the last reply may exceed.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The overhead charged per reply, so that small ones are bounded too. Frames are allocated with
 /// spare capacity.
-const ANSWER_COST: usize = 256;
+const REPLY_OVERHEAD: usize = 256;
 
 /// Returns the priority class of a request or reply.
 ///
 /// A frame delays later frames of its class, and the entries and heartbeats of journal groups are
 /// Data. Behind tens of megabytes, a leader would be silent long enough to be deposed. Replies need
 /// no ordering, and neither do requests whose callers wait for them.
-pub(crate) fn class_of(frame: &Bytes) -> Class {
-    if frame.len() > LONG { Class::Bulk } else { Class::Data }
+pub(crate) fn class_of(frame: &Bytes) -> Priority {
+    if frame.len() > BULK_THRESHOLD { Priority::Bulk } else { Priority::Data }
 }
 
 fn cost(answer: &Bytes) -> usize {
-    answer.len() + ANSWER_COST
+    answer.len() + REPLY_OVERHEAD
 }
 
 /// A reply and its caller's deadline.
 type Answer = (Bytes, Instant);
 
 /// A destination and priority class, so that small replies do not wait behind large ones.
-type Lane = (Member, Class);
+type Lane = (Member, Priority);
 
 /// The replies queued for a lane, in order.
 #[derive(Default)]
 struct Queue {
-    answers: VecDeque<Answer>,
+    replies: VecDeque<Answer>,
     bytes: usize,
 }
 
 /// The deferred replies. One task per lane sends them; with one task per reply, thousands would
 /// keep retrying on a node that is already overloaded.
-pub(crate) struct Late {
+pub(crate) struct DeferredReplies {
     transport: Arc<dyn Transport>,
     channel: Channel,
     /// Each lane in this map has a running task.
     waiting: Mutex<BTreeMap<Lane, Queue>>,
 }
 
-impl Late {
+impl DeferredReplies {
     /// Creates the queue for the replies on one channel.
     pub(crate) fn new(transport: Arc<dyn Transport>, channel: Channel) -> Arc<Self> {
         Arc::new(Self { transport, channel, waiting: Mutex::default() })
@@ -82,7 +82,7 @@ impl Late {
             return false;
         }
         queue.bytes += cost(&frame);
-        queue.answers.push_back((frame, until));
+        queue.replies.push_back((frame, until));
         drop(waiting);
         if !has_task {
             tokio::spawn(send_all(Arc::downgrade(self), lane));
@@ -93,7 +93,7 @@ impl Late {
     fn next(&self, lane: Lane) -> Option<Answer> {
         let mut waiting = self.lock();
         let queue = waiting.get_mut(&lane)?;
-        let Some((frame, until)) = queue.answers.pop_front() else {
+        let Some((frame, until)) = queue.replies.pop_front() else {
             waiting.remove(&lane);
             return None;
         };
@@ -105,7 +105,7 @@ impl Late {
         let mut waiting = self.lock();
         let queue = waiting.entry(lane).or_default();
         queue.bytes += cost(&frame);
-        queue.answers.push_front((frame, until));
+        queue.replies.push_front((frame, until));
     }
 
     /// Sends as many replies as the link accepts, and returns whether none is left.
@@ -133,9 +133,9 @@ impl Late {
     }
 }
 
-async fn send_all(late: Weak<Late>, lane: Lane) {
+async fn send_all(late: Weak<DeferredReplies>, lane: Lane) {
     loop {
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
         if late.upgrade().is_none_or(|late| late.send_some(lane)) {
             return;
         }
@@ -146,42 +146,42 @@ async fn send_all(late: Weak<Late>, lane: Lane) {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use duractor_journal::{Effect, EntityId, Env};
+    use duractor_journal::{CommitStatus, EntityId, Env};
 
     use super::*;
     use crate::{
         entity::{erased_effect::Options, error::AskError},
-        net::mock_transport::{PEER, StandIn, Wire},
+        net::mock_transport::{MockTransport, PEER, Wire},
         sharding::router::{Outgoing, Router, wire::Frame},
     };
 
     /// A mock link that accepts only frames smaller than a limit.
     #[derive(Default)]
-    struct Narrow {
-        room: AtomicUsize,
+    struct LimitedLink {
+        size_limit: AtomicUsize,
         tries: AtomicUsize,
-        sent: Mutex<Vec<(Class, Bytes)>>,
+        sent: Mutex<Vec<(Priority, Bytes)>>,
     }
 
-    impl Narrow {
-        fn new(room: usize) -> Arc<Wire<Self>> {
-            Wire::new(Self { room: AtomicUsize::new(room), ..Self::default() })
+    impl LimitedLink {
+        fn new(size_limit: usize) -> Arc<Wire<Self>> {
+            Wire::new(Self { size_limit: AtomicUsize::new(size_limit), ..Self::default() })
         }
 
         fn open(&self) {
-            self.room.store(usize::MAX, SeqCst);
+            self.size_limit.store(usize::MAX, SeqCst);
         }
 
         /// Returns the classes of the frames sent.
-        fn classes(&self) -> Vec<Class> {
+        fn classes(&self) -> Vec<Priority> {
             self.sent.lock().unwrap().iter().map(|(class, _)| *class).collect()
         }
     }
 
-    impl StandIn for Narrow {
-        fn send(&self, class: Class, frame: Bytes) -> Result<(), SendError> {
+    impl MockTransport for LimitedLink {
+        fn send(&self, class: Priority, frame: Bytes) -> Result<(), SendError> {
             self.tries.fetch_add(1, SeqCst);
-            if frame.len() >= self.room.load(SeqCst) {
+            if frame.len() >= self.size_limit.load(SeqCst) {
                 return Err(SendError::Full);
             }
             self.sent.lock().unwrap().push((class, frame));
@@ -193,20 +193,20 @@ mod tests {
     /// with a slow link did little else. Fix: one task retries for all replies to a peer.
     #[tokio::test(start_paused = true)]
     async fn deferred_replies_share_one_task() {
-        let link = Narrow::new(0);
-        let late = Late::new(link.clone(), Channel::Entities);
+        let link = LimitedLink::new(0);
+        let late = DeferredReplies::new(link.clone(), Channel::Entities);
         let until = Instant::now() + Duration::from_secs(60);
-        let answers: Vec<_> =
-            (0..100).map(|number| (Class::Data, Bytes::from(vec![number]))).collect();
-        for (_, answer) in &answers {
+        let replies: Vec<_> =
+            (0..100).map(|number| (Priority::Data, Bytes::from(vec![number]))).collect();
+        for (_, answer) in &replies {
             assert!(late.send(PEER, answer.clone(), until));
         }
-        sleep(10 * AGAIN).await;
+        sleep(10 * RETRY_INTERVAL).await;
         let tries = link.tries.load(SeqCst);
         assert!((1..=10).contains(&tries), "{tries} attempts");
         link.open();
-        sleep(10 * AGAIN).await;
-        assert_eq!(*link.sent.lock().unwrap(), answers);
+        sleep(10 * RETRY_INTERVAL).await;
+        assert_eq!(*link.sent.lock().unwrap(), replies);
         assert!(late.lock().is_empty(), "the lane's task has ended");
     }
 
@@ -215,14 +215,14 @@ mod tests {
     /// out. Fix: the deadline is checked before sending.
     #[tokio::test(start_paused = true)]
     async fn expired_reply_is_dropped() {
-        let link = Narrow::new(0);
-        let late = Late::new(link.clone(), Channel::Entities);
-        assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * AGAIN));
-        sleep(10 * AGAIN).await;
+        let link = LimitedLink::new(0);
+        let late = DeferredReplies::new(link.clone(), Channel::Entities);
+        assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * RETRY_INTERVAL));
+        sleep(10 * RETRY_INTERVAL).await;
         assert!(late.lock().is_empty());
         assert!(late.send(PEER, Bytes::new(), Instant::now()));
         link.open();
-        sleep(10 * AGAIN).await;
+        sleep(10 * RETRY_INTERVAL).await;
         assert!(late.lock().is_empty());
         assert!(link.sent.lock().unwrap().is_empty());
     }
@@ -232,13 +232,13 @@ mod tests {
     /// timeout. Fix: large ones are sent as Bulk.
     #[tokio::test]
     async fn large_reply_does_not_delay_heartbeats() {
-        let link = Narrow::new(usize::MAX);
+        let link = LimitedLink::new(usize::MAX);
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
-        for (id, bytes) in [(1, 0), (2, LONG + 1)] {
+        for (id, bytes) in [(1, 0), (2, BULK_THRESHOLD + 1)] {
             router.answer((PEER, id, until), Ok(Bytes::from(vec![0; bytes])));
         }
-        assert_eq!(link.classes(), [Class::Data, Class::Bulk]);
+        assert_eq!(link.classes(), [Priority::Data, Priority::Bulk]);
     }
 
     /// Cause: commands of any size were also sent as Data. Consequence: a few 20 MB commands
@@ -246,10 +246,10 @@ mod tests {
     /// fire-and-forget commands, which must stay in order.
     #[tokio::test(start_paused = true)]
     async fn large_command_does_not_delay_heartbeats() {
-        let link = Narrow::new(usize::MAX);
+        let link = LimitedLink::new(usize::MAX);
         let router = Router::start(link.clone(), 1, &Env::production());
         let entity = EntityId::new("file", "1").unwrap();
-        for (bytes, told) in [(0, false), (LONG, false), (LONG, true)] {
+        for (bytes, told) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
             let payload = Bytes::from(vec![0; bytes]);
             let options = Options { told, ..Options::default() };
             let (entity, payload, options) = (&entity, &payload, &options);
@@ -258,22 +258,22 @@ mod tests {
             let answer = router.ask(PEER, &outgoing, false, until).await;
             assert!(matches!(answer, Err(AskError::Timeout { .. })), "the mock link never replies");
         }
-        assert_eq!(link.classes(), [Class::Data, Class::Bulk, Class::Data]);
+        assert_eq!(link.classes(), [Priority::Data, Priority::Bulk, Priority::Data]);
     }
 
     /// The command had no effect, so it is retried within its caller's timeout.
     #[tokio::test]
     async fn large_command_on_full_link_is_retryable() {
-        let link = Narrow::new(LONG);
+        let link = LimitedLink::new(BULK_THRESHOLD);
         let router = Router::start(link.clone(), 1, &Env::production());
         let entity = EntityId::new("file", "1").unwrap();
-        let (payload, options) = (Bytes::from(vec![0; LONG]), Options::default());
+        let (payload, options) = (Bytes::from(vec![0; BULK_THRESHOLD]), Options::default());
         let (entity, payload, options) = (&entity, &payload, &options);
         let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
         let error = router.ask(PEER, &outgoing, false, until).await.unwrap_err();
-        assert!(matches!(error, AskError::Unavailable { .. }) && error.may_pass(), "{error}");
-        assert_eq!(error.effect(), Effect::None);
+        assert!(matches!(error, AskError::Unavailable { .. }) && error.is_transient(), "{error}");
+        assert_eq!(error.commit_status(), CommitStatus::None);
     }
 
     /// Cause: the queue of deferred replies was unbounded. Consequence: a caller that requested
@@ -281,14 +281,14 @@ mod tests {
     /// callers get an error instead of their reply.
     #[tokio::test]
     async fn deferred_replies_are_bounded() {
-        let link = Narrow::new(LONG);
+        let link = LimitedLink::new(BULK_THRESHOLD);
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
         for id in 1..=3 {
             router.answer((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));
         }
         let sent = link.sent.lock().unwrap().clone();
-        let [(Class::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
+        let [(Priority::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
         let told = Frame::decode(frame).expect("a frame");
         let Frame::Answer { id: 3, answer: Err(refusal) } = &told else { panic!("{told:?}") };
         assert!(refusal.text.starts_with("executed") && refusal.may_pass, "{refusal:?}");

@@ -9,7 +9,7 @@
 //!
 //! If there is no link to the leader, [a third node](relay) relays the command.
 //!
-//! A frame arrives at most once, and a command lost with its link has an unknown outcome. [`Trail`]
+//! A frame arrives at most once, and a command lost with its link has an unknown outcome. [`RetryState`]
 //! decides whether to retry. It ensures that an error never claims that nothing happened if an
 //! earlier attempt may have taken effect.
 
@@ -33,32 +33,32 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    Effect, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
+    CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
     buggify::buggify,
-    transport::{Channel, Class, Event, Receiver, SendError},
+    transport::{Channel, Event, Priority, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::{
-    deferred_replies::AGAIN,
-    relay::{Passing, mark, unmark},
-    retry::{Next, Trail},
-    wire::{Ask, Frame, Sender, Why},
+    deferred_replies::RETRY_INTERVAL,
+    relay::{Relay, mark, unmark},
+    retry::{Next, RetryState},
+    wire::{Ask, ErrorDetail, Frame, Sender},
 };
 pub(crate) use self::{
-    deferred_replies::{Late, class_of},
-    route::Way,
+    deferred_replies::{DeferredReplies, class_of},
+    route::Route,
     wire::KEYS_COMMAND,
 };
 use crate::{
     entity::{
-        envelope::Away,
+        envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
         system_state::{Origin, is_reserved},
     },
-    net::{framing::Refusal, link::is_client, pending_requests::Pending},
+    net::{framing::Refusal, link::is_client, pending_requests::PendingRequests},
     support::task::deadline,
 };
 
@@ -69,23 +69,23 @@ const MAX_WAITING: usize = 1 << 18;
 /// How long a shard's next owner may preload the entities that it will need first, while the old
 /// owner still runs them. By default, a node that shuts down has 10 s to hand off all of its shards
 /// in sequence, so this allows for 30 shards.
-const READY: Duration = Duration::from_millis(300);
+const PRELOAD_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of entities preloaded for one shard handoff.
-pub(crate) const MAX_READY: usize = 256;
+pub(crate) const MAX_PRELOAD: usize = 256;
 
 /// A command from a caller on another node.
-pub(crate) struct Arrived {
+pub(crate) struct InboundCommand {
     pub(crate) entity: EntityId,
     pub(crate) command: String,
     pub(crate) version: u16,
     pub(crate) payload: Bytes,
     pub(crate) options: Options,
-    pub(crate) reply: Away,
+    pub(crate) reply: RemoteReply,
 }
 
 /// The handler of inbound commands. Must not block.
 pub(crate) trait Host: Send + Sync {
-    fn arrived(&self, arrived: Arrived);
+    fn arrived(&self, arrived: InboundCommand);
 
     /// Preloads entities that will be needed soon.
     fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()>;
@@ -105,8 +105,8 @@ pub(crate) struct Router {
     transport: Arc<dyn Transport>,
     shards: u16,
     host: OnceLock<Arc<dyn Host>>,
-    pending: Pending<Result<Bytes, Refusal>>,
-    late: Arc<Late>,
+    pending: PendingRequests<Result<Bytes, Refusal>>,
+    late: Arc<DeferredReplies>,
     /// Each shard's leader as last reported by other nodes, or 0 if unknown.
     leaders: Vec<AtomicU64>,
     /// The number of fire-and-forget commands in flight.
@@ -126,15 +126,17 @@ impl Router {
     /// Starts listening for frames from other nodes.
     pub(crate) fn start(transport: Arc<dyn Transport>, shards: u16, env: &Env) -> Arc<Self> {
         let router = Arc::new(Self {
-            late: Late::new(transport.clone(), Channel::Entities),
+            late: DeferredReplies::new(transport.clone(), Channel::Entities),
             transport,
             shards,
             host: OnceLock::new(),
-            pending: Pending::new(env.entropy.next_u64()),
+            pending: PendingRequests::new(env.entropy.next_u64()),
             leaders: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             unattended: AtomicUsize::new(0),
         });
-        router.transport.listen(Channel::Entities, Arc::new(Ear(Arc::downgrade(&router))));
+        router
+            .transport
+            .listen(Channel::Entities, Arc::new(EventReceiver(Arc::downgrade(&router))));
         router
     }
 
@@ -176,21 +178,21 @@ impl Router {
         &self,
         shard: ShardId,
         hints: [Option<Member>; 2],
-        asked: &mut Asked,
+        tried: &mut TriedNodes,
     ) -> Option<Member> {
         let mut hints: Vec<_> = hints.into_iter().chain([self.known(shard)]).flatten().collect();
         if buggify("hints_unused") {
             hints.clear();
         }
         // The common case, which avoids iterating over all links.
-        if let Some(hint) = hints.iter().find(|hint| asked.is_new(self.me(), **hint)) {
+        if let Some(hint) = hints.iter().find(|hint| tried.is_new(self.me(), **hint)) {
             return Some(*hint);
         }
         let peers = self.transport.peers();
-        let next = asked.next(self.me(), &hints, &peers);
+        let next = tried.next(self.me(), &hints, &peers);
         next.or_else(|| {
-            asked.round.clear();
-            asked.next(self.me(), &hints, &peers)
+            tried.round.clear();
+            tried.next(self.me(), &hints, &peers)
         })
     }
 
@@ -207,10 +209,10 @@ impl Router {
         let Outgoing { entity, command, version, payload, options } = outgoing;
         let shard = entity.shard(self.shards);
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
-        let mut question = self.pending.ask(to, MAX_WAITING).map_err(full)?;
+        let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
         let left = deadline.saturating_duration_since(Instant::now());
         let ask = Ask {
-            id: question.id,
+            id: request.id,
             kind: entity.kind().to_owned(),
             key: entity.key().to_owned(),
             command: if pass_on { mark(command) } else { (*command).to_owned() },
@@ -232,20 +234,20 @@ impl Router {
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.
-        let class = if options.told { Class::Data } else { class_of(&frame) };
+        let class = if options.told { Priority::Data } else { class_of(&frame) };
         match self.transport.send(to, Channel::Entities, class, frame) {
             Ok(()) => {}
             // A retry would fail too.
             Err(error @ SendError::TooLarge { .. }) => {
-                let (error, effect, may_pass) = (error.to_string(), Effect::None, false);
+                let (error, effect, may_pass) = (error.to_string(), CommitStatus::None, false);
                 return Err(AskError::Remote { node: to, error, effect, may_pass });
             }
             Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
         }
-        match timeout_at(deadline, &mut question.answer).await {
+        match timeout_at(deadline, &mut request.response).await {
             // That node's release does not support relaying.
             Ok(Ok(Err(refusal)))
-                if pass_on && refusal.why::<Why>() == Some(Why::UnknownCommand) =>
+                if pass_on && refusal.why::<ErrorDetail>() == Some(ErrorDetail::UnknownCommand) =>
             {
                 Err(unavailable(format!("node {to} does not support relaying commands")))
             }
@@ -262,10 +264,10 @@ impl Router {
 
     /// Sends the result of a command to its remote caller, which waits until `until`.
     fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, AskError>) {
-        let became = if answer.is_ok() { "executed" } else { "failed" };
+        let outcome = if answer.is_ok() { "executed" } else { "failed" };
         let answer = answer.map_err(|error| Refusal::from(&error));
         let sent =
-            Frame::Answer { id, answer }.encode().map(|frame| (self.tell(to, &frame), frame));
+            Frame::Answer { id, answer }.encode().map(|frame| (self.send_frame(to, &frame), frame));
         let (may_pass, why) = match sent {
             // If the link is lost, the caller notices that itself.
             Ok((Ok(()) | Err(SendError::NotConnected), _)) => return,
@@ -274,13 +276,13 @@ impl Router {
             Err(error) => (false, error),
         };
         tracing::warn!(%to, why, "cannot send the reply to a remote command");
-        let text = format!("{became}, and the reply cannot be sent: {why}");
-        let answer = Err(Refusal::new(Effect::Unknown, may_pass, text, None::<Why>));
+        let text = format!("{outcome}, and the reply cannot be sent: {why}");
+        let answer = Err(Refusal::new(CommitStatus::Unknown, may_pass, text, None::<ErrorDetail>));
         // This frame is small. If it does not arrive either, the caller times out.
-        let _ = Frame::Answer { id, answer }.encode().map(|frame| self.tell(to, &frame));
+        let _ = Frame::Answer { id, answer }.encode().map(|frame| self.send_frame(to, &frame));
     }
 
-    fn tell(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
+    fn send_frame(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
         self.transport.send(to, Channel::Entities, class_of(frame), frame.clone())
     }
 
@@ -294,8 +296,8 @@ impl Router {
         let back = (from, ask.id, until);
         // Clients must not send system commands, because the entities behind locks and transactions
         // trust them. They may only list entity keys.
-        let is_ours = is_reserved(entity.kind()) || is_reserved(&ask.command);
-        if is_client(from) && is_ours && ask.command != KEYS_COMMAND {
+        let is_system = is_reserved(entity.kind()) || is_reserved(&ask.command);
+        if is_client(from) && is_system && ask.command != KEYS_COMMAND {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
             return self.answer(back, Err(AskError::UnknownCommand { kind, command }));
         }
@@ -314,51 +316,51 @@ impl Router {
             origin,
         };
         let Ask { command, version, payload, .. } = ask;
-        let passing = pass_on.then(|| {
+        let relay = pass_on.then(|| {
             let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
-            Passing { entity, command, version, payload, options: options.clone() }
+            Relay { entity, command, version, payload, options: options.clone() }
         });
-        let reply = Away::new(entity.clone(), move |answer: Result<Bytes, AskError>| {
+        let reply = RemoteReply::new(entity.clone(), move |answer: Result<Bytes, AskError>| {
             let told =
                 |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
             let Some(router) = router.upgrade() else { return };
-            match (answer, passing) {
-                (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(passing))
+            match (answer, relay) {
+                (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
                     if router.transport.peers().contains(&leader) =>
                 {
-                    router.pass_on(leader, passing, back);
+                    router.pass_on(leader, relay, back);
                 }
                 (answer, _) => router.answer(back, answer.map_err(told)),
             }
         });
-        host.arrived(Arrived { entity, command, version, payload, options, reply });
+        host.arrived(InboundCommand { entity, command, version, payload, options, reply });
     }
 
     /// Asks another node to preload these entities. Returns when it has finished or failed, and
-    /// after [`READY`] at the latest.
+    /// after [`PRELOAD_TIMEOUT`] at the latest.
     pub(crate) async fn ready(&self, to: Member, entities: &[EntityId]) {
-        let Ok(mut question) = self.pending.ask(to, usize::MAX) else { return };
-        let id = question.id;
+        let Ok(mut request) = self.pending.ask(to, usize::MAX) else { return };
+        let id = request.id;
         let entities = entities.iter().map(|id| (id.kind().to_owned(), id.key().to_owned()));
         let frame = Frame::Ready { id, entities: entities.collect() }.encode();
-        if frame.is_ok_and(|frame| self.tell(to, &frame).is_ok()) {
+        if frame.is_ok_and(|frame| self.send_frame(to, &frame).is_ok()) {
             // Preloading is only an optimization, so the result does not matter.
-            let _ = timeout(READY, &mut question.answer).await;
+            let _ = timeout(PRELOAD_TIMEOUT, &mut request.response).await;
         }
     }
 
     fn make_ready(self: &Arc<Self>, from: Member, id: u64, entities: Vec<(String, String)>) {
-        let ids = entities.iter().take(MAX_READY).map(|(kind, key)| EntityId::new(kind, key));
+        let ids = entities.iter().take(MAX_PRELOAD).map(|(kind, key)| EntityId::new(kind, key));
         let ids: Vec<_> = ids.flatten().collect();
         let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
         tokio::spawn(async move {
             if let Some(host) = host {
                 // The remaining entities recover on their first command.
-                let _ = timeout(READY, host.make_ready(ids)).await;
+                let _ = timeout(PRELOAD_TIMEOUT, host.make_ready(ids)).await;
             }
             if let Some(router) = router.upgrade() {
                 // Preloading is only an optimization, so a few attempts suffice.
-                router.answer((from, id, Instant::now() + 10 * AGAIN), Ok(Bytes::new()));
+                router.answer((from, id, Instant::now() + 10 * RETRY_INTERVAL), Ok(Bytes::new()));
             }
         });
     }
@@ -375,7 +377,7 @@ impl Router {
                 Err(error) => tracing::error!(%from, error, "received a malformed delivery"),
             },
             Ok(Frame::Ready { id, entities }) => self.make_ready(from, id, entities),
-            Ok(Frame::Answer { id, answer }) => self.pending.answered(from, id, answer),
+            Ok(Frame::Answer { id, answer }) => self.pending.on_response(from, id, answer),
             Err(error) => {
                 tracing::error!(%from, error, "received a malformed frame on the entity channel")
             }
@@ -385,16 +387,16 @@ impl Router {
 
 /// The nodes to which a command has been sent.
 #[derive(Debug, Default)]
-pub(crate) struct Asked {
+pub(crate) struct TriedNodes {
     /// The most recent target.
     pub(crate) last: Option<Member>,
     /// The nodes tried in the current round.
     round: BTreeSet<Member>,
     /// The relays tried in the current round.
-    passing: BTreeSet<Member>,
+    relay: BTreeSet<Member>,
 }
 
-impl Asked {
+impl TriedNodes {
     /// Records that the command is being sent to `to`.
     pub(crate) fn note(&mut self, to: Member) {
         self.last = Some(to);
@@ -418,9 +420,9 @@ impl Asked {
 }
 
 /// Receiver of transport events.
-struct Ear(Weak<Router>);
+struct EventReceiver(Weak<Router>);
 
-impl Receiver for Ear {
+impl Receiver for EventReceiver {
     fn event(&self, event: Event) {
         let Some(router) = self.0.upgrade() else { return };
         match event {
@@ -436,13 +438,13 @@ mod tests {
     use duractor_journal::transport::NoPeers;
 
     use super::*;
-    use crate::net::mock_transport::{ME, PEER, StandIn, Wire};
+    use crate::net::mock_transport::{ME, MockTransport, PEER, Wire};
 
     /// A transport that accepts no frames and panics if its peers are listed.
-    struct Narrow;
+    struct RejectingTransport;
 
-    impl StandIn for Narrow {
-        fn send(&self, _: Class, frame: Bytes) -> Result<(), SendError> {
+    impl MockTransport for RejectingTransport {
+        fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             Err(SendError::TooLarge { bytes: frame.len(), limit: 10 })
         }
 
@@ -453,11 +455,11 @@ mod tests {
 
     #[test]
     fn known_leader_is_targeted_without_listing_links() {
-        let router = Router::start(Wire::new(Narrow), 1, &Env::production());
-        let mut asked = Asked::default();
-        assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut asked), Some(PEER));
+        let router = Router::start(Wire::new(RejectingTransport), 1, &Env::production());
+        let mut tried = TriedNodes::default();
+        assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut tried), Some(PEER));
         router.learn(ShardId(0), Some(PEER));
-        assert_eq!(router.target(ShardId(0), [Some(ME), None], &mut asked), Some(PEER));
+        assert_eq!(router.target(ShardId(0), [Some(ME), None], &mut tried), Some(PEER));
     }
 
     /// Cause: a command too large for any frame was treated as a transient send failure.
@@ -465,7 +467,7 @@ mod tests {
     /// rejected immediately.
     #[tokio::test]
     async fn oversized_command_is_not_retried() {
-        let router = Router::start(Wire::new(Narrow), 1, &Env::production());
+        let router = Router::start(Wire::new(RejectingTransport), 1, &Env::production());
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::from(vec![0; 99]), Options::default());
         let outgoing = Outgoing {
@@ -477,8 +479,8 @@ mod tests {
         };
         let until = Instant::now() + Duration::from_secs(60);
         let error = router.ask(PEER, &outgoing, false, until).await.expect_err("too large");
-        assert!(matches!(error, AskError::Remote { effect: Effect::None, .. }), "{error}");
-        let next = Trail::new(ShardId(0), true).failed(Some(PEER), error);
+        assert!(matches!(error, AskError::Remote { effect: CommitStatus::None, .. }), "{error}");
+        let next = RetryState::new(ShardId(0), true).failed(Some(PEER), error);
         assert!(matches!(next, Next::Failed(_)), "{next:?}");
     }
 

@@ -17,27 +17,27 @@ use duractor_journal::{EntityId, Member};
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
-use super::{Asked, Outgoing, Router};
+use super::{Outgoing, Router, TriedNodes};
 use crate::{entity::erased_effect::Options, support::task::begin};
 
-const MARK: &str = "duractor.pass-on:";
+const RELAY_PREFIX: &str = "duractor.pass-on:";
 
 /// Returns the wire name of a command that is to be relayed.
 pub(super) fn mark(command: &str) -> String {
-    format!("{MARK}{command}")
+    format!("{RELAY_PREFIX}{command}")
 }
 
 /// Strips the relay prefix, and returns whether it was present.
 pub(super) fn unmark(command: &mut String) -> bool {
-    let marked = command.starts_with(MARK);
+    let marked = command.starts_with(RELAY_PREFIX);
     if marked {
-        command.drain(..MARK.len());
+        command.drain(..RELAY_PREFIX.len());
     }
     marked
 }
 
 /// A command to relay if this node does not own its shard.
-pub(super) struct Passing {
+pub(super) struct Relay {
     pub(super) entity: EntityId,
     pub(super) command: String,
     pub(super) version: u16,
@@ -49,36 +49,31 @@ impl Router {
     /// Chooses a relay to `to`, preferring the node tried `before`, which may have named it.
     /// Returns `None` if there is a direct link. Also returns `None` once after all relays have
     /// been tried, so that the caller backs off.
-    pub(super) fn detour(
+    pub(super) fn choose_relay(
         &self,
         to: Member,
         before: Option<Member>,
-        asked: &mut Asked,
+        asked: &mut TriedNodes,
     ) -> Option<Member> {
         let peers = self.transport.peers();
         if peers.contains(&to) {
             return None;
         }
         let before = before.filter(|before| peers.contains(before));
-        let next = before.into_iter().chain(peers).find(|peer| !asked.passing.contains(peer));
+        let next = before.into_iter().chain(peers).find(|peer| !asked.relay.contains(peer));
         if let Some(next) = next {
-            asked.passing.insert(next);
+            asked.relay.insert(next);
         } else {
-            asked.passing.clear();
+            asked.relay.clear();
         }
         next
     }
 
     /// Forwards a command to its shard's leader, and returns the reply to the node that requested
     /// the relay.
-    pub(super) fn pass_on(
-        self: Arc<Self>,
-        to: Member,
-        passing: Passing,
-        back: (Member, u64, Instant),
-    ) {
+    pub(super) fn pass_on(self: Arc<Self>, to: Member, relay: Relay, back: (Member, u64, Instant)) {
         let passed = async move {
-            let Passing { entity, command, version, payload, options } = &passing;
+            let Relay { entity, command, version, payload, options } = &relay;
             let command = command.as_str();
             let outgoing = Outgoing { entity, command, version: *version, payload, options };
             let answer = self.ask(to, &outgoing, false, back.2).await;
@@ -97,7 +92,7 @@ mod tests {
 
     use duractor_journal::{
         Env,
-        transport::{Class, Event, Receiver, SendError},
+        transport::{Event, Priority, Receiver, SendError},
     };
 
     use super::*;
@@ -105,7 +100,7 @@ mod tests {
         entity::error::AskError,
         net::{
             framing::Refusal,
-            mock_transport::{PEER, StandIn, Wire},
+            mock_transport::{MockTransport, PEER, Wire},
         },
         sharding::router::wire::Frame,
     };
@@ -114,24 +109,24 @@ mod tests {
     /// command.
     #[derive(Default)]
     struct Older {
-        ear: OnceLock<Arc<dyn Receiver>>,
-        heard: Mutex<Vec<String>>,
+        receiver: OnceLock<Arc<dyn Receiver>>,
+        received: Mutex<Vec<String>>,
     }
 
-    impl StandIn for Older {
-        fn send(&self, _: Class, frame: Bytes) -> Result<(), SendError> {
+    impl MockTransport for Older {
+        fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
-            self.heard.lock().expect("lock").push(ask.command.clone());
+            self.received.lock().expect("lock").push(ask.command.clone());
             let unknown = AskError::UnknownCommand { kind: ask.kind, command: ask.command };
             let answer = Frame::Answer { id: ask.id, answer: Err(Refusal::from(&unknown)) };
             let frame = answer.encode().expect("encodes");
-            self.ear.get().expect("set").event(Event::Frame { from: PEER, session: 1, frame });
+            self.receiver.get().expect("set").event(Event::Frame { from: PEER, session: 1, frame });
             Ok(())
         }
 
-        fn listen(&self, ear: Arc<dyn Receiver>) {
+        fn listen(&self, receiver: Arc<dyn Receiver>) {
             // This is called only once.
-            let _ = self.ear.set(ear);
+            let _ = self.receiver.set(receiver);
         }
     }
 
@@ -153,9 +148,9 @@ mod tests {
         let error = router.ask(PEER, &outgoing, false, until).await.expect_err("unknown");
         assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
         // These wire names must never change.
-        let mut heard = older.heard.lock().expect("lock").clone();
-        assert_eq!(heard, ["duractor.pass-on:Pay", "Pay"]);
-        assert!(unmark(&mut heard[0]) && !unmark(&mut heard[1]));
-        assert_eq!(heard, ["Pay", "Pay"]);
+        let mut received = older.received.lock().expect("lock").clone();
+        assert_eq!(received, ["duractor.pass-on:Pay", "Pay"]);
+        assert!(unmark(&mut received[0]) && !unmark(&mut received[1]));
+        assert_eq!(received, ["Pay", "Pay"]);
     }
 }

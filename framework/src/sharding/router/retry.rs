@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::{Effect, Member, ShardId};
+use duractor_journal::{CommitStatus, Member, ShardId};
 
 use crate::entity::error::AskError;
 
@@ -12,17 +12,17 @@ use crate::entity::error::AskError;
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// The maximum number of consecutive redirects that are followed without a delay.
-const HOPS: u32 = 4;
+const MAX_REDIRECTS: u32 = 4;
 
 /// The retry state of one command.
 #[derive(Debug)]
-pub(crate) struct Trail {
+pub(crate) struct RetryState {
     shard: ShardId,
     /// Whether a retry is safe even if an earlier attempt took effect.
     repeatable: bool,
     /// Whether an earlier attempt may have taken effect.
     pub(super) unknown: bool,
-    hops: u32,
+    redirects: u32,
     wait: Duration,
 }
 
@@ -35,45 +35,45 @@ pub(crate) enum Next {
     Failed(AskError),
 }
 
-impl Trail {
+impl RetryState {
     /// Creates the state before the first attempt. `repeatable` means that a retry is safe even if
     /// an earlier attempt took effect.
     pub(crate) fn new(shard: ShardId, repeatable: bool) -> Self {
-        Self { shard, repeatable, unknown: false, hops: 0, wait: WAIT_MIN }
+        Self { shard, repeatable, unknown: false, redirects: 0, wait: WAIT_MIN }
     }
 
     /// Records that the attempt at `tried` failed with this error, and returns what to do next.
     /// `tried` is `None` if no node was known.
     pub(crate) fn failed(&mut self, tried: Option<Member>, error: AskError) -> Next {
-        let known = error.effect() == Effect::None;
+        let known = error.commit_status() == CommitStatus::None;
         self.unknown |= !known;
-        let passing = match &error {
+        let transient = match &error {
             AskError::NotOwner { .. } | AskError::Unavailable { .. } => true,
             AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => true,
             AskError::Aborted { .. } => !known,
             _ => false,
         };
-        if !passing || (self.unknown && !self.repeatable) {
+        if !transient || (self.unknown && !self.repeatable) {
             return Next::Failed(self.last(error));
         }
-        let named = match error {
+        let redirect = match error {
             AskError::NotOwner { leader, .. } => leader.filter(|leader| Some(*leader) != tried),
             _ => None,
         };
-        if named.is_some() && self.hops < HOPS {
-            self.hops += 1;
-            return Next::Again { at: named, after: Duration::ZERO };
+        if redirect.is_some() && self.redirects < MAX_REDIRECTS {
+            self.redirects += 1;
+            return Next::Again { at: redirect, after: Duration::ZERO };
         }
-        self.hops = 0;
+        self.redirects = 0;
         let after = self.wait;
         self.wait = (after * 2).min(WAIT_MAX);
-        Next::Again { at: named, after }
+        Next::Again { at: redirect, after }
     }
 
     /// Returns the final error for the caller, which reports an unknown outcome if an earlier
     /// attempt may have taken effect.
     pub(crate) fn last(&self, error: AskError) -> AskError {
-        if !self.unknown || error.effect() == Effect::Unknown {
+        if !self.unknown || error.commit_status() == CommitStatus::Unknown {
             return error;
         }
         let reason =
@@ -107,60 +107,66 @@ mod tests {
 
     #[test]
     fn redirects_are_followed_immediately_up_to_limit() {
-        let mut trail = Trail::new(SHARD, false);
-        for _ in 0..HOPS / 2 {
+        let mut retry_state = RetryState::new(SHARD, false);
+        for _ in 0..MAX_REDIRECTS / 2 {
             assert_eq!(
-                again(trail.failed(Some(ONE), not_owner(Some(TWO)))),
+                again(retry_state.failed(Some(ONE), not_owner(Some(TWO)))),
                 (Some(TWO), Duration::ZERO)
             );
             assert_eq!(
-                again(trail.failed(Some(TWO), not_owner(Some(ONE)))),
+                again(retry_state.failed(Some(TWO), not_owner(Some(ONE)))),
                 (Some(ONE), Duration::ZERO)
             );
         }
         // Two nodes that redirect to each other trigger a backoff.
-        assert_eq!(again(trail.failed(Some(ONE), not_owner(Some(TWO)))), (Some(TWO), WAIT_MIN));
+        assert_eq!(
+            again(retry_state.failed(Some(ONE), not_owner(Some(TWO)))),
+            (Some(TWO), WAIT_MIN)
+        );
     }
 
     #[test]
     fn backoff_grows_up_to_limit() {
-        let mut trail = Trail::new(SHARD, false);
-        let waits: Vec<_> = (0..9).map(|_| again(trail.failed(None, not_owner(None))).1).collect();
+        let mut retry_state = RetryState::new(SHARD, false);
+        let waits: Vec<_> =
+            (0..9).map(|_| again(retry_state.failed(None, not_owner(None))).1).collect();
         assert_eq!(waits[0], WAIT_MIN);
         assert!(waits.windows(2).all(|pair| pair[0] <= pair[1]));
         assert_eq!(waits[8], WAIT_MAX);
         // A redirect to the same node is ignored.
-        assert_eq!(again(trail.failed(Some(ONE), not_owner(Some(ONE)))), (None, WAIT_MAX));
+        assert_eq!(again(retry_state.failed(Some(ONE), not_owner(Some(ONE)))), (None, WAIT_MAX));
     }
 
     #[test]
     fn unknown_outcome_is_not_retried_without_request_id() {
-        let mut trail = Trail::new(SHARD, false);
-        let Next::Failed(error) = trail.failed(Some(ONE), unknown()) else {
+        let mut retry_state = RetryState::new(SHARD, false);
+        let Next::Failed(error) = retry_state.failed(Some(ONE), unknown()) else {
             panic!("unexpected retry")
         };
-        assert_eq!(error.effect(), Effect::Unknown);
+        assert_eq!(error.commit_status(), CommitStatus::Unknown);
     }
 
     /// This module's planted bug is to forget that an earlier attempt may have been executed.
     #[test]
     fn earlier_unknown_outcome_is_never_reported_as_no_effect() {
-        let mut trail = Trail::new(SHARD, true);
-        again(trail.failed(Some(ONE), unknown()));
-        let refused = AskError::UnknownCommand { kind: "order".into(), command: "Pay".into() };
-        assert_eq!(refused.effect(), Effect::None);
-        let Next::Failed(error) = trail.failed(Some(TWO), refused) else {
+        let mut retry_state = RetryState::new(SHARD, true);
+        again(retry_state.failed(Some(ONE), unknown()));
+        let rejected = AskError::UnknownCommand { kind: "order".into(), command: "Pay".into() };
+        assert_eq!(rejected.commit_status(), CommitStatus::None);
+        let Next::Failed(error) = retry_state.failed(Some(TWO), rejected) else {
             panic!("unexpected retry")
         };
-        assert_eq!(error.effect(), Effect::Unknown, "{error}");
-        assert_eq!(trail.last(not_owner(None)).effect(), Effect::Unknown);
+        assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+        assert_eq!(retry_state.last(not_owner(None)).commit_status(), CommitStatus::Unknown);
     }
 
     #[test]
     fn entity_rejections_are_returned_to_caller() {
-        let mut trail = Trail::new(SHARD, true);
+        let mut retry_state = RetryState::new(SHARD, true);
         let busy = AskError::NodeBusy { open: 1 };
-        let Next::Failed(error) = trail.failed(Some(ONE), busy) else { panic!("unexpected retry") };
-        assert_eq!(error.effect(), Effect::None);
+        let Next::Failed(error) = retry_state.failed(Some(ONE), busy) else {
+            panic!("unexpected retry")
+        };
+        assert_eq!(error.commit_status(), CommitStatus::None);
     }
 }

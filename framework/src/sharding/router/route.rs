@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{Effect, Member, ShardId, wait::Boxed};
+use duractor_journal::{CommitStatus, Member, ShardId, wait::Boxed};
 use tokio::time::{Instant, sleep};
 
-use super::{Asked, Next, Outgoing, Router, Trail};
+use super::{Next, Outgoing, RetryState, Router, TriedNodes};
 use crate::{
     codec::command::{Command, decode_reply},
     entity::error::AskError,
 };
 
 /// The routing state of one command.
-pub(crate) struct Way {
+pub(crate) struct Route {
     /// `None` on a node without a cluster.
     router: Option<Arc<Router>>,
     shard: ShardId,
     deadline: Instant,
-    trail: Trail,
+    retry_state: RetryState,
     /// The nodes tried so far.
-    asked: Asked,
+    tried: TriedNodes,
     /// The leader named by the node that was tried last.
     named: Option<Member>,
     /// Whether to try the named leader even if it was tried before, because it may have just become
@@ -28,7 +28,7 @@ pub(crate) struct Way {
     follow: bool,
 }
 
-impl Way {
+impl Route {
     /// Creates the state before the first attempt. `repeatable` means that a retry is safe even if
     /// an earlier attempt took effect.
     pub(crate) fn new(
@@ -37,24 +37,24 @@ impl Way {
         repeatable: bool,
         deadline: Instant,
     ) -> Self {
-        let (trail, asked) = (Trail::new(shard, repeatable), Asked::default());
-        Self { router, shard, deadline, trail, asked, named: None, follow: false }
+        let (retry_state, tried) = (RetryState::new(shard, repeatable), TriedNodes::default());
+        Self { router, shard, deadline, retry_state, tried, named: None, follow: false }
     }
 
     /// Returns whether an unacknowledged attempt may have taken effect, or may still do so.
     pub(crate) fn unknown(&self) -> bool {
-        self.trail.unknown
+        self.retry_state.unknown
     }
 
     /// Records an attempt on this node.
-    pub(crate) fn here(&mut self) {
-        self.asked.last = self.router.as_ref().map(|router| router.me());
+    pub(crate) fn try_local(&mut self) {
+        self.tried.last = self.router.as_ref().map(|router| router.me());
     }
 
     /// Makes an attempt on another node: the named leader, the `believed` leader, or any peer.
     /// Returns the responding node and its reply.
     #[inline(never)]
-    pub(crate) fn there<'f>(
+    pub(crate) fn try_remote<'f>(
         &'f mut self,
         outgoing: &'f Outgoing<'f>,
         believed: Option<Member>,
@@ -67,45 +67,45 @@ impl Way {
         outgoing: &Outgoing<'_>,
         believed: Option<Member>,
     ) -> Result<(Member, Bytes), AskError> {
-        let nobody = AskError::NotOwner { shard: self.shard, leader: None };
-        let Some(router) = &self.router else { return Err(nobody) };
+        let no_owner = AskError::NotOwner { shard: self.shard, leader: None };
+        let Some(router) = &self.router else { return Err(no_owner) };
         let named = self.named.take();
         let followed = named.filter(|named| self.follow && *named != router.me());
         let hints = [named, believed];
-        let target = followed.or_else(|| router.target(self.shard, hints, &mut self.asked));
+        let target = followed.or_else(|| router.target(self.shard, hints, &mut self.tried));
         let Some(to) = target else {
-            self.asked.last = None;
-            return Err(nobody);
+            self.tried.last = None;
+            return Err(no_owner);
         };
-        let before = self.asked.last;
-        self.asked.note(to);
-        let mut answer = router.ask(to, outgoing, false, self.deadline).await;
+        let before = self.tried.last;
+        self.tried.note(to);
+        let mut result = router.ask(to, outgoing, false, self.deadline).await;
         // An unavailable node did not execute the command, so relaying it is safe.
-        let third = match &answer {
-            Err(AskError::Unavailable { .. }) => router.detour(to, before, &mut self.asked),
+        let relay = match &result {
+            Err(AskError::Unavailable { .. }) => router.choose_relay(to, before, &mut self.tried),
             _ => None,
         };
-        if let Some(third) = third {
-            self.asked.note(third);
-            answer = router.ask(third, outgoing, true, self.deadline).await;
+        if let Some(relay) = relay {
+            self.tried.note(relay);
+            result = router.ask(relay, outgoing, true, self.deadline).await;
         }
-        let reply = answer?;
+        let reply = result?;
         // The leader behind a relay is unknown, and may differ from the believed one.
-        router.learn(self.shard, third.is_none().then_some(to));
-        Ok((third.unwrap_or(to), reply))
+        router.learn(self.shard, relay.is_none().then_some(to));
+        Ok((relay.unwrap_or(to), reply))
     }
 
-    /// Like [`there`](Self::there), but decodes the command's reply.
+    /// Like [`try_remote`](Self::try_remote), but decodes the command's reply.
     pub(crate) async fn ask<C: Command>(
         &mut self,
         outgoing: &Outgoing<'_>,
         believed: Option<Member>,
     ) -> Result<C::Reply, AskError> {
-        let (node, reply) = self.there(outgoing, believed).await?;
+        let (node, reply) = self.try_remote(outgoing, believed).await?;
         decode_reply::<C>(&reply).map_err(|error| AskError::Remote {
             node,
             error: error.to_string(),
-            effect: Effect::Unknown,
+            effect: CommitStatus::Unknown,
             may_pass: false,
         })
     }
@@ -130,15 +130,15 @@ impl Way {
         error: AskError,
         closed: Option<AskError>,
     ) -> Result<std::time::Duration, AskError> {
-        let (at, after) = match self.trail.failed(self.asked.last, error.clone()) {
+        let (at, after) = match self.retry_state.failed(self.tried.last, error.clone()) {
             Next::Failed(error) => return Err(error),
             Next::Again { at, after } => (at, after),
         };
         if let Some(closed) = closed {
-            return Err(self.trail.last(closed));
+            return Err(self.retry_state.last(closed));
         }
         if Instant::now() + after >= self.deadline {
-            return Err(self.trail.last(error));
+            return Err(self.retry_state.last(error));
         }
         (self.named, self.follow) = (at, after.is_zero());
         if let Some(router) = &self.router {

@@ -5,7 +5,7 @@
 //! releases can communicate. An error is sent as its meaning for the caller, not as its Rust type.
 
 use bytes::Bytes;
-use duractor_journal::{Effect, EntityId, Member, RequestId, Seq, Timestamp};
+use duractor_journal::{CommitStatus, EntityId, Member, RequestId, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -65,7 +65,7 @@ pub(super) struct Sender {
 /// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
 /// the end; a release that does not know one returns [`AskError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Why {
+pub(super) enum ErrorDetail {
     UnknownCommand,
     Busy(u64),
     NodeBusy(u64),
@@ -83,41 +83,43 @@ pub(super) enum Why {
     UnknownVersion { version: u16, newest: u16 },
 }
 
-impl Why {
+impl ErrorDetail {
     fn of(error: &AskError) -> Option<Self> {
         Some(match error {
-            AskError::UnknownCommand { .. } => Why::UnknownCommand,
-            AskError::Busy { waiting, .. } => Why::Busy(*waiting as u64),
-            AskError::NodeBusy { open } => Why::NodeBusy(*open),
-            AskError::Timeout { .. } => Why::Timeout,
-            AskError::Expired { .. } => Why::Expired,
+            AskError::UnknownCommand { .. } => ErrorDetail::UnknownCommand,
+            AskError::Busy { waiting, .. } => ErrorDetail::Busy(*waiting as u64),
+            AskError::NodeBusy { open } => ErrorDetail::NodeBusy(*open),
+            AskError::Timeout { .. } => ErrorDetail::Timeout,
+            AskError::Expired { .. } => ErrorDetail::Expired,
             AskError::RevisionMismatch { expected, actual } => {
-                Why::RevisionMismatch { expected: expected.0, actual: actual.0 }
+                ErrorDetail::RevisionMismatch { expected: expected.0, actual: actual.0 }
             }
-            AskError::Quarantined { reason, .. } => Why::Quarantined(short(reason)),
-            AskError::Crashed { reason, .. } => Why::Crashed(short(reason)),
+            AskError::Quarantined { reason, .. } => ErrorDetail::Quarantined(short(reason)),
+            AskError::Crashed { reason, .. } => ErrorDetail::Crashed(short(reason)),
             AskError::NotOwner { leader, .. } => {
-                Why::NotOwner { leader: leader.map(Member::to_u64) }
+                ErrorDetail::NotOwner { leader: leader.map(Member::to_u64) }
             }
-            AskError::OutcomeUnknown { reason, .. } => Why::OutcomeUnknown(short(reason)),
-            AskError::Unavailable { reason, .. } => Why::Unavailable(short(reason)),
+            AskError::OutcomeUnknown { reason, .. } => ErrorDetail::OutcomeUnknown(short(reason)),
+            AskError::Unavailable { reason, .. } => ErrorDetail::Unavailable(short(reason)),
             // These errors concern the node, not the entity, which another node will run soon.
-            AskError::ShuttingDown | AskError::NodeFailed { .. } => Why::Unavailable(short(error)),
-            AskError::Lost { .. } => Why::Lost,
+            AskError::ShuttingDown | AskError::NodeFailed { .. } => {
+                ErrorDetail::Unavailable(short(error))
+            }
+            AskError::Lost { .. } => ErrorDetail::Lost,
             AskError::LimitReached { what, limit, .. } => {
-                Why::LimitReached { what: short(what), limit: *limit as u64 }
+                ErrorDetail::LimitReached { what: short(what), limit: *limit as u64 }
             }
             AskError::RequestIdReused(CodecError::OtherReply { expected, found }) => {
-                Why::RequestIdReused { expected: short(expected), found: short(found) }
+                ErrorDetail::RequestIdReused { expected: short(expected), found: short(found) }
             }
             AskError::Codec(CodecError::UnknownVersion { version, newest, .. }) => {
-                Why::UnknownVersion { version: *version, newest: *newest }
+                ErrorDetail::UnknownVersion { version: *version, newest: *newest }
             }
             // With a request id, the caller's router retries, possibly at the next owner.
             AskError::Aborted { .. } | AskError::Journal(_)
-                if error.effect() == Effect::Unknown =>
+                if error.commit_status() == CommitStatus::Unknown =>
             {
-                Why::OutcomeUnknown(short(error))
+                ErrorDetail::OutcomeUnknown(short(error))
             }
             _ => return None,
         })
@@ -126,7 +128,7 @@ impl Why {
 
 impl From<&AskError> for Refusal {
     fn from(error: &AskError) -> Self {
-        Refusal::new(error.effect(), error.may_pass(), error, Why::of(error))
+        Refusal::new(error.commit_status(), error.is_transient(), error, ErrorDetail::of(error))
     }
 }
 
@@ -139,41 +141,45 @@ impl Refusal {
         command: &str,
         shards: u16,
     ) -> AskError {
-        let Some(why) = self.why::<Why>() else {
+        let Some(why) = self.why::<ErrorDetail>() else {
             let (effect, may_pass) = (self.effect(), self.may_pass);
             return AskError::Remote { node, error: self.text, effect, may_pass };
         };
         let shard = entity.shard(shards);
-        let (entity, node_says) = (entity.clone(), |text: String| format!("node {node}: {text}"));
+        let (entity, with_node) = (entity.clone(), |text: String| format!("node {node}: {text}"));
         match why {
-            Why::UnknownCommand => AskError::UnknownCommand {
+            ErrorDetail::UnknownCommand => AskError::UnknownCommand {
                 kind: entity.kind().to_owned(),
                 command: command.to_owned(),
             },
-            Why::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },
-            Why::NodeBusy(open) => AskError::NodeBusy { open },
-            Why::Timeout => AskError::Timeout { entity },
-            Why::Expired => AskError::Expired { entity },
-            Why::RevisionMismatch { expected, actual } => {
+            ErrorDetail::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },
+            ErrorDetail::NodeBusy(open) => AskError::NodeBusy { open },
+            ErrorDetail::Timeout => AskError::Timeout { entity },
+            ErrorDetail::Expired => AskError::Expired { entity },
+            ErrorDetail::RevisionMismatch { expected, actual } => {
                 AskError::RevisionMismatch { expected: Seq(expected), actual: Seq(actual) }
             }
-            Why::Quarantined(reason) => AskError::Quarantined { entity, reason: reason.into() },
-            Why::Crashed(reason) => AskError::Crashed { entity, reason },
-            Why::NotOwner { leader } => {
+            ErrorDetail::Quarantined(reason) => {
+                AskError::Quarantined { entity, reason: reason.into() }
+            }
+            ErrorDetail::Crashed(reason) => AskError::Crashed { entity, reason },
+            ErrorDetail::NotOwner { leader } => {
                 AskError::NotOwner { shard, leader: leader.map(Member::from_u64) }
             }
-            Why::OutcomeUnknown(reason) => {
-                AskError::OutcomeUnknown { shard, reason: node_says(reason) }
+            ErrorDetail::OutcomeUnknown(reason) => {
+                AskError::OutcomeUnknown { shard, reason: with_node(reason) }
             }
-            Why::Unavailable(reason) => AskError::Unavailable { shard, reason: node_says(reason) },
-            Why::Lost => AskError::Lost { entity },
-            Why::LimitReached { what, limit } => {
+            ErrorDetail::Unavailable(reason) => {
+                AskError::Unavailable { shard, reason: with_node(reason) }
+            }
+            ErrorDetail::Lost => AskError::Lost { entity },
+            ErrorDetail::LimitReached { what, limit } => {
                 AskError::LimitReached { entity, what: what.into(), limit: limit as usize }
             }
-            Why::RequestIdReused { expected, found } => {
+            ErrorDetail::RequestIdReused { expected, found } => {
                 AskError::RequestIdReused(CodecError::OtherReply { expected, found })
             }
-            Why::UnknownVersion { version, newest } => {
+            ErrorDetail::UnknownVersion { version, newest } => {
                 let name = command.to_owned();
                 AskError::Codec(CodecError::UnknownVersion { name, version, newest })
             }
@@ -246,8 +252,12 @@ pub(crate) fn any_bytes(data: &[u8]) {
             let entity = EntityId::new("order", "17").expect("a valid id");
             let error = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
             // The error may be relayed to a further caller.
-            let told = Refusal::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
-            assert_eq!(told.effect(), error.effect(), "{error:?} became {told:?}");
+            let relayed = Refusal::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            assert_eq!(
+                relayed.commit_status(),
+                error.commit_status(),
+                "{error:?} became {relayed:?}"
+            );
         }
     }
 }
@@ -257,7 +267,7 @@ mod tests {
     use duractor_journal::{JournalError, ShardId};
 
     use super::*;
-    use crate::sharding::router::retry::{Next, Trail};
+    use crate::sharding::router::retry::{Next, RetryState};
 
     fn ask() -> Ask {
         Ask {
@@ -279,7 +289,7 @@ mod tests {
     fn frame_encodings_are_stable() {
         let leader = Some(Member::new(2, 1));
         let not_owner = AskError::NotOwner { shard: ShardId(3), leader };
-        let other = Refusal::new(Effect::Unknown, false, "?", None::<Why>);
+        let other = Refusal::new(CommitStatus::Unknown, false, "?", None::<ErrorDetail>);
         let sender = Sender {
             kind: "order".into(),
             key: "18".into(),
@@ -386,16 +396,28 @@ mod tests {
             }),
             AskError::Journal(JournalError::corrupt("file", 3, "w")),
             AskError::Journal(JournalError::FailedUnderWay { cause: reason() }),
-            AskError::Aborted { cause: reason(), effect: Effect::Unknown },
-            AskError::Aborted { cause: reason(), effect: Effect::None },
+            AskError::Aborted { cause: reason(), effect: CommitStatus::Unknown },
+            AskError::Aborted { cause: reason(), effect: CommitStatus::None },
         ];
         for error in errors {
-            let there = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
-            assert_eq!(there.effect(), error.effect(), "{error:?} became {there:?}");
-            assert_eq!(there.may_pass(), error.may_pass(), "{error:?} became {there:?}");
+            let received = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            assert_eq!(
+                received.commit_status(),
+                error.commit_status(),
+                "{error:?} became {received:?}"
+            );
+            assert_eq!(
+                received.is_transient(),
+                error.is_transient(),
+                "{error:?} became {received:?}"
+            );
             // The same must hold if a third node relays the error.
-            let further = Refusal::from(&there).ask_error(Member::new(3, 1), &entity, "Pay", 12);
-            assert_eq!(further.may_pass(), error.may_pass(), "{there:?} became {further:?}");
+            let further = Refusal::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            assert_eq!(
+                further.is_transient(),
+                error.is_transient(),
+                "{received:?} became {further:?}"
+            );
         }
     }
 
@@ -407,9 +429,9 @@ mod tests {
         let entity = EntityId::new("order", "17").unwrap();
         let limit =
             AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
-        let there = Refusal::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
-        assert!(matches!(there, AskError::LimitReached { limit: 4, .. }), "{there:?}");
-        assert_eq!(there.to_string(), limit.to_string());
+        let received = Refusal::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+        assert!(matches!(received, AskError::LimitReached { limit: 4, .. }), "{received:?}");
+        assert_eq!(received.to_string(), limit.to_string());
     }
 
     /// Regression test: when leadership was lost with many commands in flight, these errors reached
@@ -419,13 +441,13 @@ mod tests {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let cause = || String::from("r");
         let errors = [
-            AskError::Aborted { cause: cause(), effect: Effect::Unknown },
+            AskError::Aborted { cause: cause(), effect: CommitStatus::Unknown },
             AskError::Journal(JournalError::FailedUnderWay { cause: cause() }),
             AskError::Lost { entity: entity.clone() },
         ];
         for error in errors {
-            let there = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
-            let next = Trail::new(shard, true).failed(Some(Member::new(2, 1)), there);
+            let received = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let next = RetryState::new(shard, true).failed(Some(Member::new(2, 1)), received);
             assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
         }
     }
@@ -436,18 +458,18 @@ mod tests {
     #[test]
     fn delivery_error_distinguishes_transient_failures() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
-        let told = |error: AskError| {
+        let relayed = |error: AskError| {
             let refusal = Refusal::from(&error.into_delivery(shard));
             refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12)
         };
         let full = || JournalError::DiskFull { message: "f".into() };
-        let behind = AskError::Aborted { cause: full().to_string(), effect: Effect::None };
+        let behind = AskError::Aborted { cause: full().to_string(), effect: CommitStatus::None };
         for error in [AskError::Journal(full()), behind] {
-            let error = told(error);
+            let error = relayed(error);
             assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
         }
         let (entity, reason) = (entity.clone(), "r".to_owned());
-        let error = told(AskError::Journal(JournalError::InvalidBatch { entity, reason }));
+        let error = relayed(AskError::Journal(JournalError::InvalidBatch { entity, reason }));
         assert!(matches!(error, AskError::Remote { .. }), "{error}");
     }
 
@@ -455,17 +477,20 @@ mod tests {
     #[test]
     fn unknown_error_detail_falls_back_to_remote_error() {
         let entity = EntityId::new("order", "17").unwrap();
-        let newer: [(&[u8], Effect, bool); 2] = [
-            (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", Effect::Unknown, false),
-            (b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a", Effect::None, true),
+        let newer: [(&[u8], CommitStatus, bool); 2] = [
+            (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", CommitStatus::Unknown, false),
+            (b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a", CommitStatus::None, true),
         ];
         for (frame, effect, may_pass) in newer {
             let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
                 panic!("{frame:?}")
             };
-            let there = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
-            assert!(matches!(&there, AskError::Remote { error, .. } if error == "new"), "{there}");
-            assert_eq!((there.effect(), there.may_pass()), (effect, may_pass));
+            let received = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            assert!(
+                matches!(&received, AskError::Remote { error, .. } if error == "new"),
+                "{received}"
+            );
+            assert_eq!((received.commit_status(), received.is_transient()), (effect, may_pass));
         }
     }
 }

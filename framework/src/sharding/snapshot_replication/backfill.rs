@@ -5,41 +5,41 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Member, Seq, ShardId, transport::Class};
+use duractor_journal::{EntityId, Member, Seq, ShardId, transport::Priority};
 use duractor_snapshot::Criteria;
 use futures_util::{StreamExt, future::BoxFuture, stream};
 use tokio::time::sleep;
 
-use super::{AT_ONCE, Answer, Fetched, Replicas, wire::Frame};
+use super::{Fetched, MAX_CONCURRENCY, Response, SnapshotReplicator, wire::Frame};
 use crate::support::task::AbortOnDrop;
 
 /// The delay between retries of a transient failure.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of attempts before the problem is reported to the requester.
 const ATTEMPTS: usize = 20;
 
 /// A running or finished backfill over all deletions of a shard.
-pub(super) struct Look {
+pub(super) struct Backfill {
     /// The requesting member and the request's id.
-    question: (Member, u64),
+    request: (Member, u64),
     /// Whether the backfill has finished with nothing missing.
     complete: bool,
     task: AbortOnDrop,
 }
 
-impl Replicas {
+impl SnapshotReplicator {
     /// Starts a backfill, and responds to the request once no snapshot of the shard is missing. The
     /// request may come from this node. A repeated request continues the running backfill, or gets
     /// an immediate response if that has finished.
     ///
     /// A different request aborts the previous backfill, because more events may have been deleted
     /// in between. Snapshots already fetched are kept.
-    pub(super) fn look(self: &Arc<Self>, question: (Member, u64), shard: ShardId) {
+    pub(super) fn backfill(self: &Arc<Self>, request: (Member, u64), shard: ShardId) {
         let mut inner = self.lock();
-        let last = inner.looks.get(&shard).filter(|last| last.question == question);
+        let last = inner.backfills.get(&shard).filter(|last| last.request == request);
         if last.is_some_and(|last| last.complete) {
             drop(inner);
-            return self.completed(question, None);
+            return self.completed(request, None);
         }
         if last.is_some_and(|last| !last.task.is_finished()) {
             return;
@@ -49,28 +49,28 @@ impl Replicas {
         let replicas = self.clone();
         let task = tokio::spawn(async move {
             let problem = replicas.complete(shard).await.err();
-            replicas.looked(question, shard, problem);
+            replicas.finish_backfill(request, shard, problem);
         });
-        let look = Look { question, complete: false, task: AbortOnDrop::new(&task) };
-        let last = inner.looks.insert(shard, look);
+        let backfill = Backfill { request, complete: false, task: AbortOnDrop::new(&task) };
+        let last = inner.backfills.insert(shard, backfill);
         drop(inner);
         drop(last);
     }
 
-    fn looked(&self, question: (Member, u64), shard: ShardId, problem: Option<String>) {
-        if let Some(look) = self.lock().looks.get_mut(&shard)
-            && look.question == question
+    fn finish_backfill(&self, request: (Member, u64), shard: ShardId, problem: Option<String>) {
+        if let Some(backfill) = self.lock().backfills.get_mut(&shard)
+            && backfill.request == request
         {
-            look.complete = problem.is_none();
+            backfill.complete = problem.is_none();
         }
-        self.completed(question, problem);
+        self.completed(request, problem);
     }
 
     fn completed(&self, (from, id): (Member, u64), problem: Option<String>) {
         if from == self.transport.me() {
-            self.answer(from, id, Answer::Completed(problem));
+            self.answer(from, id, Response::Completed(problem));
         } else {
-            self.send(from, Class::Control, &Frame::Completed { id, problem });
+            self.send(from, Priority::Control, &Frame::Completed { id, problem });
         }
     }
 
@@ -83,22 +83,23 @@ impl Replicas {
         let mut problem = String::new();
         for _ in 0..ATTEMPTS {
             match self.journal.barrier(shard).await {
-                Ok(_) => return self.have_all(shard).await,
+                Ok(_) => return self.ensure_all_snapshots(shard).await,
                 Err(error) => problem = error.to_string(),
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         Err(problem)
     }
 
-    async fn have_all(&self, shard: ShardId) -> Result<(), String> {
+    async fn ensure_all_snapshots(&self, shard: ShardId) -> Result<(), String> {
         let mut pieces = self.journal.deletions(shard);
         while let Some(piece) = pieces.next().await {
             let piece = piece.map_err(|error| error.to_string())?;
-            let each = stream::iter(piece).map(|(entity, to)| self.have(shard, entity, to));
-            let mut had = each.buffered(AT_ONCE);
-            while let Some(had) = had.next().await {
-                had?;
+            let each =
+                stream::iter(piece).map(|(entity, to)| self.ensure_snapshot(shard, entity, to));
+            let mut results = each.buffered(MAX_CONCURRENCY);
+            while let Some(results) = results.next().await {
+                results?;
             }
         }
         Ok(())
@@ -106,21 +107,31 @@ impl Replicas {
 
     /// Ensures that a local snapshot covers the events up to `to`. Retries happen here, because
     /// restarting the whole scan on each failure would never finish with many entities.
-    fn have(&self, shard: ShardId, entity: EntityId, to: Seq) -> BoxFuture<'_, Result<(), String>> {
+    fn ensure_snapshot(
+        &self,
+        shard: ShardId,
+        entity: EntityId,
+        to: Seq,
+    ) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let mut problem = String::new();
             for _ in 0..ATTEMPTS {
-                match self.try_have(shard, &entity, to).await {
+                match self.try_ensure_snapshot(shard, &entity, to).await {
                     Ok(()) => return Ok(()),
                     Err(error) => problem = error,
                 }
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             Err(problem)
         })
     }
 
-    async fn try_have(&self, shard: ShardId, entity: &EntityId, to: Seq) -> Result<(), String> {
+    async fn try_ensure_snapshot(
+        &self,
+        shard: ShardId,
+        entity: &EntityId,
+        to: Seq,
+    ) -> Result<(), String> {
         let wanted = Criteria { min_seq: to, ..Criteria::ALL };
         match self.snapshots.load(entity, wanted).await {
             Ok(Some(_)) => return Ok(()),

@@ -25,7 +25,7 @@ use std::{
 
 use duractor_journal::{
     EntityId, Env, Journal, Member, Seq, ShardId, Transport,
-    transport::{Channel, Class, Event, Receiver},
+    transport::{Channel, Event, Priority, Receiver},
 };
 use duractor_snapshot::{Criteria, Retention, Saved, Snapshot, SnapshotStore};
 use futures_util::{StreamExt, stream};
@@ -35,32 +35,32 @@ use tokio::{
 };
 
 use self::{
-    backfill::Look,
-    voter_sync::{Called, Sharing},
+    backfill::Backfill,
+    voter_sync::{ProposedVoters, ReplicationGuard},
     wire::Frame,
 };
 use crate::support::task::AbortOnDrop;
 
 /// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
 /// next snapshot.
-const KEEP: Duration = Duration::from_secs(10);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for other nodes to respond to a fetch.
-const FETCH: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after a fetch times out its snapshot is still accepted, because a large one takes time
 /// to transfer.
-const LATE: Duration = Duration::from_secs(300);
+const LATE_FETCH_WINDOW: Duration = Duration::from_secs(300);
 /// The capacity of the queue of frames from other nodes. Further frames are dropped, and the next
 /// snapshot replaces them.
-const WAITING: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// The number of frames processed concurrently, so that they share an fsync.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENCY: usize = 16;
 
 /// Returns the voters of a shard's group as known to this node, and whether a membership change is
 /// in progress. During a change, the set includes both the old and the new voters.
 pub(crate) type Voters = Arc<dyn Fn(ShardId) -> (BTreeSet<Member>, bool) + Send + Sync>;
 
 /// Replicates snapshots to, and fetches them from, the other nodes.
-pub(crate) struct Replicas {
+pub(crate) struct SnapshotReplicator {
     transport: Arc<dyn Transport>,
     voters: Voters,
     journal: Arc<dyn Journal>,
@@ -75,19 +75,19 @@ struct Inner {
     /// The id of the latest request.
     last: u64,
     /// The response channel of each pending request.
-    waiting: BTreeMap<u64, mpsc::UnboundedSender<(Member, Answer)>>,
+    waiting: BTreeMap<u64, mpsc::UnboundedSender<(Member, Response)>>,
     /// The proposed voters of each group, which must get every snapshot that its voters get.
-    coming: BTreeMap<ShardId, Called>,
+    proposed: BTreeMap<ShardId, ProposedVoters>,
     /// The backfill of each shard on this node, for the latest request.
-    looks: BTreeMap<ShardId, Look>,
+    backfills: BTreeMap<ShardId, Backfill>,
     /// The snapshots that are being replicated, or whose events are being deleted.
     sharing: BTreeSet<(ShardId, u64)>,
     /// The snapshots that were requested but did not arrive in time.
-    late: BTreeMap<EntityId, Late>,
+    late: BTreeMap<EntityId, ExpectedSnapshot>,
 }
 
 /// A requested snapshot that may still arrive.
-struct Late {
+struct ExpectedSnapshot {
     least: Seq,
     keep: usize,
     until: Instant,
@@ -103,7 +103,10 @@ impl Inner {
     fn expect_late(&mut self, entity: &EntityId, least: Seq, keep: usize) {
         let now = Instant::now();
         self.late.retain(|_, late| now < late.until);
-        self.late.insert(entity.clone(), Late { least, keep, until: now + LATE });
+        self.late.insert(
+            entity.clone(),
+            ExpectedSnapshot { least, keep, until: now + LATE_FETCH_WINDOW },
+        );
     }
 
     /// Returns the retention count for a late snapshot, or `None` if it was not requested.
@@ -118,7 +121,7 @@ impl Inner {
     }
 }
 
-enum Answer {
+enum Response {
     Saved(Seq),
     Fetched(Option<Snapshot>),
     Completed(Option<String>),
@@ -136,19 +139,19 @@ pub(crate) enum Fetched {
 }
 
 /// A pending request, which is deregistered when dropped.
-struct Question<'a> {
-    replicas: &'a Replicas,
+struct PendingRequest<'a> {
+    replicas: &'a SnapshotReplicator,
     id: u64,
-    answers: mpsc::UnboundedReceiver<(Member, Answer)>,
+    responses: mpsc::UnboundedReceiver<(Member, Response)>,
 }
 
-impl Drop for Question<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.replicas.lock().waiting.remove(&self.id);
     }
 }
 
-impl Replicas {
+impl SnapshotReplicator {
     /// Starts serving other nodes, until the returned task handle is dropped.
     pub(crate) fn start(
         transport: Arc<dyn Transport>,
@@ -162,7 +165,7 @@ impl Replicas {
         let inner = Mutex::new(Inner { last: env.entropy.next_u64(), ..Inner::default() });
         let shared = Notify::new();
         let replicas = Arc::new(Self { transport, voters, journal, snapshots, inner, shared });
-        let (frames, waiting) = mpsc::channel(WAITING);
+        let (frames, waiting) = mpsc::channel(QUEUE_CAPACITY);
         let inbox = Inbox { frames, replicas: Arc::downgrade(&replicas) };
         replicas.transport.listen(Channel::Snapshots, Arc::new(inbox));
         let working = replicas.clone();
@@ -171,7 +174,9 @@ impl Replicas {
                 let frame = waiting.recv().await?;
                 Some((frame, waiting))
             });
-            frames.for_each_concurrent(AT_ONCE, |(from, frame)| working.take(from, frame)).await;
+            frames
+                .for_each_concurrent(MAX_CONCURRENCY, |(from, frame)| working.take(from, frame))
+                .await;
         });
         let task = AbortOnDrop::new(&task);
         (replicas, task)
@@ -181,20 +186,20 @@ impl Replicas {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn ask(&self) -> Question<'_> {
+    fn ask(&self) -> PendingRequest<'_> {
         let id = self.lock().number();
         self.wait_for(id)
     }
 
     /// Registers for the responses to the request with this id.
-    fn wait_for(&self, id: u64) -> Question<'_> {
-        let (told, answers) = mpsc::unbounded_channel();
-        self.lock().waiting.insert(id, told);
-        Question { replicas: self, id, answers }
+    fn wait_for(&self, id: u64) -> PendingRequest<'_> {
+        let (sender, responses) = mpsc::unbounded_channel();
+        self.lock().waiting.insert(id, sender);
+        PendingRequest { replicas: self, id, responses }
     }
 
     /// Sends a frame, and returns whether the transport accepted it.
-    fn send(&self, to: Member, class: Class, frame: &Frame) -> bool {
+    fn send(&self, to: Member, class: Priority, frame: &Frame) -> bool {
         let sent = frame.encode().map(|frame| {
             self.transport.send(to, Channel::Snapshots, class, frame).map_err(|e| e.to_string())
         });
@@ -215,7 +220,7 @@ impl Replicas {
     }
 
     /// Sends a locally saved snapshot to the other voters and the proposed voters. Returns the
-    /// sequence number up to which events may be deleted while the [`Sharing`] guard lives, or
+    /// sequence number up to which events may be deleted while the [`ReplicationGuard`] guard lives, or
     /// `None` if no quorum confirmed the snapshot in time.
     pub(crate) async fn share(
         &self,
@@ -223,31 +228,32 @@ impl Replicas {
         snapshot: Snapshot,
         keep: usize,
         Saved { oldest }: Saved,
-    ) -> Option<(Seq, Sharing<'_>)> {
+    ) -> Option<(Seq, ReplicationGuard<'_>)> {
         let sharing = self.sharing(shard);
-        let coming = self.coming(shard);
+        let proposed = self.proposed(shard);
         let (mut others, quorum) = self.others(shard);
         let voters = others.clone();
-        others.extend(&coming);
-        let mut question = self.ask();
+        others.extend(&proposed);
+        let mut request = self.ask();
         let keep = u32::try_from(keep).unwrap_or(u32::MAX);
-        let frame = Frame::Save { id: question.id, keep, snapshot };
-        let mut hopeful = true;
+        let frame = Frame::Save { id: request.id, keep, snapshot };
+        let mut all_proposed_reachable = true;
         for &voter in &others {
-            hopeful &= self.send(voter, Class::Bulk, &frame) || !coming.contains(&voter);
+            all_proposed_reachable &=
+                self.send(voter, Priority::Bulk, &frame) || !proposed.contains(&voter);
         }
         drop(frame);
         // A proposed voter is unreachable, so waiting is pointless.
-        if !hopeful {
+        if !all_proposed_reachable {
             return None;
         }
         let mut kept = BTreeMap::new();
         let enough = async {
             // This node counts towards the quorum.
             while kept.keys().filter(|member| voters.contains(member)).count() + 1 < quorum
-                || !coming.iter().all(|member| kept.contains_key(member))
+                || !proposed.iter().all(|member| kept.contains_key(member))
             {
-                if let (from, Answer::Saved(oldest)) = question.answers.recv().await?
+                if let (from, Response::Saved(oldest)) = request.responses.recv().await?
                     && others.contains(&from)
                 {
                     kept.insert(from, oldest);
@@ -255,7 +261,7 @@ impl Replicas {
             }
             Some(())
         };
-        timeout(KEEP, enough).await.ok()??;
+        timeout(REPLICATION_TIMEOUT, enough).await.ok()??;
         Some((kept.into_values().fold(oldest, Seq::min), sharing))
     }
 
@@ -273,21 +279,21 @@ impl Replicas {
             return Fetched::Unknown;
         }
         let (others, _) = self.others(shard);
-        let mut question = self.ask();
-        let frame = Frame::Fetch { id: question.id, entity: entity.clone(), least };
+        let mut request = self.ask();
+        let frame = Frame::Fetch { id: request.id, entity: entity.clone(), least };
         for &voter in &others {
-            self.send(voter, Class::Control, &frame);
+            self.send(voter, Priority::Control, &frame);
         }
         let mut without = BTreeSet::new();
         let asking = async {
             while without.len() < others.len() {
-                match question.answers.recv().await? {
-                    (_, Answer::Fetched(Some(snapshot)))
+                match request.responses.recv().await? {
+                    (_, Response::Fetched(Some(snapshot)))
                         if snapshot.entity == *entity && snapshot.seq >= least =>
                     {
                         return Some(snapshot);
                     }
-                    (from, Answer::Fetched(_)) if others.contains(&from) => {
+                    (from, Response::Fetched(_)) if others.contains(&from) => {
                         without.insert(from);
                     }
                     _ => {}
@@ -295,7 +301,7 @@ impl Replicas {
             }
             None
         };
-        let found = timeout(FETCH, asking).await;
+        let found = timeout(FETCH_TIMEOUT, asking).await;
         match found {
             Ok(Some(snapshot)) => Fetched::Found(snapshot),
             Ok(None) => Fetched::Nothing,
@@ -339,7 +345,7 @@ impl Replicas {
                 match self.snapshots.save(vec![snapshot], keep).await {
                     Ok(saved) => {
                         if let Some(Saved { oldest }) = saved.first().copied() {
-                            self.send(from, Class::Control, &Frame::Saved { id, oldest });
+                            self.send(from, Priority::Control, &Frame::Saved { id, oldest });
                         }
                     }
                     Err(error) => {
@@ -352,7 +358,7 @@ impl Replicas {
                 let newest = Criteria { min_seq: least, ..Criteria::ALL };
                 match self.snapshots.load(&entity, newest).await {
                     Ok(snapshot) => {
-                        self.send(from, Class::Bulk, &Frame::Fetched { id, snapshot });
+                        self.send(from, Priority::Bulk, &Frame::Fetched { id, snapshot });
                     }
                     // Do not respond, because reporting that there is no snapshot could be wrong.
                     Err(error) => {
@@ -360,12 +366,12 @@ impl Replicas {
                     }
                 }
             }
-            Frame::Complete { id, shard } => self.look((from, id), shard),
+            Frame::Complete { id, shard } => self.backfill((from, id), shard),
             Frame::Saved { id, oldest } => {
-                self.answer(from, id, Answer::Saved(oldest));
+                self.answer(from, id, Response::Saved(oldest));
             }
             Frame::Completed { id, problem } => {
-                self.answer(from, id, Answer::Completed(problem));
+                self.answer(from, id, Response::Completed(problem));
             }
             // The fetch has already timed out.
             Frame::Fetched { snapshot: Some(snapshot), .. } => self.save_late(snapshot).await,
@@ -374,9 +380,9 @@ impl Replicas {
     }
 
     /// Passes a response to its pending request, or returns it if the request is no longer pending.
-    fn answer(&self, from: Member, id: u64, answer: Answer) -> Option<Answer> {
+    fn answer(&self, from: Member, id: u64, answer: Response) -> Option<Response> {
         match self.lock().waiting.get(&id) {
-            Some(waiting) => waiting.send((from, answer)).err().map(|unheard| unheard.0.1),
+            Some(waiting) => waiting.send((from, answer)).err().map(|undelivered| undelivered.0.1),
             None => Some(answer),
         }
     }
@@ -385,17 +391,17 @@ impl Replicas {
 /// Receiver of frames from the transport.
 struct Inbox {
     frames: mpsc::Sender<(Member, Frame)>,
-    replicas: Weak<Replicas>,
+    replicas: Weak<SnapshotReplicator>,
 }
 
 impl Inbox {
     /// Passes a fetched snapshot directly to its pending request, because it could wait for minutes
     /// behind snapshots to be saved. Returns the frame if it still needs processing.
-    fn unheard(&self, from: Member, frame: Frame) -> Option<Frame> {
+    fn undelivered(&self, from: Member, frame: Frame) -> Option<Frame> {
         let Frame::Fetched { id, snapshot } = frame else { return Some(frame) };
-        match self.replicas.upgrade()?.answer(from, id, Answer::Fetched(snapshot))? {
-            Answer::Fetched(snapshot) => Some(Frame::Fetched { id, snapshot }),
-            Answer::Saved(_) | Answer::Completed(_) => None,
+        match self.replicas.upgrade()?.answer(from, id, Response::Fetched(snapshot))? {
+            Response::Fetched(snapshot) => Some(Frame::Fetched { id, snapshot }),
+            Response::Saved(_) | Response::Completed(_) => None,
         }
     }
 }
@@ -405,7 +411,7 @@ impl Receiver for Inbox {
         let Event::Frame { from, frame, .. } = event else { return };
         match Frame::decode(&frame) {
             Ok(frame) => {
-                let Some(frame) = self.unheard(from, frame) else { return };
+                let Some(frame) = self.undelivered(from, frame) else { return };
                 if self.frames.try_send((from, frame)).is_err() {
                     tracing::debug!(%from, "the snapshot queue is full; dropping a frame");
                 }

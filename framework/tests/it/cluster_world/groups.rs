@@ -11,9 +11,10 @@ use std::{
 
 use duractor::cluster::{Groups, connect::OpenGroups};
 use duractor_journal::{
-    Ack, AllDone, AppendBatch, AppendDone, Deletions, EntityId, Env, GroupStatus, Head, Journal,
-    JournalError, Limits, LogConfig, Member, MemoryJournal, Position, RecordChunks, ReplayRange,
-    Replication, Role, Seq, ShardId, Shortage, Term, Transport, transport::memory::MemoryNetwork,
+    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Deletions, EntityId, Env,
+    GroupStatus, Head, Journal, JournalError, Limits, LogConfig, Member, MemoryJournal, Position,
+    RecordChunks, ReplayRange, Replication, Role, Seq, ShardId, Term, Transport,
+    transport::memory::MemoryNetwork,
 };
 use futures_util::{
     future::BoxFuture,
@@ -126,7 +127,7 @@ impl OpenGroups for Opener {
             if world.damaged.lock().unwrap().remove(&me) {
                 return Err(JournalError::corrupt(config.dir.join("META"), 7, "a flipped bit"));
             }
-            Ok(Arc::new(Replicas { world, me, transport: replication.transport }) as _)
+            Ok(Arc::new(MockGroups { world, me, transport: replication.transport }) as _)
         })
     }
 
@@ -155,13 +156,13 @@ impl OpenGroups for Opener {
 }
 
 /// A node's replicas of all groups.
-struct Replicas {
+struct MockGroups {
     world: Arc<World>,
     me: Member,
     transport: Arc<dyn Transport>,
 }
 
-impl Replicas {
+impl MockGroups {
     fn check_leader(&self, shard: ShardId) -> Result<(), JournalError> {
         let group = self.world.group_of(shard.0);
         if group.leader == Some(self.me) {
@@ -170,7 +171,7 @@ impl Replicas {
         Err(JournalError::NotLeader { shard, leader: group.leader })
     }
 
-    fn refuse<T>(&self, shard: ShardId, reason: &str) -> Result<T, JournalError> {
+    fn reject<T>(&self, shard: ShardId, reason: &str) -> Result<T, JournalError> {
         Err(JournalError::Membership { shard, reason: reason.into() })
     }
 
@@ -186,7 +187,7 @@ impl Replicas {
             let mut failing = self.world.failing.lock().unwrap();
             if *failing > 0 {
                 *failing -= 1;
-                return self.refuse(shard, "injected failure");
+                return self.reject(shard, "injected failure");
             }
         }
         // A replica can reach its leader only over accepted links.
@@ -195,7 +196,7 @@ impl Replicas {
         let old = self.world.group_of(shard.0);
         for who in [&old.voters, &voters] {
             if who.iter().filter(up).count() * 2 <= who.len() {
-                return self.refuse(shard, "no quorum");
+                return self.reject(shard, "no quorum");
             }
         }
         if !voters
@@ -203,7 +204,7 @@ impl Replicas {
             .chain(&learners)
             .all(|m| up(&m) || old.learners.contains(m))
         {
-            return self.refuse(shard, "a new replica cannot be reached");
+            return self.reject(shard, "a new replica cannot be reached");
         }
         let mut groups = self.world.groups.lock().unwrap();
         let group = &mut groups[usize::from(shard.0)];
@@ -215,7 +216,7 @@ impl Replicas {
     }
 }
 
-impl Groups for Replicas {
+impl Groups for MockGroups {
     fn initialize(
         &self,
         shard: ShardId,
@@ -227,7 +228,7 @@ impl Groups for Replicas {
             group.voters = voters;
             Ok(())
         } else {
-            self.refuse(shard, "the group is already initialized")
+            self.reject(shard, "the group is already initialized")
         };
         Box::pin(async { result })
     }
@@ -307,7 +308,7 @@ impl Groups for Replicas {
             tokio::task::yield_now().await;
             self.check_leader(shard)?;
             if !self.transport.peers().contains(&to) {
-                return self.refuse(shard, "the transfer target cannot be reached");
+                return self.reject(shard, "the transfer target cannot be reached");
             }
             self.world.transfers.lock().unwrap().push((shard, to));
             let mut groups = self.world.groups.lock().unwrap();
@@ -319,7 +320,7 @@ impl Groups for Replicas {
     }
 }
 
-impl Journal for Replicas {
+impl Journal for MockGroups {
     fn limits(&self) -> Limits {
         self.world.journal.limits()
     }
@@ -335,10 +336,10 @@ impl Journal for Replicas {
         }
     }
 
-    fn shortage(&self, _: ShardId) -> Option<Shortage> {
+    fn shortage(&self, _: ShardId) -> Option<Backpressure> {
         let error = JournalError::DiskFull { message: "injected".into() };
         let full = self.world.full.lock().unwrap().contains(&self.me);
-        full.then_some(Shortage { bytes: 0, error })
+        full.then_some(Backpressure { bytes: 0, error })
     }
 
     fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
@@ -348,7 +349,7 @@ impl Journal for Replicas {
         }
     }
 
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         let Some(first) = batches.first() else { return done(Ok(Vec::new())) };
         match self.check_leader(first.entity.shard(self.world.shards)) {
             Ok(()) => self.world.journal.submit_all(batches, done),

@@ -15,7 +15,7 @@ use std::{
 
 use duractor::{
     Env, Node, NodeBuilder,
-    cluster::{Cluster, ClusterError, Parts, discovery::Fixed},
+    cluster::{Cluster, ClusterComponents, ClusterError, discovery::Fixed},
     config::{Config, Loader},
 };
 use duractor_journal::{Member, transport::memory::MemoryNetwork};
@@ -59,12 +59,12 @@ impl Place {
         values.into_iter().fold(Loader::new(), set).load().unwrap()
     }
 
-    pub fn parts(&self, node: u32) -> Parts {
+    pub fn parts(&self, node: u32) -> ClusterComponents {
         self.parts_of(self.config(node))
     }
 
-    pub fn parts_of(&self, config: Config) -> Parts {
-        Parts {
+    pub fn parts_of(&self, config: Config) -> ClusterComponents {
+        ClusterComponents {
             env: Env::production(),
             connect: Wire::new(self.network.clone(), config.net.listen.clone()),
             open: Arc::new(Opener(self.world.clone())),

@@ -16,10 +16,10 @@ use std::{
 use bytes::Bytes;
 use duractor::{Journal, Node, NodeBuilder, SnapshotStore};
 use duractor_journal::{
-    Ack, AllDone, AppendBatch, AppendDone, Deletions, EntityId, Head, JournalError, Limits, Member,
-    MemoryJournal, Ownership, Ownerships, Position, RecordChunks, ReplayRange, Seq, ShardId, Term,
-    Transport,
-    transport::{Channel, Class, Event, Receiver, SendError},
+    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, Head, JournalError,
+    Limits, Member, MemoryJournal, Ownership, Ownerships, Position, RecordChunks, ReplayRange, Seq,
+    ShardId, Term, Transport,
+    transport::{Channel, Event, Priority, Receiver, SendError},
 };
 use duractor_snapshot::MemorySnapshots;
 use futures_util::{StreamExt, future::BoxFuture, stream};
@@ -96,7 +96,7 @@ impl Group {
         for view in views {
             let mine = leader == Some(view.me);
             let change = if mine { Ownership::Mine { term } } else { Ownership::Other { leader } };
-            view.hear(change);
+            view.notify(change);
         }
     }
 }
@@ -124,7 +124,7 @@ impl View {
         self.seen.lock().unwrap()
     }
 
-    fn hear(&self, change: Ownership) {
+    fn notify(&self, change: Ownership) {
         let mut seen = self.seen();
         if seen.cut {
             return seen.missed.push_back(change);
@@ -145,7 +145,7 @@ impl View {
         self.seen().cut = false;
         self.confirm_now();
         let missed = std::mem::take(&mut self.seen().missed);
-        missed.into_iter().for_each(|change| self.hear(change));
+        missed.into_iter().for_each(|change| self.notify(change));
     }
 
     /// Completes the waiting confirmations. The view still misses elections.
@@ -156,7 +156,7 @@ impl View {
     }
 
     /// Makes this node the permanent owner, as in a single-node journal.
-    pub fn own_for_ever(&self) {
+    pub fn own_permanently(&self) {
         self.group.lock().leader = Some(self.me);
         self.seen().last = Some(Ownership::Mine { term: Term(0) });
     }
@@ -212,22 +212,22 @@ impl Journal for View {
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
         self.claims.fetch_add(1, SeqCst);
-        let mut refused = self.not_leader(shard);
+        let mut result = self.not_leader(shard);
         let left = &mut self.seen().claims_fail;
         if *left > 0 {
             *left -= 1;
-            refused = Err(JournalError::Unavailable { shard, reason: "planted".into() });
+            result = Err(JournalError::Unavailable { shard, reason: "planted".into() });
         }
         let group = self.group.clone();
         Box::pin(async move {
-            refused?;
+            result?;
             let epoch = group.memory.claim(shard).await?;
             group.lock().epochs[usize::from(shard.0)] = epoch;
             Ok(epoch)
         })
     }
 
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AllDone) {
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         let shard = batches.first().map_or(ShardId(0), |batch| batch.entity.shard(SHARDS));
         if let Some(done) = self.admit_write(shard, done) {
             self.group.memory.submit_all(batches, done);
@@ -244,15 +244,15 @@ impl Journal for View {
         self.confirms.fetch_add(1, SeqCst);
         let (group, me) = (self.group.clone(), self.me);
         let mut seen = self.seen();
-        let heard = seen.cut.then(|| {
-            let (told, heard) = oneshot::channel();
-            seen.confirming.push(told);
-            heard
+        let receiver = seen.cut.then(|| {
+            let (sender, receiver) = oneshot::channel();
+            seen.confirming.push(sender);
+            receiver
         });
         drop(seen);
         Box::pin(async move {
-            if let Some(heard) = heard {
-                heard.await.ok();
+            if let Some(receiver) = receiver {
+                receiver.await.ok();
             }
             let inner = group.lock();
             if inner.leader != Some(me) {
@@ -275,16 +275,16 @@ impl Journal for View {
     }
 
     fn ownerships(&self) -> Ownerships {
-        let (told, heard) = mpsc::unbounded_channel();
+        let (sender, receiver) = mpsc::unbounded_channel();
         let mut seen = self.seen();
         let now = seen.last.unwrap_or(Ownership::Other { leader: None });
         for shard in 0..SHARDS {
-            told.send((ShardId(shard), now)).unwrap();
+            sender.send((ShardId(shard), now)).unwrap();
         }
-        seen.followers.push(told);
-        stream::unfold(heard, async |mut heard| {
-            let next = heard.recv().await?;
-            Some((next, heard))
+        seen.followers.push(sender);
+        stream::unfold(receiver, async |mut receiver| {
+            let next = receiver.recv().await?;
+            Some((next, receiver))
         })
         .boxed()
     }
@@ -348,7 +348,7 @@ struct End {
 
 impl Wires {
     /// Returns whether `member` is listening on `channel`.
-    pub fn hears(&self, member: Member, channel: Channel) -> bool {
+    pub fn is_listening(&self, member: Member, channel: Channel) -> bool {
         self.inner.lock().unwrap().listeners.contains_key(&(member, channel as u8))
     }
 
@@ -386,7 +386,13 @@ impl Transport for End {
         64 << 20
     }
 
-    fn send(&self, to: Member, channel: Channel, _: Class, frame: Bytes) -> Result<(), SendError> {
+    fn send(
+        &self,
+        to: Member,
+        channel: Channel,
+        _: Priority,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
         let ends = self.wires.inner.lock().unwrap();
         if ends.cut.contains(&(self.me, to)) {
             return Err(SendError::NotConnected);

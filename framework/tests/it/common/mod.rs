@@ -186,7 +186,7 @@ impl Handle<Forward> for Account {
     fn handle(&self, _: &Balance, forward: Forward, _: &Context) -> Effect<Self, ()> {
         let Forward { key, by } = forward;
         Self::persist(Moved::Added { by: -by })
-            .then(async move |cx: duractor::SideContext| {
+            .then(async move |cx: duractor::SideEffectContext| {
                 cx.entity::<Account>(&key)?.ask(Add { by }).await?;
                 Ok(())
             })
@@ -274,7 +274,7 @@ pub fn request(id: &str) -> RequestId {
 /// instead.
 pub async fn finish(node: Node) {
     node.shutdown().await;
-    let counts = node.ledger();
+    let counts = node.command_stats();
     assert_eq!(counts.open(), 0, "every accepted command must be accounted for: {counts:?}");
     assert_eq!(
         counts.accepted,

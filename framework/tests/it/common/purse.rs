@@ -6,7 +6,7 @@ use std::time::Duration;
 use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
 
 /// An amount whose event the journal rejects.
-pub const UNFIT: i64 = 999;
+pub const UNWRITABLE_AMOUNT: i64 = 999;
 
 #[derive(Event)]
 pub enum Changed {
@@ -70,10 +70,10 @@ impl EventSourced for Purse {
         self.settings.clone()
     }
 
-    /// Returns a tag that is too long for the journal if the amount is `UNFIT`.
+    /// Returns a tag that is too long for the journal if the amount is `UNWRITABLE_AMOUNT`.
     fn tags(&self, event: &Changed) -> Vec<String> {
         let Changed::Moved { by } = event;
-        if by.abs() == UNFIT { vec!["x".repeat(300)] } else { Vec::new() }
+        if by.abs() == UNWRITABLE_AMOUNT { vec!["x".repeat(300)] } else { Vec::new() }
     }
 }
 

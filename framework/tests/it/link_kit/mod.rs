@@ -85,11 +85,11 @@ struct State {
 
 impl Proxy {
     pub async fn start(target: SocketAddr) -> Self {
-        Self::turning(target, target).await
+        Self::switching(target, target).await
     }
 
     /// Starts a proxy that forwards the first connection to `first` and all later ones to `others`.
-    pub async fn turning(first: SocketAddr, others: SocketAddr) -> Self {
+    pub async fn switching(first: SocketAddr, others: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let state = Arc::new(State::default());
@@ -147,7 +147,7 @@ impl Drop for Proxy {
     }
 }
 
-const TAPE: usize = 64 << 10;
+const MAX_RECORDED_BYTES: usize = 64 << 10;
 
 async fn pass(
     mut from: tokio::net::tcp::OwnedReadHalf,
@@ -170,8 +170,8 @@ async fn pass(
             Ok(read) if read > 0 => {
                 if let Some((_, tape)) = &watched {
                     let mut tape = tape.lock().unwrap();
-                    let room = TAPE.saturating_sub(tape.len()).min(read);
-                    tape.extend_from_slice(&buffer[..room]);
+                    let capacity = MAX_RECORDED_BYTES.saturating_sub(tape.len()).min(read);
+                    tape.extend_from_slice(&buffer[..capacity]);
                 }
                 if to.write_all(&buffer[..read]).await.is_err() {
                     return;
@@ -183,23 +183,23 @@ async fn pass(
 }
 
 /// Timeout for every wait in the link tests.
-const GIVE_UP_AFTER: std::time::Duration = std::time::Duration::from_secs(30);
+const WAIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A receiver that records all events.
 #[derive(Default)]
-pub struct Heard {
+pub struct EventRecorder {
     pub events: Mutex<Vec<Event>>,
     more: Notify,
 }
 
-impl Receiver for Heard {
+impl Receiver for EventRecorder {
     fn event(&self, event: Event) {
         self.events.lock().unwrap().push(event);
         self.more.notify_waiters();
     }
 }
 
-impl Heard {
+impl EventRecorder {
     pub async fn until<T>(&self, found: impl Fn(&[Event]) -> Option<T>) -> T {
         let waited = async {
             loop {
@@ -211,7 +211,7 @@ impl Heard {
                 more.await;
             }
         };
-        match tokio::time::timeout(GIVE_UP_AFTER, waited).await {
+        match tokio::time::timeout(WAIT_TIMEOUT, waited).await {
             Ok(found) => found,
             Err(_) => {
                 panic!("timed out waiting for an event; received {:?}", self.events.lock().unwrap())
@@ -237,6 +237,6 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    let in_time = tokio::time::timeout(GIVE_UP_AFTER, waited).await;
+    let in_time = tokio::time::timeout(WAIT_TIMEOUT, waited).await;
     assert!(in_time.is_ok(), "timed out waiting until {what}");
 }

@@ -3,8 +3,8 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor::{
-    Chunk, DurableState, Env, Projection, Replace, RequestId, SideError, Singleton, Timestamp,
-    cluster::Parts, config::Loader, prelude::*,
+    BoxError, Chunk, DurableState, Env, Projection, Replace, RequestId, Singleton, Timestamp,
+    cluster::ClusterComponents, config::Loader, prelude::*,
 };
 use duractor_journal::{env::Clock, transport::memory::MemoryNetwork};
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,7 @@ impl App {
     }
 
     /// Returns the components of a cluster member that uses real files and an in-memory network.
-    pub(super) fn member(&self, dir: &Path, number: u32) -> Parts {
+    pub(super) fn member(&self, dir: &Path, number: u32) -> ClusterComponents {
         let address = format!("node-{number}.test:7400");
         let config = Loader::new()
             .set("node.number", number.to_string())
@@ -105,7 +105,7 @@ impl App {
             .set("log.unsealed_segments", "1")
             .load()
             .unwrap();
-        Parts::new(config, self.env.clone(), Wire::new(self.network.clone(), address))
+        ClusterComponents::new(config, self.env.clone(), Wire::new(self.network.clone(), address))
     }
 }
 
@@ -244,7 +244,7 @@ impl Projection for Deposits {
     const NAME: &'static str = "deposits";
     type Entity = Account;
 
-    async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
+    async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
         for committed in chunk.events {
             let (cents, timestamp) = (committed.event.cents, committed.timestamp);
             self.0.send(Activity::Projected { cents, timestamp })?;

@@ -97,7 +97,7 @@ async fn check_events(node: &Node) {
 
 async fn check_account(node: &Node) {
     let account = node.entity::<Account>("alice").unwrap();
-    let applied = account.ask(CountApplied).once().await.unwrap();
+    let applied = account.ask(CountApplied).with_generated_request_id().await.unwrap();
     assert!(applied < DEPOSITS, "the account did not recover from its snapshot");
 
     // The first request id is in the snapshot, and the last one is in the events after it.
@@ -106,10 +106,10 @@ async fn check_account(node: &Node) {
         let reply = account.ask(Deposit(n)).request_id(request_id(n)).await.unwrap();
         assert_eq!(reply, balance_after(n), "request {n} was not recognized as a duplicate");
     }
-    let balance = account.ask(Deposit(1)).once().await.unwrap();
+    let balance = account.ask(Deposit(1)).with_generated_request_id().await.unwrap();
     assert_eq!(balance, balance_after(DEPOSITS) + REMINDER_CENTS + 1);
 
-    let pending = account.follow_ups().await.unwrap();
+    let pending = account.pending_work().await.unwrap();
     let reminders: Vec<_> = pending.reminders.iter().map(|it| (it.name.as_str(), it.due)).collect();
     assert_eq!((reminders, pending.dead), (vec![("future", FUTURE_AT)], 0));
 }
@@ -119,10 +119,13 @@ async fn check_counters(node: &Node) {
     let visits = node.entity::<Counter>("visits").unwrap();
     assert!(visits.history(Seq(1), 1).await.unwrap().is_empty(), "deleted events came back");
     assert_eq!(visits.ask(Increment(1)).request_id(request_id(1)).await.unwrap(), 1);
-    assert_eq!(visits.ask(Increment(1)).once().await.unwrap(), INCREMENTS + 1);
+    assert_eq!(visits.ask(Increment(1)).with_generated_request_id().await.unwrap(), INCREMENTS + 1);
 
     let receiver = node.entity::<Counter>("receiver").unwrap();
-    assert_eq!(receiver.ask(Increment(1)).once().await.unwrap(), DELIVERED_INCREMENT + 1);
+    assert_eq!(
+        receiver.ask(Increment(1)).with_generated_request_id().await.unwrap(),
+        DELIVERED_INCREMENT + 1
+    );
 }
 
 /// Checks that the writer's session still holds the lock. Its lease restarts with the node.

@@ -77,7 +77,7 @@ async fn populate(node: &Node) -> Guard {
     for n in 1..=DEPOSITS {
         account.ask(Deposit(n)).request_id(request_id(n)).await.unwrap();
     }
-    account.ask(StartWork).once().await.unwrap();
+    account.ask(StartWork).with_generated_request_id().await.unwrap();
 
     let options = SessionOptions::default().ttl(Duration::from_secs(3_600)).label("writer");
     let guard = node.open_session(options).lock("report").unwrap().acquire().await.unwrap();

@@ -32,7 +32,7 @@ const END: u8 = 3;
 
 /// The progress of sending or receiving an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ImageCursor {
     #[default]
     Start,
     /// Within an entity, after the batch that ends with this sequence number.
@@ -43,34 +43,34 @@ pub(crate) enum Place {
     End,
 }
 
-impl Place {
+impl ImageCursor {
     /// Encodes the cursor for sending.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Place::Start => out.push(0),
-            Place::Batch(entity, seq) => {
+            ImageCursor::Start => out.push(0),
+            ImageCursor::Batch(entity, seq) => {
                 out.push(1);
                 put_entity(&mut out, entity);
                 put_varint(&mut out, seq.0);
             }
-            Place::Entity(entity) => {
+            ImageCursor::Entity(entity) => {
                 out.push(2);
                 put_entity(&mut out, entity);
             }
-            Place::End => out.push(3),
+            ImageCursor::End => out.push(3),
         }
         out.into()
     }
 
     /// The inverse of [`encode`](Self::encode). Returns `None` if the bytes are malformed.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Place> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<ImageCursor> {
         let mut reader = Reader::new(bytes);
         let place = match reader.byte()? {
-            0 => Place::Start,
-            1 => Place::Batch(reader.entity()?, Seq(reader.varint()?)),
-            2 => Place::Entity(reader.entity()?),
-            3 => Place::End,
+            0 => ImageCursor::Start,
+            1 => ImageCursor::Batch(reader.entity()?, Seq(reader.varint()?)),
+            2 => ImageCursor::Entity(reader.entity()?),
+            3 => ImageCursor::End,
             _ => return None,
         };
         (reader.remaining() == 0).then_some(place)
@@ -102,7 +102,7 @@ pub(crate) struct ChunkBuilder {
 }
 
 impl ChunkBuilder {
-    pub(crate) fn new(cut: &Cut, from: &Place) -> Self {
+    pub(crate) fn new(cut: &Cut, from: &ImageCursor) -> Self {
         let mut bytes = vec![0; 4];
         bytes.push(VERSION);
         for n in [u64::from(cut.shard.0), cut.at.index, cut.at.term, cut.epoch.0] {
@@ -156,7 +156,7 @@ pub(crate) enum Record<'a> {
 /// A received chunk with a valid checksum.
 pub(crate) struct Chunk<'a> {
     pub cut: Cut,
-    pub from: Place,
+    pub from: ImageCursor,
     records: Reader<'a>,
 }
 
@@ -182,7 +182,7 @@ impl<'a> Chunk<'a> {
         let shard = ShardId(u16::try_from(reader.varint()?).ok()?);
         let (index, term) = (reader.index()?, reader.varint()?);
         let cut = Cut { shard, at: LogId { term, index }, epoch: Term(reader.varint()?) };
-        Some(Self { cut, from: Place::decode(reader.bytes()?)?, records: reader })
+        Some(Self { cut, from: ImageCursor::decode(reader.bytes()?)?, records: reader })
     }
 
     /// Returns the next record, or `None` after the last.

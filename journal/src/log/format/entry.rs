@@ -99,12 +99,12 @@ impl Ops {
     pub(crate) fn parse(shard: ShardId, bytes: Bytes) -> Option<Self> {
         let (mut at, mut count, mut records) = (0, 0, 0u32);
         // Number of batches still expected in the current atomic append.
-        let mut bound = 0;
+        let mut linked = 0;
         while at < bytes.len() {
             let header = Header::parse_unstamped(&bytes[at..])?;
             let fits = header.shard == shard
                 && matches!(header.kind, Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together)
-                && (bound == 0 || header.kind == Kind::Batch)
+                && (linked == 0 || header.kind == Kind::Batch)
                 && header.position.index() == 0
                 && u32::from(header.position.offset()) == records
                 && header.frame_bytes() <= bytes.len() - at;
@@ -112,9 +112,9 @@ impl Ops {
                 return None;
             }
             let payload = &bytes[at + HEADER_BYTES..at + header.frame_bytes()];
-            bound = match header.kind {
+            linked = match header.kind {
                 Kind::Together => super::codec::decode_together(payload)?,
-                _ => bound.saturating_sub(1),
+                _ => linked.saturating_sub(1),
             };
             records += match header.kind {
                 Kind::Batch => super::codec::batch_count(payload)?,
@@ -124,7 +124,7 @@ impl Ops {
             at += header.frame_bytes();
         }
         let fits = records as usize <= Position::MAX_RECORDS_PER_ENTRY;
-        (count > 0 && bound == 0 && fits).then_some(Self { bytes, count, records, tag: 0 })
+        (count > 0 && linked == 0 && fits).then_some(Self { bytes, count, records, tag: 0 })
     }
 
     /// Iterates over the writes in order. The payloads share the entry's buffer.

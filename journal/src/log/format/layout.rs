@@ -131,7 +131,7 @@ pub(crate) fn sealed_name(first: u64, last: u64, generation: u32) -> String {
 
 /// A file's type according to its name.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Named {
+pub(crate) enum FileName {
     Segment(u64),
     Sealed { first: u64, last: u64, generation: u32 },
     Temporary,
@@ -139,12 +139,12 @@ pub(crate) enum Named {
 }
 
 /// Parses a file name.
-pub(crate) fn parse_name(name: &str) -> Named {
+pub(crate) fn parse_name(name: &str) -> FileName {
     if name.ends_with(".tmp") {
-        return Named::Temporary;
+        return FileName::Temporary;
     }
     if let Some(id) = name.strip_suffix(".log").and_then(|n| n.parse().ok()) {
-        return Named::Segment(id);
+        return FileName::Segment(id);
     }
     let parts = || {
         let (range, generation) = name.strip_suffix(".sealed")?.split_once(".g")?;
@@ -152,14 +152,14 @@ pub(crate) fn parse_name(name: &str) -> Named {
         Some((first.parse().ok()?, last.parse().ok()?, generation.parse().ok()?))
     };
     match parts() {
-        Some((first, last, generation)) => Named::Sealed { first, last, generation },
-        None => Named::Other,
+        Some((first, last, generation)) => FileName::Sealed { first, last, generation },
+        None => FileName::Other,
     }
 }
 
 /// Creates a file atomically: `fill` writes it under a temporary name, and it is then renamed.
 /// After a crash, the file is either complete or absent.
-pub(crate) fn create_whole<T>(
+pub(crate) fn create_atomically<T>(
     disk: &dyn Disk,
     dir: &Path,
     name: &str,
@@ -249,7 +249,7 @@ impl Meta {
             salt: 0,
             log_id: new.log_id,
         };
-        create_whole(disk, dir, "META", |file| file.write_at(0, &header.to_bytes()))?;
+        create_atomically(disk, dir, "META", |file| file.write_at(0, &header.to_bytes()))?;
         Ok(new)
     }
 }
@@ -260,13 +260,13 @@ mod tests {
 
     #[test]
     fn file_names_round_trip() {
-        assert_eq!(parse_name(&segment_name(7)), Named::Segment(7));
+        assert_eq!(parse_name(&segment_name(7)), FileName::Segment(7));
         assert_eq!(
             parse_name(&sealed_name(1, 6, 2)),
-            Named::Sealed { first: 1, last: 6, generation: 2 }
+            FileName::Sealed { first: 1, last: 6, generation: 2 }
         );
-        assert_eq!(parse_name("0000000000000007.log.tmp"), Named::Temporary);
-        assert_eq!(parse_name("META"), Named::Other);
-        assert_eq!(parse_name("x-y.g1.sealed"), Named::Other);
+        assert_eq!(parse_name("0000000000000007.log.tmp"), FileName::Temporary);
+        assert_eq!(parse_name("META"), FileName::Other);
+        assert_eq!(parse_name("x-y.g1.sealed"), FileName::Other);
     }
 }

@@ -5,13 +5,13 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 
-use super::replay::{Extent, read_frames, take_piece};
+use super::replay::{Extent, read_frames, take_chunk};
 use crate::{
     error::JournalError,
     id::{EntityId, Seq, ShardId, Term},
     log::{
         format::{
-            chunk::{ChunkBuilder, Cut, Place},
+            chunk::{ChunkBuilder, Cut, ImageCursor},
             codec::decode_batch_head,
             entry::LogId,
             frame::{Header, Kind},
@@ -21,7 +21,7 @@ use crate::{
             cursor::Cursor,
             file_set::{FileSet, Source},
             index::Run,
-            read_mode::{Access, Missed},
+            read_mode::{ReadMiss, ReadMode},
         },
     },
 };
@@ -39,7 +39,7 @@ pub(crate) struct Image {
     shards: u16,
     /// The per-file parts, which keep their files alive.
     parts: Vec<Part>,
-    place: Place,
+    place: ImageCursor,
     current: Option<Current>,
 }
 
@@ -55,7 +55,7 @@ enum Part {
 struct Current {
     entity: EntityId,
     /// The locations of its batches, oldest first.
-    stretches: VecDeque<Stretch>,
+    files_to_read: VecDeque<FileBatches>,
     /// Batches that were read but not yet emitted.
     batches: VecDeque<Batch>,
     /// Its highest sequence number as of the cut, as far as has been read.
@@ -66,7 +66,7 @@ struct Current {
 }
 
 /// An entity's batches in one file.
-struct Stretch {
+struct FileBatches {
     source: Source,
     runs: VecDeque<Run>,
     /// The highest sequence number according to the file.
@@ -112,7 +112,7 @@ impl Image {
                 }
             });
         }
-        Ok(Image { cut, shards, parts, place: Place::Start, current: None })
+        Ok(Image { cut, shards, parts, place: ImageCursor::Start, current: None })
     }
 
     /// Returns the cursor after the data emitted so far.
@@ -120,35 +120,35 @@ impl Image {
         self.place.encode()
     }
 
-    /// Resumes after a receiver's [cursor](crate::log::segment::checkpoint_receiver::Intake::cursor), which may come from
+    /// Resumes after a receiver's [cursor](crate::log::segment::checkpoint_receiver::CheckpointReceiver::cursor), which may come from
     /// chunks of this image or of another replica's.
     ///
     /// # Errors
     ///
     /// Returns [`JournalError::Corrupt`] if the cursor is malformed, or any read error.
     pub(crate) fn seek(&mut self, cursor: &[u8]) -> Result<(), JournalError> {
-        let place = Place::decode(cursor)
+        let place = ImageCursor::decode(cursor)
             .ok_or_else(|| crate::log::format::chunk::damaged("the cursor is malformed"))?;
         self.current = None;
         let entity = match &place {
-            Place::Batch(entity, _) | Place::Entity(entity) => Some(entity.clone()),
-            Place::Start | Place::End => None,
+            ImageCursor::Batch(entity, _) | ImageCursor::Entity(entity) => Some(entity.clone()),
+            ImageCursor::Start | ImageCursor::End => None,
         };
         for part in &mut self.parts {
             part.seek(entity.as_ref(), &self.cut)?;
         }
         match &place {
-            Place::Entity(entity) => {
+            ImageCursor::Entity(entity) => {
                 for part in &mut self.parts {
                     part.take(entity)?;
                 }
             }
-            Place::Batch(entity, seq) => {
+            ImageCursor::Batch(entity, seq) => {
                 let mut current = self.begin(entity.clone())?;
                 current.sent = *seq;
                 self.current = Some(current);
             }
-            Place::Start | Place::End => {}
+            ImageCursor::Start | ImageCursor::End => {}
         }
         self.place = place;
         Ok(())
@@ -164,16 +164,16 @@ impl Image {
     /// Returns [`JournalError::Unavailable`] if the cut is so old that later writes and deletions
     /// make it impossible to reconstruct; use a later cut. Also returns any read error.
     pub(crate) fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, JournalError> {
-        if self.place == Place::End {
+        if self.place == ImageCursor::End {
             return Ok(None);
         }
         let max = max_bytes.min(MAX_CHUNK_BYTES);
         let mut chunk = ChunkBuilder::new(&self.cut, &self.place);
         while chunk.is_empty() || chunk.len() < max {
             let Some(current) = &mut self.current else {
-                let Some(entity) = self.least() else {
+                let Some(entity) = self.next_entity() else {
                     chunk.end();
-                    self.place = Place::End;
+                    self.place = ImageCursor::End;
                     break;
                 };
                 self.current = Some(self.begin(entity)?);
@@ -187,13 +187,13 @@ impl Image {
                 Some(batch) => {
                     chunk.batch(&batch.header, &batch.payload);
                     current.sent = batch.last;
-                    self.place = Place::Batch(current.entity.clone(), batch.last);
+                    self.place = ImageCursor::Batch(current.entity.clone(), batch.last);
                 }
                 None => {
                     if current.last_seq > Seq::ZERO {
                         let deleted_to = current.deleted_to.min(current.last_seq);
                         chunk.entity(&current.entity, current.last_seq, deleted_to);
-                        self.place = Place::Entity(current.entity.clone());
+                        self.place = ImageCursor::Entity(current.entity.clone());
                     }
                     self.current = None;
                 }
@@ -213,11 +213,11 @@ impl Image {
     /// Returns any read error.
     pub(crate) fn next_deleted(
         &mut self,
-        most: usize,
+        max: usize,
     ) -> Result<Vec<(EntityId, Seq)>, JournalError> {
         let mut found = Vec::new();
-        while found.len() < most
-            && let Some(entity) = self.least()
+        while found.len() < max
+            && let Some(entity) = self.next_entity()
         {
             let Current { entity, deleted_to, .. } = self.begin(entity)?;
             if deleted_to > Seq::ZERO {
@@ -228,29 +228,29 @@ impl Image {
     }
 
     /// Returns the next entity across all files.
-    fn least(&self) -> Option<EntityId> {
+    fn next_entity(&self) -> Option<EntityId> {
         self.parts.iter().filter_map(Part::front).min().map(|(_, entity)| entity.clone())
     }
 
     /// Collects the locations of an entity's batches from all files.
     fn begin(&mut self, entity: EntityId) -> Result<Current, JournalError> {
-        let mut stretches = VecDeque::new();
+        let mut files_to_read = VecDeque::new();
         let mut deleted_to = None;
         for part in &mut self.parts {
-            let Some((stretch, deleted)) = part.take(&entity)? else { continue };
-            stretches.push_back(stretch);
+            let Some((file_batches, deleted)) = part.take(&entity)? else { continue };
+            files_to_read.push_back(file_batches);
             deleted_to = deleted_to.max(deleted);
         }
         let deleted_to = deleted_to.unwrap_or_default();
-        for stretch in &mut stretches {
+        for file_batches in &mut files_to_read {
             // If the file extends beyond the cut, all batches must be read to find the cut.
-            if stretch.whole {
-                stretch.runs.retain(|run| run.last_seq > deleted_to.0);
+            if file_batches.whole {
+                file_batches.runs.retain(|run| run.last_seq > deleted_to.0);
             }
         }
         Ok(Current {
             entity,
-            stretches,
+            files_to_read,
             batches: VecDeque::new(),
             last_seq: Seq::ZERO,
             deleted_to,
@@ -266,8 +266,9 @@ impl Part {
             let end = places.partition_point(|place| cut.holds(place.position));
             // Anything indexed from now on is after the cut, and later in the file than these
             // batches.
-            let after =
-                |place: &crate::log::segment::index::Place| place.offset + u64::from(place.len);
+            let after = |place: &crate::log::segment::index::BatchLocation| {
+                place.offset + u64::from(place.len)
+            };
             end.checked_sub(1).map_or(0, |last| after(&places[last]))
         });
         let entities = live.entities(cut.shard).map(|id| (id.hash64(), id));
@@ -304,14 +305,17 @@ impl Part {
 
     /// If `entity` is next, returns its batches in this file and the deletion point that the file
     /// records.
-    fn take(&mut self, entity: &EntityId) -> Result<Option<(Stretch, Option<Seq>)>, JournalError> {
+    fn take(
+        &mut self,
+        entity: &EntityId,
+    ) -> Result<Option<(FileBatches, Option<Seq>)>, JournalError> {
         match self {
             Part::Sealed { cursor, whole } => {
                 let source = Source::Sealed(cursor.sealed().clone());
                 let whole = *whole;
                 Ok(cursor.take(entity)?.map(|index| {
                     let (runs, last_seq) = (index.runs.into(), index.last_seq);
-                    (Stretch { source, runs, last_seq, whole }, index.deleted_to)
+                    (FileBatches { source, runs, last_seq, whole }, index.deleted_to)
                 }))
             }
             Part::Live { live, entities, end } => {
@@ -327,7 +331,7 @@ impl Part {
                 let runs: VecDeque<Run> = runs;
                 let last_seq = runs.back().map_or(Seq::ZERO, |run| Seq(run.last_seq));
                 let source = Source::Live(live.clone());
-                Ok(Some((Stretch { source, runs, last_seq, whole: true }, deleted_to)))
+                Ok(Some((FileBatches { source, runs, last_seq, whole: true }, deleted_to)))
             }
         }
     }
@@ -351,9 +355,9 @@ impl Current {
                 }
                 return Ok(Some(batch));
             }
-            match self.stretches.front() {
+            match self.files_to_read.front() {
                 None => break,
-                Some(stretch) if stretch.runs.is_empty() => self.end_stretch(cut)?,
+                Some(file_batches) if file_batches.runs.is_empty() => self.finish_file(cut)?,
                 Some(_) => self.read(shards, cut)?,
             }
         }
@@ -366,41 +370,44 @@ impl Current {
     /// Ends the entity, because the cut lies before event `first`.
     fn cut_before(&mut self, first: Seq, cut: &Cut) -> Result<(), JournalError> {
         self.batches.clear();
-        self.stretches.clear();
-        if self.last_seq.next() == first { Ok(()) } else { Err(self.hidden(cut)) }
+        self.files_to_read.clear();
+        if self.last_seq.next() == first { Ok(()) } else { Err(self.cut_too_old(cut)) }
     }
 
     /// Moves on after all of the entity's batches in one file have been read.
-    fn end_stretch(&mut self, cut: &Cut) -> Result<(), JournalError> {
-        let Some(stretch) = self.stretches.pop_front() else { return Ok(()) };
-        if stretch.last_seq > self.last_seq && !stretch.whole {
+    fn finish_file(&mut self, cut: &Cut) -> Result<(), JournalError> {
+        let Some(file_batches) = self.files_to_read.pop_front() else { return Ok(()) };
+        if file_batches.last_seq > self.last_seq && !file_batches.whole {
             // Its newest events were deleted and removed, so it is unknown whether they preceded
             // the cut.
-            return Err(self.hidden(cut));
+            return Err(self.cut_too_old(cut));
         }
-        self.last_seq = self.last_seq.max(stretch.last_seq);
+        self.last_seq = self.last_seq.max(file_batches.last_seq);
         Ok(())
     }
 
     /// Reads more batches.
     fn read(&mut self, shards: u16, cut: &Cut) -> Result<(), JournalError> {
-        let Some(stretch) = self.stretches.front_mut() else { return Ok(()) };
-        if stretch.whole {
+        let Some(file_batches) = self.files_to_read.front_mut() else { return Ok(()) };
+        if file_batches.whole {
             let sent = self.sent.0;
-            while stretch.runs.front().is_some_and(|run| run.last_seq <= sent) {
-                stretch.runs.pop_front();
+            while file_batches.runs.front().is_some_and(|run| run.last_seq <= sent) {
+                file_batches.runs.pop_front();
             }
         }
-        let extents = take_piece(&mut stretch.runs, Extent::from);
+        let extents = take_chunk(&mut file_batches.runs, Extent::from);
         let (entity, batches) = (&self.entity, &mut self.batches);
-        let read = read_frames(&stretch.source, &extents, Access::Waiting, |header, payload| {
-            let head = decode_batch_head(payload).filter(|_| header.kind == Kind::Batch)?;
-            let fits = head.entity == *entity && entity.shard(shards) == cut.shard;
-            let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
-            let (header, payload) = (*header, payload.clone());
-            fits.then(|| batches.push_back(Batch { header, payload, first: head.first_seq, last }))
-        });
-        read.map_err(Missed::into_error)
+        let read =
+            read_frames(&file_batches.source, &extents, ReadMode::Blocking, |header, payload| {
+                let head = decode_batch_head(payload).filter(|_| header.kind == Kind::Batch)?;
+                let fits = head.entity == *entity && entity.shard(shards) == cut.shard;
+                let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
+                let (header, payload) = (*header, payload.clone());
+                fits.then(|| {
+                    batches.push_back(Batch { header, payload, first: head.first_seq, last })
+                })
+            });
+        read.map_err(ReadMiss::into_error)
     }
 
     fn gap(&self, found: Seq) -> JournalError {
@@ -408,7 +415,7 @@ impl Current {
         JournalError::corrupt("the log", 0, what)
     }
 
-    fn hidden(&self, cut: &Cut) -> JournalError {
+    fn cut_too_old(&self, cut: &Cut) -> JournalError {
         let reason = format!(
             "events of {} were deleted and removed after entry {}, so it is unknown which of \
              them were written before that entry",

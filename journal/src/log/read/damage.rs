@@ -14,7 +14,7 @@ use super::verify::damaged_shards;
 use crate::{error::JournalError, id::ShardId, log::segment::file_set::FileSet};
 
 /// Interval for reporting damage again if it persists, because the repair may have failed.
-const AGAIN: Duration = Duration::from_secs(600);
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The reason that a file is skipped.
 struct Damage {
@@ -27,21 +27,21 @@ struct Damage {
 
 /// The skipped files, by path.
 #[derive(Default)]
-pub(crate) struct Damages(Mutex<BTreeMap<PathBuf, Damage>>);
+pub(crate) struct DamagedFiles(Mutex<BTreeMap<PathBuf, Damage>>);
 
-impl Damages {
+impl DamagedFiles {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Damage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether a file can be rewritten, as far as is known.
-    pub(crate) fn is_sound(&self, path: &Path) -> bool {
+    pub(crate) fn is_intact(&self, path: &Path) -> bool {
         !self.lock().contains_key(path)
     }
 
     /// Records that rewriting `inputs` failed. If the cause is damage, one of them is skipped from
     /// now on; otherwise returns `false`.
-    pub(crate) fn note(&self, set: &FileSet, inputs: &[&PathBuf], error: &JournalError) -> bool {
+    pub(crate) fn record(&self, set: &FileSet, inputs: &[&PathBuf], error: &JournalError) -> bool {
         let file = match error {
             JournalError::Corrupt(found) => &found.file,
             // Assume that an unreadable sector stays unreadable.
@@ -72,7 +72,7 @@ impl Damages {
     pub(crate) fn report(&self) -> Vec<(ShardId, JournalError)> {
         let mut reports = Vec::new();
         for damage in self.lock().values_mut() {
-            if damage.reported.is_none_or(|at| at.elapsed() >= AGAIN) {
+            if damage.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 damage.reported = Some(Instant::now());
                 reports.extend(damage.shards.iter().map(|shard| (*shard, damage.error.clone())));
             }

@@ -17,19 +17,19 @@ use crate::{
         },
         segment::{
             file_set::{Files, Source},
-            index::{Place, Run},
-            read_mode::{Access, Missed},
+            index::{BatchLocation, Run},
+            read_mode::{ReadMiss, ReadMode},
         },
     },
     record::EventRecord,
 };
 
 /// Approximate size of the frames that make up one chunk.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// Frames that are separated by at most this many bytes are read together.
 const GAP_BYTES: u64 = 4096;
 /// Number of runs or batches per lookup in a segment's index.
-const LOOKUP: usize = 1024;
+const LOOKUP_BATCH: usize = 1024;
 
 /// A byte range of complete frames in a file.
 #[derive(Debug, Clone, Copy)]
@@ -48,16 +48,16 @@ impl From<Run> for Extent {
 pub(crate) fn read_frames(
     source: &Source,
     extents: &[Extent],
-    access: Access,
+    access: ReadMode,
     mut each: impl FnMut(&Header, &Bytes) -> Option<()>,
-) -> Result<(), Missed> {
+) -> Result<(), ReadMiss> {
     let (path, file, salt, len): (_, &Arc<dyn DiskFile>, _, _) = match source {
         Source::Live(live) => (&live.path, &live.file, live.salt, live.capacity),
         Source::Sealed(sealed) => (&sealed.path, &sealed.file, sealed.header.salt, sealed.len),
     };
     let mut rest = extents;
     while let Some(first) = rest.first() {
-        let (count, end) = together(rest);
+        let (count, end) = coalesce(rest);
         if end > len {
             return Err(JournalError::corrupt(
                 path,
@@ -87,13 +87,13 @@ pub(crate) fn read_frames(
 }
 
 /// Returns how many extents to coalesce into one read, and the end offset of that read.
-fn together(extents: &[Extent]) -> (usize, u64) {
+fn coalesce(extents: &[Extent]) -> (usize, u64) {
     let start = extents[0].offset;
     let mut end = start.saturating_add(extents[0].len);
     let mut count = 1;
     for next in &extents[1..] {
         let next_end = next.offset.saturating_add(next.len);
-        if next.offset < end || next.offset - end > GAP_BYTES || next_end - start > 2 * PIECE_BYTES
+        if next.offset < end || next.offset - end > GAP_BYTES || next_end - start > 2 * CHUNK_BYTES
         {
             break;
         }
@@ -104,12 +104,12 @@ fn together(extents: &[Extent]) -> (usize, u64) {
 }
 
 /// Takes items from the front until they add up to one chunk.
-pub(crate) fn take_piece<T: Copy>(
+pub(crate) fn take_chunk<T: Copy>(
     items: &mut VecDeque<T>,
     extent: impl Fn(T) -> Extent,
 ) -> Vec<Extent> {
     let (mut taken, mut bytes) = (Vec::new(), 0);
-    while bytes < PIECE_BYTES
+    while bytes < CHUNK_BYTES
         && let Some(item) = items.pop_front()
     {
         let extent = extent(item);
@@ -139,12 +139,12 @@ impl Replay {
 
     /// Returns the next events if that is possible without blocking. The result is empty at the
     /// end.
-    pub(crate) fn next_cached(&mut self) -> Result<Vec<EventRecord>, Missed> {
-        self.begin(Access::Cached)?;
+    pub(crate) fn next_cached(&mut self) -> Result<Vec<EventRecord>, ReadMiss> {
+        self.begin(ReadMode::Cached)?;
         // Roll back any progress if the read turns out to block.
         let before = (self.range, self.sources.clone(), self.runs.clone());
-        let read = self.next_by(Access::Cached);
-        if matches!(read, Err(Missed::Waits)) {
+        let read = self.next_by(ReadMode::Cached);
+        if matches!(read, Err(ReadMiss::WouldBlock)) {
             (self.range, self.sources, self.runs) = before;
         }
         read
@@ -152,12 +152,12 @@ impl Replay {
 
     /// Returns the next events. The result is empty at the end.
     pub(crate) fn next(&mut self) -> Result<Vec<EventRecord>, JournalError> {
-        let read = self.begin(Access::Waiting).and_then(|()| self.next_by(Access::Waiting));
-        read.map_err(Missed::into_error)
+        let read = self.begin(ReadMode::Blocking).and_then(|()| self.next_by(ReadMode::Blocking));
+        read.map_err(ReadMiss::into_error)
     }
 
     /// Finds the files that hold the events, on the first call only.
-    fn begin(&mut self, access: Access) -> Result<(), Missed> {
+    fn begin(&mut self, access: ReadMode) -> Result<(), ReadMiss> {
         if self.sources.is_none() {
             let from = self.range.from;
             let (head, sources) = self.files.now().find(&self.entity, from, access)?;
@@ -168,13 +168,13 @@ impl Replay {
         Ok(())
     }
 
-    fn next_by(&mut self, access: Access) -> Result<Vec<EventRecord>, Missed> {
+    fn next_by(&mut self, access: ReadMode) -> Result<Vec<EventRecord>, ReadMiss> {
         let mut records = Vec::new();
         while records.is_empty() && self.range.from <= self.range.to && self.range.max > 0 {
             let Some(source) = self.source() else {
                 return Err(self.gap("the end of the log").into());
             };
-            self.piece(&source, access, &mut records)?;
+            self.read_chunk(&source, access, &mut records)?;
         }
         Ok(records)
     }
@@ -191,7 +191,9 @@ impl Replay {
             if self.runs.is_empty() {
                 let from = self.range.from;
                 match &source {
-                    Source::Live(live) => self.runs.extend(live.runs(&self.entity, from, LOOKUP)),
+                    Source::Live(live) => {
+                        self.runs.extend(live.runs(&self.entity, from, LOOKUP_BATCH))
+                    }
                     Source::Sealed(_) => {
                         let wanted = |run: &Run| run.last_seq >= from.0;
                         self.runs.extend(std::mem::take(known).into_iter().filter(wanted));
@@ -206,13 +208,13 @@ impl Replay {
         None
     }
 
-    fn piece(
+    fn read_chunk(
         &mut self,
         source: &Source,
-        access: Access,
+        access: ReadMode,
         out: &mut Vec<EventRecord>,
-    ) -> Result<(), Missed> {
-        let extents = take_piece(&mut self.runs, Extent::from);
+    ) -> Result<(), ReadMiss> {
+        let extents = take_chunk(&mut self.runs, Extent::from);
         let (decoder, range) = (&mut self.decoder, &mut self.range);
         let mut gap = None;
         read_frames(source, &extents, access, |header, frame| {
@@ -250,7 +252,7 @@ pub(crate) struct Tail {
     shard: ShardId,
     after: Position,
     source: Option<Source>,
-    places: VecDeque<Place>,
+    places: VecDeque<BatchLocation>,
     decoder: Decoder,
 }
 
@@ -269,12 +271,12 @@ impl Tail {
             }
             let Some(source) = self.source.clone() else { break };
             let extents =
-                take_piece(&mut self.places, |p| Extent { offset: p.offset, len: p.len.into() });
+                take_chunk(&mut self.places, |p| Extent { offset: p.offset, len: p.len.into() });
             let decoder = &mut self.decoder;
-            read_frames(&source, &extents, Access::Waiting, |header, frame| {
+            read_frames(&source, &extents, ReadMode::Blocking, |header, frame| {
                 decoder.batch(header, frame, |_| true, &mut records)
             })
-            .map_err(Missed::into_error)?;
+            .map_err(ReadMiss::into_error)?;
             records.retain(|record| record.position > self.after);
             let Some(last) = records.last() else {
                 let at = extents.first().map_or(0, |extent| extent.offset);
@@ -290,19 +292,19 @@ impl Tail {
     fn look_up(&mut self) -> Result<bool, JournalError> {
         // Records in a later file may have been applied after an earlier file was checked, which
         // may by then have gained records that precede them. A second pass finds those.
-        match self.look_once()? {
+        match self.look_up_once()? {
             None => Ok(false),
             Some(true) => Ok(true),
-            Some(false) => Ok(self.look_once()?.is_some()),
+            Some(false) => Ok(self.look_up_once()?.is_some()),
         }
     }
 
     /// Searches the files once. Returns `None` if nothing was found, and otherwise whether it was
     /// in the first file.
-    fn look_once(&mut self) -> Result<Option<bool>, JournalError> {
+    fn look_up_once(&mut self) -> Result<Option<bool>, JournalError> {
         for (at, source) in self.files.now().of(self.shard).iter().enumerate() {
             let places = match source {
-                Source::Live(live) => live.order(self.shard, self.after, LOOKUP),
+                Source::Live(live) => live.order(self.shard, self.after, LOOKUP_BATCH),
                 Source::Sealed(sealed) => {
                     let mut places = sealed.order(self.shard, self.after)?;
                     places.retain(|place| place.last() > self.after);

@@ -10,7 +10,7 @@ use crate::{
     log::segment::{
         file_set::{FileSet, Source},
         footer::ShardRow,
-        read_mode::{Access, Missed},
+        read_mode::{ReadMiss, ReadMode},
         scan::verify_frames,
         sealed::Sealed,
     },
@@ -22,7 +22,9 @@ pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
     for source in set.sources() {
         frames += match source {
             Source::Live(live) => verify_frames(&live.path, &*live.file, live.salt, live.end())?,
-            Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => rest(set, source, sealed)?,
+            Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
+                verify_unreplaced(set, source, sealed)?
+            }
             Source::Sealed(sealed) => {
                 verify_frames(&sealed.path, &*sealed.file, sealed.header.salt, sealed.len)?
             }
@@ -33,7 +35,7 @@ pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
 
 /// Verifies a file in which some shards were replaced. Frames of the replaced shards are skipped:
 /// they may be corrupted and are never read.
-fn rest(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalError> {
+fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalError> {
     let counts = |row: &&ShardRow| !set.replaced_after(row.shard, sealed.header.last);
     let rows: Vec<&ShardRow> = sealed.shards.iter().filter(counts).collect();
     let mut frames = 0;
@@ -43,7 +45,7 @@ fn rest(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalE
     let shards = u64::from(set.shards().max(1));
     let counts = |hash: u64| rows.iter().any(|row| u64::from(row.shard.0) == hash % shards);
     for page in 0..if rows.is_empty() { 0 } else { sealed.trailer.pages } {
-        for (hash, offset) in sealed.page(page, Access::Waiting).map_err(Missed::into_error)? {
+        for (hash, offset) in sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)? {
             if counts(hash) {
                 frames += entity(source, sealed, offset)?;
             }
@@ -64,14 +66,14 @@ pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId
             let damage = entities.iter().filter(|entity| {
                 let runs = live.runs(entity, Seq::ZERO, usize::MAX);
                 let extents: Vec<_> = runs.into_iter().map(Extent::from).collect();
-                read_frames(source, &extents, Access::Waiting, |_, _| Some(())).is_err()
+                read_frames(source, &extents, ReadMode::Blocking, |_, _| Some(())).is_err()
             });
             damaged.extend(damage.map(|entity| entity.shard(set.shards())));
         }
         Source::Sealed(sealed) => {
             let shards = u64::from(set.shards().max(1));
             for page in 0..sealed.trailer.pages {
-                let Ok(rows) = sealed.page(page, Access::Waiting) else {
+                let Ok(rows) = sealed.page(page, ReadMode::Blocking) else {
                     damaged.extend(sealed.shards.iter().map(|row| row.shard));
                     continue;
                 };
@@ -93,12 +95,12 @@ fn order(sealed: &Sealed, row: &ShardRow) -> Result<u64, JournalError> {
 }
 
 fn entity(source: &Source, sealed: &Sealed, offset: u64) -> Result<u64, JournalError> {
-    let (_, index) = sealed.entity_at(offset, Access::Waiting).map_err(Missed::into_error)?;
+    let (_, index) = sealed.entity_at(offset, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
     let extents: Vec<_> = index.runs.into_iter().map(Extent::from).collect();
     let mut frames = 1;
-    let read = read_frames(source, &extents, Access::Waiting, |_, _| {
+    let read = read_frames(source, &extents, ReadMode::Blocking, |_, _| {
         frames += 1;
         Some(())
     });
-    read.map(|()| frames).map_err(Missed::into_error)
+    read.map(|()| frames).map_err(ReadMiss::into_error)
 }

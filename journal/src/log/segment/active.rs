@@ -9,12 +9,12 @@ use std::{
     },
 };
 
-use super::index::{EntityIndex, Place, Run, SegmentIndex};
+use super::index::{BatchLocation, EntityIndex, Run, SegmentIndex};
 use crate::{
     disk::{Disk, DiskFile},
     id::{EntityId, Position, Seq, ShardId},
     log::format::layout::{
-        FILE_HEADER_BYTES, FileHeader, FileKind, SYNC_BYTES, create_whole, segment_name,
+        FILE_HEADER_BYTES, FileHeader, FileKind, SYNC_BYTES, create_atomically, segment_name,
     },
 };
 
@@ -22,7 +22,7 @@ use crate::{
 const ZERO_BYTES: usize = 256 << 10;
 /// Number of entities copied per lock acquisition. This takes about 0.1 ms, during which writes
 /// wait.
-const AT_ONCE: usize = 1024;
+const ENTITIES_PER_LOCK: usize = 1024;
 
 /// A segment and its index, which covers only applied entries.
 pub(crate) struct Live {
@@ -59,7 +59,7 @@ impl Live {
         // free space from other writers each time.
         disk.check_room(dir, capacity)?;
         let name = segment_name(id);
-        let (file, ()) = create_whole(disk, dir, &name, |file| {
+        let (file, ()) = create_atomically(disk, dir, &name, |file| {
             file.write_at(0, &header.to_bytes())?;
             zero(file, FILE_HEADER_BYTES, capacity)
         })?;
@@ -94,10 +94,10 @@ impl Live {
         Ok(())
     }
 
-    /// Runs `look` with the index locked.
-    pub(crate) fn with<T>(&self, look: impl FnOnce(&mut SegmentIndex) -> T) -> T {
+    /// Runs `f` with the index locked.
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut SegmentIndex) -> T) -> T {
         // Nothing panics between two related changes to the index.
-        look(&mut self.index.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.index.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the end offset of the durable frames.
@@ -119,16 +119,21 @@ impl Live {
     /// for one chunk of them at a time.
     pub(crate) fn entities(&self, shard: ShardId) -> impl Iterator<Item = EntityId> {
         let mut from = 0;
-        let piece = move || {
-            let piece: Vec<_> = self.with(|index| {
+        let chunk = move || {
+            let chunk: Vec<_> = self.with(|index| {
                 let known = index.shards.get(&shard).map_or(&[][..], |known| &known.entities);
                 let ids = index.entities.keys();
-                known.iter().skip(from).take(AT_ONCE).map(|at| ids[*at as usize].clone()).collect()
+                known
+                    .iter()
+                    .skip(from)
+                    .take(ENTITIES_PER_LOCK)
+                    .map(|at| ids[*at as usize].clone())
+                    .collect()
             });
-            from += piece.len();
-            (!piece.is_empty()).then_some(piece)
+            from += chunk.len();
+            (!chunk.is_empty()).then_some(chunk)
         };
-        iter::from_fn(piece).flatten()
+        iter::from_fn(chunk).flatten()
     }
 
     /// Returns up to `max` runs of an entity that contain events at or after `from`.
@@ -141,7 +146,7 @@ impl Live {
     }
 
     /// Returns up to `max` batches of a shard that contain records after `after`.
-    pub(crate) fn order(&self, shard: ShardId, after: Position, max: usize) -> Vec<Place> {
+    pub(crate) fn order(&self, shard: ShardId, after: Position, max: usize) -> Vec<BatchLocation> {
         self.with(|index| {
             let places = index.shards.get(&shard).map_or(&[][..], |known| &known.places);
             let start = places.partition_point(|place| place.last() <= after);
@@ -180,12 +185,12 @@ mod tests {
         let note = |n: usize| {
             live.with(|index| index.delete(&id(n), Seq(1), ShardId(0), Term(1), Position::ZERO));
         };
-        (0..AT_ONCE).for_each(note);
+        (0..ENTITIES_PER_LOCK).for_each(note);
         let mut entities = live.entities(ShardId(0));
         assert_eq!(entities.next(), Some(id(0)));
-        [0, AT_ONCE].into_iter().for_each(note);
+        [0, ENTITIES_PER_LOCK].into_iter().for_each(note);
         let others: Vec<_> = entities.collect();
-        assert_eq!(others, (1..=AT_ONCE).map(id).collect::<Vec<_>>(), "each once");
+        assert_eq!(others, (1..=ENTITIES_PER_LOCK).map(id).collect::<Vec<_>>(), "each once");
         assert_eq!(live.entities(ShardId(1)).next(), None);
     }
 }

@@ -16,7 +16,7 @@ use super::{
         Checkpoint, PAGE_BYTES, PAGE_ROWS, ROW_BYTES, ShardRow, Trailer, decode_order, decode_page,
         encode_entity, encode_order, encode_order_top, encode_shards, index_header,
     },
-    index::{EntityIndex, Place, Run, SegmentIndex},
+    index::{BatchLocation, EntityIndex, Run, SegmentIndex},
 };
 use crate::{
     buggify::buggify,
@@ -36,7 +36,7 @@ const RUN_BYTES: u32 = 64 << 10;
 /// Number of batches per part of a shard's commit order.
 const ORDER_PLACES: usize = 512;
 /// Maximum number of batches and entities indexed in memory, at up to 24 bytes each.
-const MOST_ROWS: usize = 1 << 20;
+const MAX_ROWS_IN_MEMORY: usize = 1 << 20;
 
 /// A shard's metadata in the file, in addition to its batches.
 #[derive(Debug, Clone, Default)]
@@ -63,16 +63,16 @@ pub(crate) struct Builder<F> {
     /// Number of batches that `order` holds in memory.
     places: usize,
     /// Limit on the sum of `places` and the length of `rows`.
-    most: usize,
+    max_rows: usize,
     /// Spilled data: the offsets of complete directory pages, and each shard's batches.
     pages: Vec<u64>,
-    aside: BTreeMap<ShardId, Vec<Stretch>>,
+    spilled: BTreeMap<ShardId, Vec<SortedRun>>,
 }
 
 /// A sorted run of a shard's batches, in commit order.
-struct Stretch {
+struct SortedRun {
     /// The batches that are in memory.
-    places: std::vec::IntoIter<Place>,
+    places: std::vec::IntoIter<BatchLocation>,
     /// Start and end offsets of the frames that hold the remaining batches.
     at: u64,
     end: u64,
@@ -101,9 +101,9 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
             deletions: 0,
             order: SegmentIndex::default(),
             places: 0,
-            most: MOST_ROWS,
+            max_rows: MAX_ROWS_IN_MEMORY,
             pages: Vec::new(),
-            aside: BTreeMap::new(),
+            spilled: BTreeMap::new(),
         }
     }
 
@@ -120,9 +120,9 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         seqs: (u64, u64),
     ) -> io::Result<()> {
         // A single entity may have more batches than fit in memory.
-        self.bound_index()?;
+        self.spill_if_full()?;
         let offset = self.at();
-        let place = Place {
+        let place = BatchLocation {
             position: header.position,
             records: (seqs.1 - seqs.0 + 1) as u32,
             offset,
@@ -165,20 +165,20 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.deletions += u64::from(deleted_to.is_some());
         let frame = encode_entity(entity, &index);
         self.push(index_header(Kind::Entity, &frame), &frame)?;
-        self.bound_index()
+        self.spill_if_full()
     }
 
     /// Spills the index if it has reached its memory limit.
-    fn bound_index(&mut self) -> io::Result<()> {
-        if self.places + self.rows.len() >= self.most || buggify("index_put_aside") {
-            self.put_aside()?;
+    fn spill_if_full(&mut self) -> io::Result<()> {
+        if self.places + self.rows.len() >= self.max_rows || buggify("index_put_aside") {
+            self.spill()?;
         }
         Ok(())
     }
 
     /// Spills the in-memory index. If this happens within an entity, its next batch starts a new
     /// run.
-    fn put_aside(&mut self) -> io::Result<()> {
+    fn spill(&mut self) -> io::Result<()> {
         self.places = 0;
         let mut shards = std::mem::take(&mut self.order.shards);
         for (shard, index) in &mut shards {
@@ -191,8 +191,8 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
             for part in places.chunks(ORDER_PLACES) {
                 self.part(part)?;
             }
-            let stretch = Stretch { places: Vec::new().into_iter(), at, end: self.at() };
-            self.aside.entry(*shard).or_default().push(stretch);
+            let sorted_run = SortedRun { places: Vec::new().into_iter(), at, end: self.at() };
+            self.spilled.entry(*shard).or_default().push(sorted_run);
         }
         self.order.shards = shards;
         let rest = self.rows.split_off(self.rows.len() / PAGE_ROWS * PAGE_ROWS);
@@ -231,7 +231,7 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         };
         let end = vec![0; HEADER_BYTES];
         self.push(index_header(Kind::End, &end), &end)?;
-        if !self.aside.is_empty() || !self.pages.is_empty() {
+        if !self.spilled.is_empty() || !self.pages.is_empty() {
             // Flush, because the spilled data is about to be read back.
             self.flush()?;
         }
@@ -266,9 +266,9 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         let mut rows = Vec::new();
         for (shard, mut index) in std::mem::take(&mut self.order.shards) {
             index.places.sort_unstable_by_key(|place| place.position);
-            let mut stretches = self.aside.remove(&shard).unwrap_or_default();
-            stretches.push(Stretch { places: index.places.into_iter(), at: 0, end: 0 });
-            let ordered = self.order(stretches)?;
+            let mut sorted_runs = self.spilled.remove(&shard).unwrap_or_default();
+            sorted_runs.push(SortedRun { places: index.places.into_iter(), at: 0, end: 0 });
+            let ordered = self.order(sorted_runs)?;
             rows.push(ShardRow {
                 shard,
                 first: ordered.first.unwrap_or_default(),
@@ -285,17 +285,17 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
     }
 
     /// Merges the sorted runs and writes them as a shard's commit order.
-    fn order(&mut self, mut stretches: Vec<Stretch>) -> io::Result<Ordered> {
+    fn order(&mut self, mut sorted_runs: Vec<SortedRun>) -> io::Result<Ordered> {
         let mut ordered = Ordered::default();
         let (mut parts, mut part) = (Vec::new(), Vec::new());
         // A heap of each run's next batch, because a large shard has hundreds of runs.
         let mut fronts: BinaryHeap<Reverse<(Position, usize)>> = BinaryHeap::new();
-        for (n, stretch) in stretches.iter_mut().enumerate() {
-            fronts.extend(self.front(stretch)?.map(|front| Reverse((front, n))));
+        for (n, sorted_run) in sorted_runs.iter_mut().enumerate() {
+            fronts.extend(self.front(sorted_run)?.map(|front| Reverse((front, n))));
         }
         while let Some(Reverse((_, n))) = fronts.pop() {
-            let Some(place) = stretches[n].places.next() else { continue };
-            fronts.extend(self.front(&mut stretches[n])?.map(|front| Reverse((front, n))));
+            let Some(place) = sorted_runs[n].places.next() else { continue };
+            fronts.extend(self.front(&mut sorted_runs[n])?.map(|front| Reverse((front, n))));
             ordered.first.get_or_insert(place.position);
             ordered.last = place.last();
             ordered.events += u64::from(place.records);
@@ -317,18 +317,18 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
     }
 
     /// Returns the position of a sorted run's next batch.
-    fn front(&self, stretch: &mut Stretch) -> io::Result<Option<Position>> {
-        if stretch.places.as_slice().is_empty() && stretch.at < stretch.end {
-            let frame = self.read_back(stretch.at)?;
+    fn front(&self, sorted_run: &mut SortedRun) -> io::Result<Option<Position>> {
+        if sorted_run.places.as_slice().is_empty() && sorted_run.at < sorted_run.end {
+            let frame = self.read_back(sorted_run.at)?;
             let places = decode_order(&frame[HEADER_BYTES..]);
-            stretch.places = places.ok_or(io::ErrorKind::InvalidData)?.into_iter();
-            stretch.at += frame.len() as u64;
+            sorted_run.places = places.ok_or(io::ErrorKind::InvalidData)?.into_iter();
+            sorted_run.at += frame.len() as u64;
         }
-        Ok(stretch.places.as_slice().first().map(|place| place.position))
+        Ok(sorted_run.places.as_slice().first().map(|place| place.position))
     }
 
     /// Writes one part of a shard's commit order and returns its offset.
-    fn part(&mut self, places: &[Place]) -> io::Result<u64> {
+    fn part(&mut self, places: &[BatchLocation]) -> io::Result<u64> {
         let at = self.at();
         let frame = encode_order(places);
         self.push(index_header(Kind::Order, &frame), &frame)?;
@@ -404,7 +404,7 @@ mod tests {
         disk::{Disk, crash::CrashDisk},
         log::{
             format::layout::FileKind,
-            segment::{read_mode::Access, sealed::Sealed},
+            segment::{read_mode::ReadMode, sealed::Sealed},
         },
     };
 
@@ -418,13 +418,13 @@ mod tests {
         entities
     }
 
-    /// Builds a file with one batch per entity, indexing at most `most` rows in memory.
-    fn build(entities: &[EntityId], most: usize) -> Sealed {
+    /// Builds a file with one batch per entity, indexing at most `max_rows` rows in memory.
+    fn build(entities: &[EntityId], max_rows: usize) -> Sealed {
         let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
         let file = disk.create(path).expect("a file");
         let kind = FileKind::Sealed;
         let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
-        let mut builder = Builder { most, ..Builder::new(file.clone(), header) };
+        let mut builder = Builder { max_rows, ..Builder::new(file.clone(), header) };
         for (n, entity) in (0..).zip(entities) {
             // Use each position once, in scrambled order.
             let (position, term) = (Position::new(1 + n * 7919 % 2000, 0), Term(1));
@@ -453,13 +453,13 @@ mod tests {
     #[test]
     fn spilled_index_matches_in_memory_index() {
         let entities = entities(0..2000);
-        let (small, whole) = (build(&entities, 300), build(&entities, MOST_ROWS));
+        let (small, whole) = (build(&entities, 300), build(&entities, MAX_ROWS_IN_MEMORY));
         assert!(small.len > whole.len, "the index was spilled");
         assert_eq!(order(&whole), (1..=2000).collect::<Vec<_>>());
         assert_eq!(order(&small), order(&whole));
         assert_eq!(small.trailer.entities, 2000);
         for entity in &entities {
-            let known = small.entity(entity, Access::Waiting).expect("readable");
+            let known = small.entity(entity, ReadMode::Blocking).expect("readable");
             assert_eq!(known.map(|known| known.last_seq), Some(Seq(1)), "{entity}");
         }
     }
@@ -468,15 +468,15 @@ mod tests {
     #[test]
     fn lookup_falls_back_to_directory_without_filter() {
         let (there, others) = (entities(0..2000), entities(2000..4000));
-        let [whole, mut old, damaged] = [(); 3].map(|()| build(&there, MOST_ROWS));
+        let [whole, mut old, damaged] = [(); 3].map(|()| build(&there, MAX_ROWS_IN_MEMORY));
         old.trailer.filter = 0;
         let Trailer { filter, pages, .. } = damaged.trailer;
         assert!(filter > 0, "the file has a filter");
-        let spoilt = vec![0xff; pages as usize * FILTER_BYTES];
-        damaged.file.write_at(filter, &spoilt).expect("written");
+        let corrupted = vec![0xff; pages as usize * FILTER_BYTES];
+        damaged.file.write_at(filter, &corrupted).expect("written");
         for file in [whole, old, damaged] {
             let knows = |entity: &EntityId| {
-                file.entity(entity, Access::Waiting).expect("readable").is_some()
+                file.entity(entity, ReadMode::Blocking).expect("readable").is_some()
             };
             assert!(there.iter().all(knows));
             assert!(!others.iter().any(knows));
@@ -492,7 +492,7 @@ mod tests {
         let file = disk.create(path).expect("a file");
         let kind = FileKind::Sealed;
         let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
-        let mut builder = Builder { most: 300, ..Builder::new(file.clone(), header) };
+        let mut builder = Builder { max_rows: 300, ..Builder::new(file.clone(), header) };
         for n in 1..=2000 {
             let (kind, position, term) = (Kind::Batch, Position::new(n, 0), Term(1));
             let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
@@ -505,7 +505,7 @@ mod tests {
         let sealed = Sealed::open(path.to_owned(), file).expect("a sealed file");
         assert_eq!(order(&sealed), (1..=2000).collect::<Vec<_>>());
 
-        let known = sealed.entity(&entities[0], Access::Waiting).expect("readable");
+        let known = sealed.entity(&entities[0], ReadMode::Blocking).expect("readable");
         let mut found = Vec::new();
         for run in known.expect("the entity exists").runs {
             let mut bytes = vec![0; run.len as usize];

@@ -27,7 +27,7 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     log::format::{
-        chunk::{Chunk, Cut, Place, Record, damaged},
+        chunk::{Chunk, Cut, ImageCursor, Record, damaged},
         codec::BatchHead,
         entry::LogId,
         frame::{HEADER_BYTES, Header, Kind},
@@ -37,7 +37,7 @@ use crate::{
 
 /// The log into which checkpoints are received.
 #[derive(Clone)]
-pub(crate) struct Site {
+pub(crate) struct Destination {
     pub env: Env,
     /// The log's directory, followed by the properties that all of its files share.
     pub dir: PathBuf,
@@ -49,14 +49,14 @@ pub(crate) struct Site {
 ///
 /// It keeps part of the file's index in memory: at most about 30 MB, regardless of the shard's
 /// size.
-pub(crate) struct Intake {
-    site: Site,
+pub(crate) struct CheckpointReceiver {
+    destination: Destination,
     cut: Cut,
     temporary: Temporary,
     header: FileHeader,
     /// `None` after a failed write, which makes the file unusable.
     builder: Option<Builder<Arc<dyn DiskFile>>>,
-    place: Place,
+    place: ImageCursor,
     /// A buffer for the batch being added, and the last received sequence number of the current
     /// entity.
     frame: Vec<u8>,
@@ -66,7 +66,7 @@ pub(crate) struct Intake {
     missing_to: Seq,
 }
 
-impl Intake {
+impl CheckpointReceiver {
     /// Starts receiving a shard's checkpoint that is cut at the entry `at`, at which the writer
     /// epoch was `epoch`.
     ///
@@ -75,32 +75,32 @@ impl Intake {
     /// Returns [`JournalError::DiskFull`] or [`JournalError::Io`] if the file cannot be created.
     /// Nothing is left behind.
     pub(crate) fn begin(
-        site: Site,
+        destination: Destination,
         shard: ShardId,
         at: LogId,
         epoch: Term,
-    ) -> Result<Intake, JournalError> {
-        let salt = site.env.entropy.next_u64();
-        let path = site.dir.join(format!("checkpoint-{}-{salt:016x}.tmp", shard.0));
-        let file = site.env.disk.create(&path).map_err(|e| failed(&path, &e))?;
+    ) -> Result<CheckpointReceiver, JournalError> {
+        let salt = destination.env.entropy.next_u64();
+        let path = destination.dir.join(format!("checkpoint-{}-{salt:016x}.tmp", shard.0));
+        let file = destination.env.disk.create(&path).map_err(|e| failed(&path, &e))?;
         let header = FileHeader {
             kind: FileKind::Sealed,
             first: 0,
             last: 0,
             generation: 1,
             salt,
-            log_id: site.log_id,
+            log_id: destination.log_id,
         };
-        Ok(Intake {
+        Ok(CheckpointReceiver {
             cut: Cut { shard, at, epoch },
-            temporary: Temporary { disk: site.env.disk.clone(), path, file: file.clone() },
+            temporary: Temporary { disk: destination.env.disk.clone(), path, file: file.clone() },
             header,
             builder: Some(Builder::new(file, header)),
-            place: Place::Start,
+            place: ImageCursor::Start,
             frame: Vec::new(),
             last_seq: Seq::ZERO,
             missing_to: Seq::ZERO,
-            site,
+            destination,
         })
     }
 
@@ -113,7 +113,7 @@ impl Intake {
     /// Returns whether the last chunk has been received.
     #[cfg(feature = "contract")]
     pub(crate) fn is_complete(&self) -> bool {
-        self.place == Place::End
+        self.place == ImageCursor::End
     }
 
     /// Adds a chunk.
@@ -131,13 +131,13 @@ impl Intake {
     pub(crate) fn take(&mut self, chunk: &[u8]) -> Result<(), JournalError> {
         let mut chunk = Chunk::read(chunk)?;
         if chunk.cut != self.cut {
-            return Err(self.refuse("the chunk belongs to another checkpoint"));
+            return Err(self.reject("the chunk belongs to another checkpoint"));
         }
         if chunk.from != self.place {
-            return Err(self.refuse("the chunk does not continue the received data"));
+            return Err(self.reject("the chunk does not continue the received data"));
         }
         let Some(mut builder) = self.builder.take() else {
-            return Err(self.refuse("receiving the checkpoint has already failed"));
+            return Err(self.reject("receiving the checkpoint has already failed"));
         };
         while let Some(record) = chunk.next()? {
             self.record(&mut builder, record)?;
@@ -172,7 +172,7 @@ impl Intake {
                 let added = builder.batch(header, &self.frame, (head.first_seq.0, last.0));
                 added.map_err(|e| failed(&self.temporary.path, &e))?;
                 self.last_seq = last;
-                self.place = Place::Batch(head.entity, last);
+                self.place = ImageCursor::Batch(head.entity, last);
             }
             Record::Entity { entity, last_seq, deleted_to } => {
                 self.check_entity(&entity, last_seq, deleted_to)?;
@@ -180,11 +180,11 @@ impl Intake {
                 let added = builder.entity(&entity, last_seq, deleted);
                 added.map_err(|e| failed(&self.temporary.path, &e))?;
                 (self.last_seq, self.missing_to) = (Seq::ZERO, Seq::ZERO);
-                self.place = Place::Entity(entity);
+                self.place = ImageCursor::Entity(entity);
             }
             Record::End => match self.place {
-                Place::Start | Place::Entity(_) => self.place = Place::End,
-                Place::Batch(..) | Place::End => {
+                ImageCursor::Start | ImageCursor::Entity(_) => self.place = ImageCursor::End,
+                ImageCursor::Batch(..) | ImageCursor::End => {
                     return Err(damaged("the checkpoint ends within an entity"));
                 }
             },
@@ -201,8 +201,8 @@ impl Intake {
             return Err(damaged("a batch was written after the cut"));
         }
         match &self.place {
-            Place::Batch(entity, _) if *entity == head.entity => {}
-            Place::Batch(..) => return Err(damaged("an entity's end record is missing")),
+            ImageCursor::Batch(entity, _) if *entity == head.entity => {}
+            ImageCursor::Batch(..) => return Err(damaged("an entity's end record is missing")),
             _ => self.check_order(&head.entity)?,
         }
         if first <= self.last_seq {
@@ -221,8 +221,8 @@ impl Intake {
         deleted_to: Seq,
     ) -> Result<(), JournalError> {
         match &self.place {
-            Place::Batch(current, _) if current == entity => {}
-            Place::Batch(..) => return Err(damaged("an entity's end record is missing")),
+            ImageCursor::Batch(current, _) if current == entity => {}
+            ImageCursor::Batch(..) => return Err(damaged("an entity's end record is missing")),
             _ => self.check_order(entity)?,
         }
         let complete =
@@ -238,20 +238,20 @@ impl Intake {
 
     fn check_order(&self, entity: &EntityId) -> Result<(), JournalError> {
         let follows = match &self.place {
-            Place::Start => true,
-            Place::Entity(before) => (before.hash64(), before) < (entity.hash64(), entity),
-            Place::Batch(..) | Place::End => false,
+            ImageCursor::Start => true,
+            ImageCursor::Entity(before) => (before.hash64(), before) < (entity.hash64(), entity),
+            ImageCursor::Batch(..) | ImageCursor::End => false,
         };
         if !follows {
             return Err(damaged("entities are not in order"));
         }
-        if entity.shard(self.site.shards) != self.cut.shard {
+        if entity.shard(self.destination.shards) != self.cut.shard {
             return Err(damaged("an entity belongs to another shard"));
         }
         Ok(())
     }
 
-    fn refuse(&self, reason: &str) -> JournalError {
+    fn reject(&self, reason: &str) -> JournalError {
         JournalError::Unavailable { shard: self.cut.shard, reason: reason.into() }
     }
 
@@ -266,9 +266,9 @@ impl Intake {
         mut self,
         membership: Option<(LogId, Bytes)>,
     ) -> Result<Staged, JournalError> {
-        let builder = self.builder.take().filter(|_| self.place == Place::End);
+        let builder = self.builder.take().filter(|_| self.place == ImageCursor::End);
         let Some(builder) = builder else {
-            return Err(self.refuse("the checkpoint is not complete"));
+            return Err(self.reject("the checkpoint is not complete"));
         };
         let mark = ShardMark {
             last: Position::new(self.cut.at.index, 0),

@@ -4,18 +4,18 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     index::EntityIndex,
-    read_mode::{Access, Missed},
+    read_mode::{ReadMiss, ReadMode},
     sealed::Sealed,
 };
 use crate::{error::JournalError, id::EntityId};
 
 /// A filter on entity hashes. The frames of entities that it excludes are never read.
-pub(crate) type Wanted = Box<dyn Fn(u64) -> bool + Send>;
+pub(crate) type HashFilter = Box<dyn Fn(u64) -> bool + Send>;
 
 /// A position between two entities of a sealed file. Its reads block on the disk.
 pub(crate) struct Cursor {
     sealed: Arc<Sealed>,
-    wanted: Wanted,
+    filter: HashFilter,
     /// The next directory page to read.
     page: u64,
     /// The remaining rows of the current page.
@@ -25,16 +25,16 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// Creates a cursor at the first entity that passes the filter.
-    pub(crate) fn new(sealed: Arc<Sealed>, wanted: Wanted) -> Result<Self, JournalError> {
-        let mut cursor = Self { sealed, wanted, page: 0, rows: VecDeque::new(), front: None };
+    pub(crate) fn new(sealed: Arc<Sealed>, filter: HashFilter) -> Result<Self, JournalError> {
+        let mut cursor = Self { sealed, filter, page: 0, rows: VecDeque::new(), front: None };
         cursor.step()?;
         Ok(cursor)
     }
 
     /// Creates a cursor after the last entity, without reading the file.
     pub(crate) fn at_end(sealed: Arc<Sealed>) -> Self {
-        let (page, wanted) = (sealed.trailer.pages, Box::new(|_| false));
-        Self { sealed, wanted, page, rows: VecDeque::new(), front: None }
+        let (page, filter) = (sealed.trailer.pages, Box::new(|_| false));
+        Self { sealed, filter, page, rows: VecDeque::new(), front: None }
     }
 
     /// Returns the file.
@@ -66,8 +66,8 @@ impl Cursor {
 
     /// Moves to the first entity at or after the given one.
     pub(crate) fn seek(&mut self, hash: u64, entity: &EntityId) -> Result<(), JournalError> {
-        let page = self.sealed.first_page_reaching(hash, Access::Waiting);
-        self.page = page.map_err(Missed::into_error)?.unwrap_or(self.sealed.trailer.pages);
+        let page = self.sealed.first_page_reaching(hash, ReadMode::Blocking);
+        self.page = page.map_err(ReadMiss::into_error)?.unwrap_or(self.sealed.trailer.pages);
         self.rows.clear();
         self.step()?;
         while self.front().is_some_and(|front| front < (hash, entity)) {
@@ -83,14 +83,14 @@ impl Cursor {
                 if self.page == self.sealed.trailer.pages {
                     break;
                 }
-                let rows = self.sealed.page(self.page, Access::Waiting);
-                self.rows.extend(rows.map_err(Missed::into_error)?);
+                let rows = self.sealed.page(self.page, ReadMode::Blocking);
+                self.rows.extend(rows.map_err(ReadMiss::into_error)?);
                 self.page += 1;
                 continue;
             };
-            if (self.wanted)(hash) {
-                let found = self.sealed.entity_at(offset, Access::Waiting);
-                let (entity, index) = found.map_err(Missed::into_error)?;
+            if (self.filter)(hash) {
+                let found = self.sealed.entity_at(offset, ReadMode::Blocking);
+                let (entity, index) = found.map_err(ReadMiss::into_error)?;
                 self.front = Some((hash, entity, index));
             }
         }

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use super::{file_set::FileSet, index::EntityIndex, seal::counting, sealed::Sealed};
+use super::{file_set::FileSet, index::EntityIndex, seal::current_entities, sealed::Sealed};
 use crate::{
     error::JournalError,
     id::{EntityId, Seq},
@@ -16,9 +16,9 @@ use crate::{
 
 /// Approximate number of entities to sample. Hashes are uniformly distributed, so the sample is
 /// representative. Checking every entity would read most of the log on every open.
-const SAMPLE: u64 = 256;
+const SAMPLE_SIZE: u64 = 256;
 /// Minimum size of a representative sample.
-const FEWEST: u64 = 64;
+const MIN_SAMPLE_SIZE: u64 = 64;
 
 /// Estimates how many events of a file are deleted by newer files, counting only deletions covered
 /// by a durable marker. The file's own deletions were already applied, as far as possible, when it
@@ -32,11 +32,11 @@ pub(crate) fn estimate_dead(
     if !set.has_deletions_after(last) {
         return Ok(0);
     }
-    let every = (sealed.trailer.entities / SAMPLE).max(1);
+    let every = (sealed.trailer.entities / SAMPLE_SIZE).max(1);
     estimate(set, sealed, every, |entity, _| set.deleted_after(entity, last, marked))
 }
 
-/// Estimates and records the deleted events of all files, for as long as `goes_on` returns `true`.
+/// Estimates and records the deleted events of all files, for as long as `should_continue` returns `true`.
 ///
 /// Looking up each file's entities in all newer files would take quadratic time. Instead, this
 /// samples the same entities in every file, from newest to oldest, so the deletions in newer files
@@ -47,13 +47,13 @@ pub(crate) fn estimate_dead(
 pub(crate) fn estimate_all(
     set: &FileSet,
     marked: &[Option<u64>],
-    mut goes_on: impl FnMut() -> bool,
+    mut should_continue: impl FnMut() -> bool,
 ) {
     let entities: u64 = set.sealed.iter().map(|sealed| sealed.trailer.entities).sum();
-    let every = (entities / SAMPLE / (set.sealed.len() as u64).max(1)).max(1);
+    let every = (entities / SAMPLE_SIZE / (set.sealed.len() as u64).max(1)).max(1);
     // Keyed by entity hash. This takes at most about 9 KB per file.
     let mut deleted: HashMap<u64, Seq> = HashMap::new();
-    for sealed in set.sealed.iter().rev().take_while(|_| goes_on()) {
+    for sealed in set.sealed.iter().rev().take_while(|_| should_continue()) {
         if sealed.trailer.deletions == 0 && !set.has_deletions_after(sealed.header.last) {
             continue;
         }
@@ -67,7 +67,7 @@ pub(crate) fn estimate_all(
             Ok(newer.max(set.deleted_in_segments(entity, marked)))
         });
         if let Ok(dead) = dead
-            && (every == 1 || sealed.trailer.entities >= FEWEST * every)
+            && (every == 1 || sealed.trailer.entities >= MIN_SAMPLE_SIZE * every)
         {
             sealed.dead.fetch_max(dead, Ordering::Relaxed);
             sealed.counted.store(true, Ordering::Relaxed);
@@ -85,7 +85,7 @@ fn estimate(
 ) -> Result<u64, JournalError> {
     // The whole hash determines the shard, so sample by its upper half, which is independent of the
     // shard.
-    let mut cursor = counting(set, sealed, move |hash| (hash >> 32) % every == 0)?;
+    let mut cursor = current_entities(set, sealed, move |hash| (hash >> 32) % every == 0)?;
     let (mut dead, mut all) = (0, 0);
     while let Some(entity) = cursor.front().map(|(_, entity)| entity.clone()) {
         let Some(index) = cursor.take(&entity)? else { break };

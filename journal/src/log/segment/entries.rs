@@ -7,7 +7,7 @@ use crate::log::format::entry::{Entry, LogId};
 
 /// The location of an entry, which never spans segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Spot {
+pub(crate) struct EntryLocation {
     /// The segment number, starting at 1.
     pub segment: u64,
     pub offset: u64,
@@ -16,7 +16,7 @@ pub(crate) struct Spot {
 
 /// An entry that has not been purged.
 #[derive(Debug, Clone, Copy)]
-struct Slot {
+struct EntrySlot {
     term: u64,
     /// 0 until the entry is durable.
     segment: u64,
@@ -27,14 +27,14 @@ struct Slot {
 /// The result of a lookup: cached entries, or their locations on disk.
 pub(crate) enum Lookup {
     Memory(Vec<Entry>),
-    Disk(Vec<(LogId, Spot)>),
+    Disk(Vec<(LogId, EntryLocation)>),
 }
 
 /// A group's unpurged entries.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     purged: Option<LogId>,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntrySlot>,
     /// The newest entries, cached in memory.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
@@ -44,7 +44,7 @@ pub(crate) struct Entries {
     /// may be out of order.
     moved: bool,
     /// During recovery, the entries of the latest rewrite with their previous locations.
-    again: Vec<(LogId, Spot)>,
+    rewritten: Vec<(LogId, EntryLocation)>,
 }
 
 impl Entries {
@@ -87,9 +87,9 @@ impl Entries {
     }
 
     /// Returns the entry's location, or `None` if it is not durable or has been replaced.
-    pub(crate) fn spot(&self, id: LogId) -> Option<Spot> {
+    pub(crate) fn spot(&self, id: LogId) -> Option<EntryLocation> {
         let slot = self.slots.get(self.slot(id.index)?)?;
-        (slot.term == id.term && slot.segment > 0).then_some(Spot {
+        (slot.term == id.term && slot.segment > 0).then_some(EntryLocation {
             segment: slot.segment,
             offset: slot.offset.into(),
             len: slot.len,
@@ -101,7 +101,7 @@ impl Entries {
         if entry.id.index != self.first() + self.slots.len() as u64 {
             return false;
         }
-        self.slots.push_back(Slot { term: entry.id.term, segment: 0, offset: 0, len: 0 });
+        self.slots.push_back(EntrySlot { term: entry.id.term, segment: 0, offset: 0, len: 0 });
         self.recent_bytes += entry.bytes();
         self.recent.push_back(entry);
         true
@@ -109,7 +109,7 @@ impl Entries {
 
     /// Adds an entry that was found on disk, replacing those at and after its index. Returns
     /// `false` if earlier entries are missing.
-    pub(crate) fn found(&mut self, id: LogId, spot: Spot) -> bool {
+    pub(crate) fn found(&mut self, id: LogId, spot: EntryLocation) -> bool {
         if id.index < self.first() {
             return true;
         }
@@ -120,19 +120,19 @@ impl Entries {
         if self.slots.get(at).is_some_and(|slot| slot.term == id.term) {
             // The same entry again: it was rewritten, as were its successors, as far as the rewrite
             // got.
-            if self.again.last().is_some_and(|(last, _)| last.index + 1 != id.index) {
+            if self.rewritten.last().is_some_and(|(last, _)| last.index + 1 != id.index) {
                 self.settle();
             }
-            self.again.extend(self.spot(id).map(|before| (id, before)));
+            self.rewritten.extend(self.spot(id).map(|before| (id, before)));
             self.place(id, spot);
             return true;
         }
         self.truncate(at);
-        if !self.again.is_empty() {
+        if !self.rewritten.is_empty() {
             self.settle();
         }
         let (segment, offset, len) = (spot.segment, spot.offset as u32, spot.len);
-        self.slots.push_back(Slot { term: id.term, segment, offset, len });
+        self.slots.push_back(EntrySlot { term: id.term, segment, offset, len });
         self.durable = self.slots.len();
         true
     }
@@ -141,15 +141,15 @@ impl Entries {
     /// entries, the previous locations are restored, because event lookups rely on entries being in
     /// order.
     pub(crate) fn settle(&mut self) {
-        let again = std::mem::take(&mut self.again);
+        let rewritten = std::mem::take(&mut self.rewritten);
         if !self.in_order() {
-            again.into_iter().for_each(|(id, before)| self.place(id, before));
+            rewritten.into_iter().for_each(|(id, before)| self.place(id, before));
         }
         self.moved = !self.in_order();
     }
 
     /// Records where an entry became durable. Does nothing if the entry has been replaced.
-    pub(crate) fn place(&mut self, id: LogId, spot: Spot) {
+    pub(crate) fn place(&mut self, id: LogId, spot: EntryLocation) {
         let Some(at) = self.slot(id.index).filter(|at| self.slots[*at].term == id.term) else {
             return;
         };
@@ -178,9 +178,9 @@ impl Entries {
 
     /// Keeps only the first `keep` slots.
     fn truncate(&mut self, keep: usize) {
-        let gone = self.slots.len().saturating_sub(keep);
+        let removed = self.slots.len().saturating_sub(keep);
         self.slots.truncate(keep);
-        for entry in self.recent.drain(self.recent.len().saturating_sub(gone)..) {
+        for entry in self.recent.drain(self.recent.len().saturating_sub(removed)..) {
             self.recent_bytes -= entry.bytes();
         }
         self.durable = self.durable.min(keep);
@@ -192,13 +192,14 @@ impl Entries {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return;
         }
-        let gone = ((upto.index + 1).saturating_sub(self.first()) as usize).min(self.slots.len());
-        let left = self.slots.len() - gone;
-        self.slots.drain(..gone);
+        let removed =
+            ((upto.index + 1).saturating_sub(self.first()) as usize).min(self.slots.len());
+        let left = self.slots.len() - removed;
+        self.slots.drain(..removed);
         while self.recent.len() > left {
             self.forget_oldest();
         }
-        self.durable = self.durable.saturating_sub(gone);
+        self.durable = self.durable.saturating_sub(removed);
         self.purged = Some(upto);
         self.moved = self.moved && !self.in_order();
     }
@@ -255,7 +256,7 @@ impl Entries {
         let ids = on_disk.map(|at| {
             let slot = self.slots[at];
             let id = LogId { term: slot.term, index: self.first() + at as u64 };
-            (id, Spot { segment: slot.segment, offset: slot.offset.into(), len: slot.len })
+            (id, EntryLocation { segment: slot.segment, offset: slot.offset.into(), len: slot.len })
         });
         Some(Lookup::Disk(
             ids.take_while(|(_, spot)| {
@@ -278,7 +279,7 @@ impl Entries {
 
     /// Returns the last unpurged entry that depends on this segment or an earlier one.
     pub(crate) fn last_within(&self, segment: u64) -> Option<LogId> {
-        let within = |slot: &Slot| slot.segment > 0 && slot.segment <= segment;
+        let within = |slot: &EntrySlot| slot.segment > 0 && slot.segment <= segment;
         let end = match self.moved {
             // A rewrite is incomplete. Recovery would use the previous locations, so all of them
             // must be kept.
@@ -291,19 +292,23 @@ impl Entries {
 
     /// Returns the durable entries after `after` that are in segments before this one, with their
     /// locations.
-    pub(crate) fn older_than(&self, segment: u64, after: Option<LogId>) -> Vec<(LogId, Spot)> {
+    pub(crate) fn older_than(
+        &self,
+        segment: u64,
+        after: Option<LogId>,
+    ) -> Vec<(LogId, EntryLocation)> {
         let found = self.slots.iter().zip(self.first()..);
         let ids = found.filter(|(slot, _)| slot.segment > 0 && slot.segment < segment);
         ids.filter(|(_, index)| after.is_none_or(|after| *index > after.index))
             .map(|(slot, index)| {
                 let (segment, offset, len) = (slot.segment, slot.offset.into(), slot.len);
-                (LogId { term: slot.term, index }, Spot { segment, offset, len })
+                (LogId { term: slot.term, index }, EntryLocation { segment, offset, len })
             })
             .collect()
     }
 
     /// Returns the entries of a segment up to index `upto`, with their locations.
-    pub(crate) fn of_segment(&self, segment: u64, upto: u64) -> Vec<(LogId, Spot)> {
+    pub(crate) fn of_segment(&self, segment: u64, upto: u64) -> Vec<(LogId, EntryLocation)> {
         let start = match self.moved {
             true => 0,
             false => self.slots.partition_point(|slot| slot.segment < segment),
@@ -313,7 +318,7 @@ impl Entries {
             .take_while(|(slot, index)| *index <= upto && (self.moved || slot.segment == segment))
             .filter(|(slot, _)| slot.segment == segment)
             .map(|(slot, index)| {
-                let spot = Spot { segment, offset: slot.offset.into(), len: slot.len };
+                let spot = EntryLocation { segment, offset: slot.offset.into(), len: slot.len };
                 (LogId { term: slot.term, index }, spot)
             })
             .collect()
@@ -333,8 +338,8 @@ mod tests {
         Entry { id: id(term, index), body: Body::Blank }
     }
 
-    fn spot(segment: u64, offset: u64) -> Spot {
-        Spot { segment, offset, len: 40 }
+    fn spot(segment: u64, offset: u64) -> EntryLocation {
+        EntryLocation { segment, offset, len: 40 }
     }
 
     fn filled(count: u64) -> Entries {

@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     active::Live,
-    entries::Spot,
-    read_mode::{Access, Missed},
+    entries::EntryLocation,
+    read_mode::{ReadMiss, ReadMode},
 };
 use crate::{
     error::JournalError,
@@ -27,7 +27,7 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct Stored {
     pub shard: ShardId,
     pub id: LogId,
-    pub spot: Spot,
+    pub spot: EntryLocation,
 }
 
 /// Reads entries from a segment in offset order and passes each to `each`. Blocks on disk I/O.
@@ -36,17 +36,17 @@ pub(crate) fn read_entries(
     entries: &[Stored],
     each: impl FnMut(Entry, &Stored) -> Result<(), JournalError>,
 ) -> Result<(), JournalError> {
-    read_entries_by(Access::Waiting, live, entries, each).map_err(Missed::into_error)
+    read_entries_by(ReadMode::Blocking, live, entries, each).map_err(ReadMiss::into_error)
 }
 
 /// Like [`read_entries`], with the given read mode. Some entries may have been passed to `each`
 /// before a read that would block.
 pub(crate) fn read_entries_by(
-    access: Access,
+    access: ReadMode,
     live: &Live,
     entries: &[Stored],
     mut each: impl FnMut(Entry, &Stored) -> Result<(), JournalError>,
-) -> Result<(), Missed> {
+) -> Result<(), ReadMiss> {
     let mut rest = entries;
     while let Some(Stored { spot: first, .. }) = rest.first() {
         let mut end = first.offset + u64::from(first.len);
@@ -74,7 +74,7 @@ pub(crate) fn read_entries_by(
 
 /// Decodes an entry from its bytes in the segment.
 fn decode(live: &Live, stored: &Stored, bytes: &Bytes) -> Result<Entry, JournalError> {
-    let Stored { shard, id, spot: Spot { offset, .. } } = *stored;
+    let Stored { shard, id, spot: EntryLocation { offset, .. } } = *stored;
     let corrupt = |at: u64, what: &str| JournalError::corrupt(&live.path, at, what);
     let (header, payload) = verify(bytes, live.salt, offset)
         .ok_or_else(|| corrupt(offset, "frame failed verification"))?;

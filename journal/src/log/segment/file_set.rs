@@ -13,9 +13,9 @@ use std::{
 use super::{
     active::Live,
     footer::ShardRow,
-    head_cache::Known,
+    head_cache::CachedHead,
     index::{EntityIndex, Run},
-    read_mode::{Access, Missed},
+    read_mode::{ReadMiss, ReadMode},
     sealed::Sealed,
 };
 use crate::{
@@ -62,7 +62,8 @@ impl Source {
             Source::Live(live) => Ok(live.with(|index| index.deleted_by(entity, upto))),
             Source::Sealed(sealed) if sealed.trailer.deletions == 0 => Ok(None),
             Source::Sealed(sealed) => {
-                let known = sealed.entity(entity, Access::Waiting).map_err(Missed::into_error)?;
+                let known =
+                    sealed.entity(entity, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
                 Ok(known.and_then(|known| known.deleted_to))
             }
         }
@@ -73,8 +74,8 @@ impl Source {
     pub(crate) fn head(
         &self,
         entity: &EntityId,
-        access: Access,
-    ) -> Result<Option<(Option<Seq>, EntityIndex)>, Missed> {
+        access: ReadMode,
+    ) -> Result<Option<(Option<Seq>, EntityIndex)>, ReadMiss> {
         match self {
             Source::Live(live) => Ok(live.head(entity)),
             Source::Sealed(sealed) => {
@@ -85,7 +86,7 @@ impl Source {
 }
 
 /// An entity's head, and the files that hold its events.
-pub(crate) type Found = (Head, Vec<(Source, Vec<Run>)>);
+pub(crate) type EntitySources = (Head, Vec<(Source, Vec<Run>)>);
 
 /// An immutable set of all files, which [`Files::change`] replaces while keeping both lists in
 /// segment order. Sealed files and segments form one chain of segment numbers, in which a sealed
@@ -153,8 +154,8 @@ impl FileSet {
 
     /// Returns how many events of a sealed file are obsolete because their shard was replaced.
     pub(crate) fn replaced_events(&self, sealed: &Sealed) -> u64 {
-        let gone = |row: &&ShardRow| self.replaced_after(row.shard, sealed.header.last);
-        sealed.shards.iter().filter(gone).map(|row| row.events).sum()
+        let is_replaced = |row: &&ShardRow| self.replaced_after(row.shard, sealed.header.last);
+        sealed.shards.iter().filter(is_replaced).map(|row| row.events).sum()
     }
 
     /// Returns the approximate size of a shard's data in the sealed files.
@@ -173,29 +174,33 @@ impl FileSet {
         self.shards
     }
 
-    /// Returns the oldest full segment if `may` allows sealing it.
+    /// Returns the oldest full segment if `is_allowed` allows sealing it.
     ///
     /// It never returns a newer segment first, even one that became free during the check, because
     /// the footer of a sealed segment asserts that all earlier segments are sealed.
-    pub(crate) fn sealable(&self, may: impl Fn(&Live) -> bool) -> Option<&Arc<Live>> {
+    pub(crate) fn sealable(&self, is_allowed: impl Fn(&Live) -> bool) -> Option<&Arc<Live>> {
         let (_, full) = self.live.split_last()?;
-        full.first().filter(|live| may(live))
+        full.first().filter(|live| is_allowed(live))
     }
 
-    /// Returns the contiguous ranges of [`sealed`](Self::sealed) whose files `may` allows merging.
+    /// Returns the contiguous ranges of [`sealed`](Self::sealed) whose files `is_allowed` allows merging.
     /// Only files with no segment or other file between them can be merged.
-    pub(crate) fn neighbours(&self, may: impl Fn(&Sealed) -> bool) -> Vec<Range<usize>> {
-        let mut stretches: Vec<Range<usize>> = Vec::new();
-        for (at, sealed) in self.sealed.iter().enumerate().filter(|(_, sealed)| may(sealed)) {
+    pub(crate) fn mergeable_ranges(
+        &self,
+        is_allowed: impl Fn(&Sealed) -> bool,
+    ) -> Vec<Range<usize>> {
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        for (at, sealed) in self.sealed.iter().enumerate().filter(|(_, sealed)| is_allowed(sealed))
+        {
             let before = at.checked_sub(1).map(|before| self.sealed[before].header.last);
-            match stretches.last_mut() {
-                Some(stretch) if stretch.end == at && before == Some(sealed.header.first - 1) => {
-                    stretch.end = at + 1;
+            match ranges.last_mut() {
+                Some(range) if range.end == at && before == Some(sealed.header.first - 1) => {
+                    range.end = at + 1;
                 }
-                _ => stretches.push(at..at + 1),
+                _ => ranges.push(at..at + 1),
             }
         }
-        stretches
+        ranges
     }
 
     /// Returns an entity's head and, oldest first, the files that hold its undeleted events from
@@ -207,8 +212,8 @@ impl FileSet {
         &self,
         entity: &EntityId,
         from: Seq,
-        access: Access,
-    ) -> Result<Found, Missed> {
+        access: ReadMode,
+    ) -> Result<EntitySources, ReadMiss> {
         let mut head = Head::default();
         let mut sources = Vec::new();
         for source in self.of_entity(entity).iter().rev() {
@@ -232,7 +237,7 @@ impl FileSet {
     }
 
     /// Returns an entity's head.
-    pub(crate) fn head(&self, entity: &EntityId, access: Access) -> Result<Head, Missed> {
+    pub(crate) fn head(&self, entity: &EntityId, access: ReadMode) -> Result<Head, ReadMiss> {
         self.find(entity, Seq::ZERO, access).map(|(head, _)| head)
     }
 
@@ -242,20 +247,25 @@ impl FileSet {
         &self,
         entity: &EntityId,
         deletions: bool,
-        access: Access,
-    ) -> Result<Known, Missed> {
+        access: ReadMode,
+    ) -> Result<CachedHead, ReadMiss> {
         let from = if deletions { Seq::ZERO } else { Seq::MAX };
         let (Head { last_seq, deleted_to }, _) = self.find(entity, from, access)?;
         // For an entity without events, all files were consulted anyway.
         let asked = deletions || last_seq == Seq::ZERO;
-        Ok(Known { last_seq, deleted_to: asked.then_some(deleted_to) })
+        Ok(CachedHead { last_seq, deleted_to: asked.then_some(deleted_to) })
     }
 
     /// Adds an entity's events after `after` and up to `to` to the deleted counts of the sealed
     /// files. Call this on a thread that may block.
-    pub(crate) fn count_dead(&self, entity: &EntityId, after: Seq, to: Seq) -> Result<(), Missed> {
+    pub(crate) fn count_dead(
+        &self,
+        entity: &EntityId,
+        after: Seq,
+        to: Seq,
+    ) -> Result<(), ReadMiss> {
         for source in self.of_entity(entity).iter().rev() {
-            let Some((first, known)) = source.head(entity, Access::Waiting)? else { continue };
+            let Some((first, known)) = source.head(entity, ReadMode::Blocking)? else { continue };
             if let Source::Sealed(sealed) = source {
                 sealed.dead.fetch_add(known.events_between(after, to), Ordering::Relaxed);
             }

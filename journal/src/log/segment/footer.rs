@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::index::{EntityIndex, Place, Run};
+use super::index::{BatchLocation, EntityIndex, Run};
 use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     log::format::{
@@ -238,7 +238,7 @@ pub(crate) fn decode_entity(payload: &[u8]) -> Option<(EntityId, EntityIndex)> {
 }
 
 /// Encodes one part of a shard's commit order.
-pub(crate) fn encode_order(places: &[Place]) -> Vec<u8> {
+pub(crate) fn encode_order(places: &[BatchLocation]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_varint(&mut out, places.len() as u64);
     let mut position = 0;
@@ -252,7 +252,7 @@ pub(crate) fn encode_order(places: &[Place]) -> Vec<u8> {
     out
 }
 
-pub(crate) fn decode_order(payload: &[u8]) -> Option<Vec<Place>> {
+pub(crate) fn decode_order(payload: &[u8]) -> Option<Vec<BatchLocation>> {
     let mut reader = Reader::new(payload);
     let count = reader.varint()?;
     let mut places = Vec::with_capacity((count as usize).min(reader.remaining()));
@@ -261,7 +261,7 @@ pub(crate) fn decode_order(payload: &[u8]) -> Option<Vec<Place>> {
         position = position.checked_add(reader.varint()?)?;
         let records = u32::try_from(reader.varint()?).ok().filter(|records| *records > 0)?;
         position.checked_add(records.into())?;
-        places.push(Place {
+        places.push(BatchLocation {
             position: Position::from_u64(position),
             records,
             offset: reader.varint()?,

@@ -9,7 +9,7 @@ use crate::{
 
 /// The cached head of an entity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct CachedHead {
     /// The sequence number of the newest event, even if it is deleted. Zero if the entity never had
     /// an event.
     pub last_seq: Seq,
@@ -21,22 +21,22 @@ pub(crate) struct Known {
 /// The cached heads of one shard's entities, keyed by hash. Of two entities with the same hash,
 /// only one is cached.
 #[derive(Debug, Default)]
-pub(crate) struct Heads {
+pub(crate) struct HeadCache {
     /// Two generations approximate an LRU cache. Used entries move to the young generation. When
     /// that is full, it becomes the old one, and the previous old one is dropped.
-    young: HashMap<u64, (EntityId, Known)>,
-    old: HashMap<u64, (EntityId, Known)>,
+    young: HashMap<u64, (EntityId, CachedHead)>,
+    old: HashMap<u64, (EntityId, CachedHead)>,
     /// Number of entities per generation.
     capacity: usize,
 }
 
-impl Heads {
+impl HeadCache {
     pub(crate) fn new(capacity: usize) -> Self {
         Self { capacity: capacity.max(1), ..Self::default() }
     }
 
     /// Returns the entity and a mutable reference to its head, if it is cached.
-    pub(crate) fn get(&mut self, name: Name<'_>) -> Option<(&EntityId, &mut Known)> {
+    pub(crate) fn get(&mut self, name: Name<'_>) -> Option<(&EntityId, &mut CachedHead)> {
         if self.young.len() > self.capacity {
             self.old = std::mem::take(&mut self.young);
         }
@@ -49,7 +49,7 @@ impl Heads {
     }
 
     /// Inserts a head into the cache.
-    pub(crate) fn put(&mut self, entity: EntityId, head: Known) {
+    pub(crate) fn put(&mut self, entity: EntityId, head: CachedHead) {
         if self.young.len() >= self.capacity {
             self.old = std::mem::take(&mut self.young);
         }
@@ -69,9 +69,9 @@ mod tests {
 
     #[test]
     fn recently_used_heads_stay_cached() {
-        let mut heads = Heads::new(2);
+        let mut heads = HeadCache::new(2);
         let id = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
-        let head = |n: u64| Known { last_seq: Seq(n), deleted_to: None };
+        let head = |n: u64| CachedHead { last_seq: Seq(n), deleted_to: None };
         heads.put(id(0), head(7));
         for n in 1..50 {
             heads.put(id(n), head(n));

@@ -25,7 +25,7 @@ pub(crate) struct Run {
 
 /// The location of a batch's frame in a shard's commit order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BatchLocation {
     /// The position of the first record.
     pub position: Position,
     pub records: u32,
@@ -33,7 +33,7 @@ pub(crate) struct Place {
     pub offset: u64,
 }
 
-impl Place {
+impl BatchLocation {
     /// Returns the position of the last record.
     pub(crate) fn last(&self) -> Position {
         Position::from_u64(self.position.to_u64() + u64::from(self.records) - 1)
@@ -72,7 +72,7 @@ pub(crate) struct ShardIndex {
     /// Indexes of the shard's entities in [`SegmentIndex::entities`], in insertion order.
     pub entities: Vec<u32>,
     /// The batches, in commit order.
-    pub places: Vec<Place>,
+    pub places: Vec<BatchLocation>,
     /// The last position used by any kind of frame.
     pub last: Position,
     /// The newest epoch.
@@ -103,7 +103,7 @@ impl SegmentIndex {
         (first_seq, last_seq): (Seq, Seq),
         shard: ShardId,
         epoch: Term,
-        place: Place,
+        place: BatchLocation,
     ) {
         let known = self.entity(entity, shard);
         known.runs.push(Run {

@@ -10,33 +10,33 @@ use crate::{disk::DiskFile, env::Env, error::JournalError};
 
 /// Whether a read may block on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum ReadMode {
     /// Read only data that is in memory.
     Cached,
     /// Read from disk if necessary. Use this only on a thread that may block.
-    Waiting,
+    Blocking,
 }
 
 /// The reason that a read returned no data.
 #[derive(Debug)]
-pub(crate) enum Missed {
+pub(crate) enum ReadMiss {
     /// The read would have blocked.
-    Waits,
+    WouldBlock,
     Failed(JournalError),
 }
 
-impl From<JournalError> for Missed {
+impl From<JournalError> for ReadMiss {
     fn from(error: JournalError) -> Self {
-        Missed::Failed(error)
+        ReadMiss::Failed(error)
     }
 }
 
-impl Missed {
+impl ReadMiss {
     /// Converts the failure of a blocking read to an error.
     pub(crate) fn into_error(self) -> JournalError {
         match self {
-            Missed::Failed(error) => error,
-            Missed::Waits => JournalError::Closed,
+            ReadMiss::Failed(error) => error,
+            ReadMiss::WouldBlock => JournalError::Closed,
         }
     }
 }
@@ -44,18 +44,18 @@ impl Missed {
 /// Runs `read` on this thread if its data is cached, and offloads it otherwise.
 pub(crate) async fn cached_first<T: Send + 'static>(
     env: &Env,
-    read: impl Fn(Access) -> Result<T, Missed> + Send + 'static,
+    read: impl Fn(ReadMode) -> Result<T, ReadMiss> + Send + 'static,
 ) -> Result<T, JournalError> {
-    let found = match read(Access::Cached) {
-        Err(Missed::Waits) => {
-            env.offload(move || read(Access::Waiting)).await.unwrap_or(Err(Missed::Waits))
+    let found = match read(ReadMode::Cached) {
+        Err(ReadMiss::WouldBlock) => {
+            env.offload(move || read(ReadMode::Blocking)).await.unwrap_or(Err(ReadMiss::WouldBlock))
         }
         found => found,
     };
-    found.map_err(Missed::into_error)
+    found.map_err(ReadMiss::into_error)
 }
 
-impl Access {
+impl ReadMode {
     /// Fills `buf` from `offset` in a file.
     pub(crate) fn read(
         self,
@@ -63,12 +63,12 @@ impl Access {
         file: &dyn DiskFile,
         offset: u64,
         buf: &mut [u8],
-    ) -> Result<(), Missed> {
+    ) -> Result<(), ReadMiss> {
         let read = match self {
-            Access::Waiting => file.read_exact_at(offset, buf),
-            Access::Cached => match file.read_cached_at(offset, buf) {
+            ReadMode::Blocking => file.read_exact_at(offset, buf),
+            ReadMode::Cached => match file.read_cached_at(offset, buf) {
                 Ok(true) => Ok(()),
-                Ok(false) => return Err(Missed::Waits),
+                Ok(false) => return Err(ReadMiss::WouldBlock),
                 Err(error) => Err(error),
             },
         };

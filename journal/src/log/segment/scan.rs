@@ -138,10 +138,10 @@ pub(crate) fn scan(
             }
             break;
         };
-        if !chain.takes(&header, scanned.end) {
+        if !chain.accepts(&header, scanned.end) {
             break;
         }
-        note(&mut scanned, &mut open, &header, payload).ok_or_else(|| {
+        record_frame(&mut scanned, &mut open, &header, payload).ok_or_else(|| {
             JournalError::corrupt(path, scanned.end, "frame has invalid contents")
         })?;
         scanned.end += header.frame_bytes() as u64;
@@ -167,7 +167,7 @@ pub(crate) fn scan(
         scanned.end = entry.offset;
         scanned.last_commit = scanned.last_commit.min(entry.offset);
     }
-    scanned.torn = cut(&mut window, scanned.end)?;
+    scanned.torn = zero_tail(&mut window, scanned.end)?;
     Ok(scanned)
 }
 
@@ -188,18 +188,18 @@ impl Chain {
     /// Returns whether the frame at `offset` continues the chain: it must belong to the preceding
     /// frame's group commit or start a new one. A marker is always the last frame of its group
     /// commit.
-    fn takes(&mut self, header: &Header, offset: u64) -> bool {
+    fn accepts(&mut self, header: &Header, offset: u64) -> bool {
         let flush = u64::from(header.flush);
-        let takes = flush == self.0 || flush == offset;
+        let accepts = flush == self.0 || flush == offset;
         self.0 = if header.kind == Kind::Mark { u64::MAX } else { flush };
         #[cfg(feature = "planted")]
-        let takes = takes || crate::planted::is(crate::planted::Planted::LeftoverTail);
-        takes
+        let accepts = accepts || crate::planted::is(crate::planted::Planted::LeftoverTail);
+        accepts
     }
 }
 
 /// Records a frame. Returns `None` if the frame is invalid at this position.
-fn note(
+fn record_frame(
     scanned: &mut Scanned,
     open: &mut Option<OpenEntry>,
     header: &Header,
@@ -208,7 +208,7 @@ fn note(
     let (shard, offset) = (header.shard, scanned.end);
     let item = match (header.kind, &mut *open) {
         (Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together, Some(_)) => {
-            return write_of(scanned, open, header).then_some(());
+            return record_write(scanned, open, header).then_some(());
         }
         (_, Some(_)) => return None,
         (Kind::Mark | Kind::End, None) => return Some(()),
@@ -231,7 +231,7 @@ fn note(
 }
 
 /// Records a write of the open entry. Returns `false` if it does not belong to that entry.
-fn write_of(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &Header) -> bool {
+fn record_write(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &Header) -> bool {
     let Some(entry) = open else { return false };
     let bytes = header.frame_bytes() as u64;
     let fits = header.shard == entry.shard
@@ -278,7 +278,7 @@ fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u
 }
 
 /// Zeroes any data after `end` and returns its length.
-fn cut(window: &mut Window<'_>, end: u64) -> Result<u64, JournalError> {
+fn zero_tail(window: &mut Window<'_>, end: u64) -> Result<u64, JournalError> {
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::LeftoverTail) {
         return Ok(0);

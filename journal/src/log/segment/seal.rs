@@ -21,7 +21,7 @@ use crate::{
     log::format::{
         codec::decode_batch_name,
         frame::{Kind, verify},
-        layout::{FileHeader, FileKind, create_whole, sealed_name},
+        layout::{FileHeader, FileKind, create_atomically, sealed_name},
     },
 };
 
@@ -62,7 +62,7 @@ impl Sealing<'_> {
         self.build((live.id, live.id, 1), &marks, |builder| {
             let mut buffer = Vec::new();
             for (_, entity) in &entities {
-                self.go_on()?;
+                self.check_stopped()?;
                 let known = live.with(|index| index.entities.get(entity).cloned());
                 let known = known.unwrap_or_default();
                 let deleted_to =
@@ -79,7 +79,7 @@ impl Sealing<'_> {
                     &kept(&known.runs, deleted_to),
                     &mut buffer,
                     |run, bytes| {
-                        self.go_on()?;
+                        self.check_stopped()?;
                         copy(builder, bytes, from, run, deleted_to)
                     },
                 )?;
@@ -102,10 +102,10 @@ impl Sealing<'_> {
             let mut buffer = Vec::new();
             let mut cursors = Vec::new();
             for input in inputs {
-                cursors.push(counting(self.set, input, |_| true)?);
+                cursors.push(current_entities(self.set, input, |_| true)?);
             }
             while let Some(entity) = least(&cursors) {
-                self.go_on()?;
+                self.check_stopped()?;
                 let mut last_seq = Seq::ZERO;
                 let mut deleted_to = self.set.deleted_after(&entity, last_segment, self.marked)?;
                 let mut parts = Vec::new();
@@ -124,7 +124,7 @@ impl Sealing<'_> {
                         &kept(runs, deleted_to),
                         &mut buffer,
                         |run, bytes| {
-                            self.go_on()?;
+                            self.check_stopped()?;
                             copy(builder, bytes, from, run, deleted_to)
                         },
                     )?;
@@ -135,7 +135,7 @@ impl Sealing<'_> {
         })
     }
 
-    fn go_on(&self) -> Result<(), Failure> {
+    fn check_stopped(&self) -> Result<(), Failure> {
         if (self.stopped)() { Err(Failure::Read(JournalError::Closed)) } else { Ok(()) }
     }
 
@@ -150,7 +150,7 @@ impl Sealing<'_> {
         let name = sealed_name(first, last, generation);
         let path = self.dir.join(&name);
         let mut unreadable = None;
-        let created = create_whole(self.disk, self.dir, &name, |file| {
+        let created = create_atomically(self.disk, self.dir, &name, |file| {
             let mut builder = Builder::new(file, header);
             match fill(&mut builder) {
                 Ok(()) => builder.finish(marks),
@@ -268,20 +268,21 @@ fn merged_marks(inputs: &[Arc<Sealed>]) -> BTreeMap<ShardId, ShardMark> {
 /// Returns a cursor over the entities of a sealed file whose hash is `wanted` and whose shard has
 /// not been replaced by a newer file. Frames of other entities are never read: their shard may have
 /// been replaced because they are corrupted.
-pub(crate) fn counting(
+pub(crate) fn current_entities(
     set: &FileSet,
     sealed: &Arc<Sealed>,
     wanted: impl Fn(u64) -> bool + Send + 'static,
 ) -> Result<Cursor, JournalError> {
-    let gone = |row: &&ShardRow| set.replaced_after(row.shard, sealed.header.last);
-    let gone: Vec<u64> = sealed.shards.iter().filter(gone).map(|r| r.shard.0.into()).collect();
-    if !gone.is_empty() && gone.len() == sealed.shards.len() {
+    let replaced = |row: &&ShardRow| set.replaced_after(row.shard, sealed.header.last);
+    let replaced: Vec<u64> =
+        sealed.shards.iter().filter(replaced).map(|r| r.shard.0.into()).collect();
+    if !replaced.is_empty() && replaced.len() == sealed.shards.len() {
         return Ok(Cursor::at_end(sealed.clone()));
     }
     let shards = u64::from(set.shards().max(1));
     Cursor::new(
         sealed.clone(),
-        Box::new(move |hash| wanted(hash) && !gone.contains(&(hash % shards))),
+        Box::new(move |hash| wanted(hash) && !replaced.contains(&(hash % shards))),
     )
 }
 

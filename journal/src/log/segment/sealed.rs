@@ -34,8 +34,8 @@ use super::{
         PAGE_BYTES, ShardRow, TRAILER_BYTES, Trailer, decode_entity, decode_order,
         decode_order_top, decode_page, decode_shards,
     },
-    index::{EntityIndex, Place},
-    read_mode::{Access, Missed},
+    index::{BatchLocation, EntityIndex},
+    read_mode::{ReadMiss, ReadMode},
 };
 use crate::{
     disk::DiskFile,
@@ -82,7 +82,7 @@ impl Sealed {
             return Err(JournalError::corrupt(sealed.path, 0, "not a sealed file"));
         }
         let at = len.saturating_sub(TRAILER_BYTES as u64);
-        sealed.trailer = sealed.frame_waiting(at, Kind::Trailer, Trailer::decode)?;
+        sealed.trailer = sealed.frame_blocking(at, Kind::Trailer, Trailer::decode)?;
         let Trailer { directory, pages, filter, .. } = sealed.trailer;
         let is_within = |start: u64, page_bytes: usize| {
             let bytes = pages.checked_mul(page_bytes as u64);
@@ -95,7 +95,8 @@ impl Sealed {
                 "directory extends past the end of the file",
             ));
         }
-        sealed.shards = sealed.frame_waiting(sealed.trailer.shards, Kind::Shards, decode_shards)?;
+        sealed.shards =
+            sealed.frame_blocking(sealed.trailer.shards, Kind::Shards, decode_shards)?;
         Ok(sealed)
     }
 
@@ -104,9 +105,9 @@ impl Sealed {
         &self,
         offset: u64,
         kind: Kind,
-        access: Access,
+        access: ReadMode,
         decode: impl FnOnce(&[u8]) -> Option<T>,
-    ) -> Result<T, Missed> {
+    ) -> Result<T, ReadMiss> {
         // Most index frames fit in the first read.
         let mut bytes = self.read(offset, PAGE_BYTES, access)?;
         if let Some(header) = claimed(&bytes)
@@ -125,17 +126,17 @@ impl Sealed {
     }
 
     /// Blocking version of [`frame`](Self::frame).
-    fn frame_waiting<T>(
+    fn frame_blocking<T>(
         &self,
         offset: u64,
         kind: Kind,
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, JournalError> {
-        self.frame(offset, kind, Access::Waiting, decode).map_err(Missed::into_error)
+        self.frame(offset, kind, ReadMode::Blocking, decode).map_err(ReadMiss::into_error)
     }
 
     /// Reads up to `len` bytes at `offset`.
-    fn read(&self, offset: u64, len: usize, access: Access) -> Result<Vec<u8>, Missed> {
+    fn read(&self, offset: u64, len: usize, access: ReadMode) -> Result<Vec<u8>, ReadMiss> {
         let len = len.min(self.len.saturating_sub(offset) as usize);
         let mut bytes = vec![0; len];
         access.read(&self.path, &*self.file, offset, &mut bytes)?;
@@ -146,10 +147,10 @@ impl Sealed {
     pub(crate) fn entity(
         &self,
         entity: &EntityId,
-        access: Access,
-    ) -> Result<Option<EntityIndex>, Missed> {
+        access: ReadMode,
+    ) -> Result<Option<EntityIndex>, ReadMiss> {
         let hash = entity.hash64();
-        if !self.may_know(hash, access)? {
+        if !self.may_contain(hash, access)? {
             return Ok(None);
         }
         let Some(mut page) = self.first_page_reaching(hash, access)? else { return Ok(None) };
@@ -170,16 +171,16 @@ impl Sealed {
 
     /// Returns whether the file may contain an entity with this hash, according to the Bloom
     /// filter.
-    fn may_know(&self, hash: u64, access: Access) -> Result<bool, Missed> {
+    fn may_contain(&self, hash: u64, access: ReadMode) -> Result<bool, ReadMiss> {
         let Trailer { filter, pages, .. } = self.trailer;
         if filter == 0 {
             return Ok(true);
         }
         let offset = filter + page_of(hash, pages) * FILTER_BYTES as u64;
         let bytes = match self.read(offset, FILTER_BYTES, access) {
-            Err(Missed::Waits) => return Err(Missed::Waits),
+            Err(ReadMiss::WouldBlock) => return Err(ReadMiss::WouldBlock),
             // The filter is only an optimization, so fall back to the directory.
-            Err(Missed::Failed(_)) => return Ok(true),
+            Err(ReadMiss::Failed(_)) => return Ok(true),
             Ok(bytes) => bytes,
         };
         let page = verify(&bytes, self.header.salt, offset)
@@ -191,8 +192,8 @@ impl Sealed {
     pub(crate) fn first_page_reaching(
         &self,
         hash: u64,
-        access: Access,
-    ) -> Result<Option<u64>, Missed> {
+        access: ReadMode,
+    ) -> Result<Option<u64>, ReadMiss> {
         // Invariant: the page is in `low..=high`.
         let (mut low, mut high) = (0, self.trailer.pages);
         let mut guess = page_of(hash, high);
@@ -221,7 +222,7 @@ impl Sealed {
     }
 
     /// Reads the rows of a directory page: hashes and `Entity` frame offsets.
-    pub(crate) fn page(&self, page: u64, access: Access) -> Result<Vec<(u64, u64)>, Missed> {
+    pub(crate) fn page(&self, page: u64, access: ReadMode) -> Result<Vec<(u64, u64)>, ReadMiss> {
         let offset = self.trailer.directory + page * PAGE_BYTES as u64;
         self.frame(offset, Kind::Directory, access, decode_page)
     }
@@ -247,27 +248,28 @@ impl Sealed {
         &self,
         shard: ShardId,
         after: Position,
-    ) -> Result<Vec<Place>, JournalError> {
+    ) -> Result<Vec<BatchLocation>, JournalError> {
         let Some(row) = self.shard(shard).filter(|row| row.top != 0 && row.last_batch > after)
         else {
             return Ok(Vec::new());
         };
-        let top = self.frame_waiting(row.top, Kind::OrderTop, decode_order_top)?;
+        let top = self.frame_blocking(row.top, Kind::OrderTop, decode_order_top)?;
         let Some((last, offset)) = top.iter().find(|(last, _)| *last > after) else {
             return Ok(Vec::new());
         };
         // If a part ended early, a reader resuming from its last record would loop forever.
-        let is_whole = |part: &Vec<Place>| part.last().is_some_and(|place| place.last() == *last);
+        let is_whole =
+            |part: &Vec<BatchLocation>| part.last().is_some_and(|place| place.last() == *last);
         let decode = |payload: &[u8]| decode_order(payload).filter(is_whole);
-        self.frame_waiting(*offset, Kind::Order, decode)
+        self.frame_blocking(*offset, Kind::Order, decode)
     }
 
     /// Reads the `Entity` frame at `offset`.
     pub(crate) fn entity_at(
         &self,
         offset: u64,
-        access: Access,
-    ) -> Result<(EntityId, EntityIndex), Missed> {
+        access: ReadMode,
+    ) -> Result<(EntityId, EntityIndex), ReadMiss> {
         self.frame(offset, Kind::Entity, access, decode_entity)
     }
 }

@@ -25,11 +25,11 @@ use crate::{
         read::replay::Replay,
         segment::{
             active::Live,
-            entries::Spot,
+            entries::EntryLocation,
             file_set::Files,
-            head_cache::{Heads, Known},
-            index::{Place, SegmentIndex},
-            read_mode::{Access, Missed},
+            head_cache::{CachedHead, HeadCache},
+            index::{BatchLocation, SegmentIndex},
+            read_mode::{ReadMiss, ReadMode},
         },
     },
     record::RequestId,
@@ -48,7 +48,7 @@ pub(crate) enum Outcome {
     Claimed(Term),
     /// Nothing changed, because of [`JournalError::StaleEpoch`] or
     /// [`JournalError::WrongExpectedSeq`].
-    Refused(JournalError),
+    Rejected(JournalError),
 }
 
 /// Data that must be read before the next write can be decided.
@@ -57,14 +57,14 @@ pub(crate) enum Need {
     /// The entity's highest sequence number and, if `deletions` is set, its deletion point.
     Head { entity: EntityId, deletions: bool },
     /// The entity's batch in this range that carries the request id, if any.
-    Repeat(EntityId, ReplayRange, RequestId),
+    Duplicate(EntityId, ReplayRange, RequestId),
 }
 
 /// The data fetched for a [`Need`].
 #[derive(Debug)]
 pub(crate) enum Fetched {
-    Head(EntityId, Known),
-    Repeat(Option<Appended>),
+    Head(EntityId, CachedHead),
+    Duplicate(Option<Appended>),
 }
 
 /// The reason that applying an entry was suspended.
@@ -89,13 +89,13 @@ pub(crate) struct Deletion {
 pub(crate) struct Machine {
     shard: ShardId,
     pub epoch: Term,
-    pub heads: Heads,
+    pub heads: HeadCache,
     /// The outcomes so far of an entry whose application was suspended.
     partial: Vec<Outcome>,
     fetched: Option<Option<Appended>>,
     /// For the atomic append being decided, the head of each valid batch's entity or the error of
     /// each invalid one.
-    checked: Vec<Result<Known, JournalError>>,
+    checked: Vec<Result<CachedHead, JournalError>>,
     /// Writes that did not take effect as written, to be recorded in the next marker.
     pub amended: Vec<Amended>,
     /// Deletions, for counting reclaimable events.
@@ -103,8 +103,8 @@ pub(crate) struct Machine {
 }
 
 /// An update that a write makes to its segment's index.
-enum Note {
-    Batch(EntityId, (Seq, Seq), Term, Place),
+enum IndexUpdate {
+    Batch(EntityId, (Seq, Seq), Term, BatchLocation),
     Delete(EntityId, Seq, Term, Position),
     Other(Term, Position),
 }
@@ -112,7 +112,7 @@ enum Note {
 /// An entry and its location on disk.
 pub(crate) struct Placed<'a> {
     pub entry: &'a Entry,
-    pub spot: Spot,
+    pub spot: EntryLocation,
     pub live: &'a Arc<Live>,
 }
 
@@ -121,7 +121,7 @@ impl Machine {
         Self {
             shard,
             epoch,
-            heads: Heads::new(cached_heads),
+            heads: HeadCache::new(cached_heads),
             partial: Vec::new(),
             fetched: None,
             checked: Vec::new(),
@@ -131,7 +131,7 @@ impl Machine {
     }
 
     /// Returns whether an entry is partially applied.
-    pub(crate) fn is_midway(&self) -> bool {
+    pub(crate) fn is_partially_applied(&self) -> bool {
         !self.partial.is_empty()
     }
 
@@ -150,7 +150,7 @@ impl Machine {
     pub(crate) fn fetched(&mut self, fetched: Fetched) {
         match fetched {
             Fetched::Head(entity, head) => self.heads.put(entity, head),
-            Fetched::Repeat(found) => self.fetched = Some(found),
+            Fetched::Duplicate(found) => self.fetched = Some(found),
         }
     }
 
@@ -165,16 +165,16 @@ impl Machine {
         if self.partial.is_empty() && self.checked.is_empty() && buggify("heads_forgotten") {
             self.heads.clear();
         }
-        let mut notes = Vec::new();
+        let mut updates = Vec::new();
         let mut outcomes = std::mem::take(&mut self.partial);
         let decided = match &placed.entry.body {
-            Body::Ops(ops) => self.ops(placed, ops, files, &mut notes, &mut outcomes),
+            Body::Ops(ops) => self.ops(placed, ops, files, &mut updates, &mut outcomes),
             Body::Blank | Body::Membership(_) => Ok(()),
         };
         if decided.is_ok() {
-            notes.push(Note::Other(self.epoch, last_position(placed.entry)));
+            updates.push(IndexUpdate::Other(self.epoch, last_position(placed.entry)));
         }
-        self.note(placed.live, id, &mut notes);
+        self.update(placed.live, id, &mut updates);
         match decided {
             Ok(()) => Ok(outcomes),
             Err(pause) => {
@@ -189,7 +189,7 @@ impl Machine {
         placed: &Placed<'_>,
         ops: &Ops,
         files: &Files,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), Pause> {
         let mut offset = placed.spot.offset + u64::from(placed.spot.len) - ops.bytes().len() as u64;
@@ -204,16 +204,16 @@ impl Machine {
             }
             if op.header.kind == Kind::Together {
                 let count = decode_together(&op.payload)
-                    .ok_or_else(|| Pause::Failed(no_meaning(placed.entry.id)))?;
+                    .ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
                 let batches: Vec<_> =
                     writes.by_ref().take(count).map(|(_, op, at)| (op, at)).collect();
-                outcomes.extend(self.together(placed, &batches, files, notes)?);
+                outcomes.extend(self.together(placed, &batches, files, updates)?);
                 continue;
             }
-            let decided = match self.decide(placed.entry.id, &op, at, notes) {
+            let decided = match self.decide(placed.entry.id, &op, at, updates) {
                 Err(Pause::Needs(Need::Head { entity, deletions })) => {
-                    self.read_head(placed, (entity, deletions), files, notes)?;
-                    self.decide(placed.entry.id, &op, at, notes)
+                    self.read_head(placed, (entity, deletions), files, updates)?;
+                    self.decide(placed.entry.id, &op, at, updates)
                 }
                 decided => decided,
             };
@@ -228,14 +228,16 @@ impl Machine {
         placed: &Placed<'_>,
         (entity, deletions): (EntityId, bool),
         files: &Files,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
     ) -> Result<(), Pause> {
         // Index the earlier writes first, so that this read sees them.
-        self.note(placed.live, placed.entry.id, notes);
-        match files.now().known(&entity, deletions, Access::Cached) {
+        self.update(placed.live, placed.entry.id, updates);
+        match files.now().known(&entity, deletions, ReadMode::Cached) {
             Ok(head) => self.heads.put(entity, head),
-            Err(Missed::Waits) => return Err(Pause::Needs(Need::Head { entity, deletions })),
-            Err(Missed::Failed(error)) => return Err(Pause::Failed(error)),
+            Err(ReadMiss::WouldBlock) => {
+                return Err(Pause::Needs(Need::Head { entity, deletions }));
+            }
+            Err(ReadMiss::Failed(error)) => return Err(Pause::Failed(error)),
         }
         Ok(())
     }
@@ -249,14 +251,14 @@ impl Machine {
         placed: &Placed<'_>,
         batches: &[(Op, u64)],
         files: &Files,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
     ) -> Result<Vec<Outcome>, Pause> {
         // Earlier checks remain valid after a suspension, because nothing else changes the state.
         while let Some((op, _)) = batches.get(self.checked.len()) {
             match self.check_one(placed.entry.id, op) {
                 Ok(checked) => self.checked.push(checked),
                 Err(Pause::Needs(Need::Head { entity, deletions })) => {
-                    self.read_head(placed, (entity, deletions), files, notes)?;
+                    self.read_head(placed, (entity, deletions), files, updates)?;
                 }
                 Err(pause) => return Err(pause),
             }
@@ -268,7 +270,7 @@ impl Machine {
         if heads.is_err() && crate::planted::is(crate::planted::Planted::TogetherApart) {
             let each = batches.iter().map(|(op, at)| {
                 let position = Position::new(index, op.header.position.offset());
-                self.batch(op, position, *at, notes)
+                self.batch(op, position, *at, updates)
             });
             let each = each.collect::<Result<Vec<_>, _>>()?;
             return Ok(std::iter::once(Outcome::Together(Vec::new())).chain(each).collect());
@@ -278,20 +280,20 @@ impl Machine {
             Err(error) => {
                 let positions =
                     batches.iter().map(|(op, _)| Position::new(index, op.header.position.offset()));
-                let refused = positions.map(|position| self.refuse(position, error.clone()));
-                let refused: Vec<_> = refused.collect();
-                return Ok(std::iter::once(Outcome::Refused(error)).chain(refused).collect());
+                let rejected = positions.map(|position| self.reject(position, error.clone()));
+                let rejected: Vec<_> = rejected.collect();
+                return Ok(std::iter::once(Outcome::Rejected(error)).chain(rejected).collect());
             }
         };
         let mut appended = Vec::with_capacity(batches.len());
         for ((op, at), head) in batches.iter().zip(heads) {
             let (name, last) = fits(placed.entry.id, op)?;
             let entity =
-                name.name.to_id().ok_or_else(|| Pause::Failed(no_meaning(placed.entry.id)))?;
+                name.name.to_id().ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
             let position = Position::new(index, op.header.position.offset());
             let end = Position::from_u64(position.to_u64() + name.count - 1);
-            notes.push(batch_note(entity.clone(), &name, last, op, (position, *at)));
-            self.heads.put(entity, Known { last_seq: last, ..head });
+            updates.push(batch_update(entity.clone(), &name, last, op, (position, *at)));
+            self.heads.put(entity, CachedHead { last_seq: last, ..head });
             appended.push(Appended { last_seq: last, position: end });
         }
         let each: Vec<_> = appended.iter().map(|appended| Outcome::Appended(*appended)).collect();
@@ -299,14 +301,16 @@ impl Machine {
     }
 
     /// Validates a batch and returns its entity's head before it.
-    fn check_one(&mut self, id: LogId, op: &Op) -> Result<Result<Known, JournalError>, Pause> {
+    fn check_one(&mut self, id: LogId, op: &Op) -> Result<Result<CachedHead, JournalError>, Pause> {
         let (batch, _) = fits(id, op)?;
         if let Err(stale) = self.check_epoch(op.header.term) {
             return Ok(Err(stale));
         }
         let expected = Seq(batch.first_seq.0.saturating_sub(1));
         let Some((entity, head)) = self.heads.get(batch.name) else {
-            return Err(no_head(batch.name, false).unwrap_or_else(|| Pause::Failed(no_meaning(id))));
+            return Err(
+                need_head(batch.name, false).unwrap_or_else(|| Pause::Failed(malformed_write(id)))
+            );
         };
         if head.last_seq == expected {
             return Ok(Ok(*head));
@@ -321,18 +325,18 @@ impl Machine {
         id: LogId,
         op: &Op,
         offset: u64,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
     ) -> Result<Outcome, Pause> {
         let position = Position::new(id.index, op.header.position.offset());
         match op.header.kind {
             Kind::Claim => {
                 self.epoch = Term((self.epoch.0 + 1).max(id.term));
-                notes.push(Note::Other(self.epoch, position));
+                updates.push(IndexUpdate::Other(self.epoch, position));
                 Ok(Outcome::Claimed(self.epoch))
             }
-            Kind::Batch => self.batch(op, position, offset, notes),
-            Kind::Delete => self.delete(op, position, notes),
-            _ => Err(Pause::Failed(no_meaning(id))),
+            Kind::Batch => self.batch(op, position, offset, updates),
+            Kind::Delete => self.delete(op, position, updates),
+            _ => Err(Pause::Failed(malformed_write(id))),
         }
     }
 
@@ -347,9 +351,9 @@ impl Machine {
         Err(JournalError::StaleEpoch { shard: self.shard, stale: epoch, current: self.epoch })
     }
 
-    fn refuse(&mut self, position: Position, error: JournalError) -> Outcome {
+    fn reject(&mut self, position: Position, error: JournalError) -> Outcome {
         self.amended.push(Amended { position, deleted_to: None });
-        Outcome::Refused(error)
+        Outcome::Rejected(error)
     }
 
     fn batch(
@@ -357,16 +361,16 @@ impl Machine {
         op: &Op,
         position: Position,
         offset: u64,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
     ) -> Result<Outcome, Pause> {
-        let bad = || Pause::Failed(no_meaning(LogId { term: 0, index: position.index() }));
+        let bad = || Pause::Failed(malformed_write(LogId { term: 0, index: position.index() }));
         let batch = decode_batch_name(&op.payload).ok_or_else(bad)?;
         if let Err(stale) = self.check_epoch(op.header.term) {
-            return Ok(self.refuse(position, stale));
+            return Ok(self.reject(position, stale));
         }
         let expected = Seq(batch.first_seq.0.saturating_sub(1));
         let Some((entity, head)) = self.heads.get(batch.name) else {
-            return Err(no_head(batch.name, false).ok_or_else(bad)?);
+            return Err(need_head(batch.name, false).ok_or_else(bad)?);
         };
         let last = expected.plus(batch.count);
         let actual = head.last_seq;
@@ -376,23 +380,23 @@ impl Machine {
         if fits {
             head.last_seq = last;
             let end = Position::from_u64(position.to_u64() + batch.count - 1);
-            notes.push(batch_note(entity.clone(), &batch, last, op, (position, offset)));
+            updates.push(batch_update(entity.clone(), &batch, last, op, (position, offset)));
             return Ok(Outcome::Appended(Appended { last_seq: last, position: end }));
         }
         let entity = entity.clone();
         if actual > expected
-            && let Some(found) = self.repeat(op, &entity, (batch.first_seq, last))?
+            && let Some(found) = self.find_duplicate(op, &entity, (batch.first_seq, last))?
         {
             self.amended.push(Amended { position, deleted_to: None });
             return Ok(Outcome::Appended(found));
         }
         let error = JournalError::WrongExpectedSeq { entity, expected, actual };
-        Ok(self.refuse(position, error))
+        Ok(self.reject(position, error))
     }
 
     /// Detects a duplicate batch: one whose request id is already stored in the same sequence
     /// number range.
-    fn repeat(
+    fn find_duplicate(
         &mut self,
         op: &Op,
         entity: &EntityId,
@@ -408,7 +412,7 @@ impl Machine {
         match decode_request(&op.payload) {
             Some(request) => {
                 let range = ReplayRange { from, to, max: u64::MAX };
-                Err(Pause::Needs(Need::Repeat(entity.clone(), range, request)))
+                Err(Pause::Needs(Need::Duplicate(entity.clone(), range, request)))
             }
             None => Ok(None),
         }
@@ -418,16 +422,17 @@ impl Machine {
         &mut self,
         op: &Op,
         position: Position,
-        notes: &mut Vec<Note>,
+        updates: &mut Vec<IndexUpdate>,
     ) -> Result<Outcome, Pause> {
-        let bad = || Pause::Failed(no_meaning(LogId { term: 0, index: position.index() }));
+        let bad = || Pause::Failed(malformed_write(LogId { term: 0, index: position.index() }));
         let (name, wanted) = decode_delete(&op.payload).ok_or_else(bad)?;
         if let Err(stale) = self.check_epoch(op.header.term) {
-            return Ok(self.refuse(position, stale));
+            return Ok(self.reject(position, stale));
         }
-        let Some((entity, Known { last_seq, deleted_to: Some(deleted_to) })) = self.heads.get(name)
+        let Some((entity, CachedHead { last_seq, deleted_to: Some(deleted_to) })) =
+            self.heads.get(name)
         else {
-            return Err(no_head(name, true).ok_or_else(bad)?);
+            return Err(need_head(name, true).ok_or_else(bad)?);
         };
         let (before, to) = (*deleted_to, wanted.min(*last_seq));
         if to <= before {
@@ -440,17 +445,17 @@ impl Machine {
             self.amended.push(Amended { position, deleted_to: Some(to) });
         }
         self.deletions.push(Deletion { position, entity: entity.clone(), after: before, to });
-        notes.push(Note::Delete(entity, to, op.header.term, position));
+        updates.push(IndexUpdate::Delete(entity, to, op.header.term, position));
         Ok(Outcome::Deleted)
     }
 
-    fn note(&self, live: &Live, id: LogId, notes: &mut Vec<Note>) {
-        if notes.is_empty() {
+    fn update(&self, live: &Live, id: LogId, updates: &mut Vec<IndexUpdate>) {
+        if updates.is_empty() {
             return;
         }
         live.with(|index| {
-            for note in notes.drain(..) {
-                write_note(index, self.shard, note);
+            for update in updates.drain(..) {
+                apply_update(index, self.shard, update);
             }
             if let Some(known) = index.shards.get_mut(&self.shard) {
                 known.term = Term(id.term);
@@ -460,33 +465,35 @@ impl Machine {
 }
 
 /// Returns the index update for a batch.
-fn batch_note(
+fn batch_update(
     entity: EntityId,
     batch: &BatchName<'_>,
     last: Seq,
     op: &Op,
     (position, offset): (Position, u64),
-) -> Note {
+) -> IndexUpdate {
     let len = op.header.frame_bytes() as u32;
-    let place = Place { position, records: batch.count as u32, offset, len };
-    Note::Batch(entity, (batch.first_seq, last), op.header.term, place)
+    let place = BatchLocation { position, records: batch.count as u32, offset, len };
+    IndexUpdate::Batch(entity, (batch.first_seq, last), op.header.term, place)
 }
 
 /// Decodes a batch's entity and sequence numbers, and returns them with its last sequence number.
 fn fits(id: LogId, op: &Op) -> Result<(BatchName<'_>, Seq), Pause> {
     let batch = decode_batch_name(&op.payload).filter(|_| op.header.kind == Kind::Batch);
-    let batch = batch.ok_or_else(|| Pause::Failed(no_meaning(id)))?;
+    let batch = batch.ok_or_else(|| Pause::Failed(malformed_write(id)))?;
     let last = batch.first_seq.plus(batch.count.saturating_sub(1));
     Ok((batch, last))
 }
 
-fn write_note(index: &mut SegmentIndex, shard: ShardId, note: Note) {
-    match note {
-        Note::Batch(entity, seqs, epoch, place) => index.batch(&entity, seqs, shard, epoch, place),
-        Note::Delete(entity, to, epoch, position) => {
+fn apply_update(index: &mut SegmentIndex, shard: ShardId, update: IndexUpdate) {
+    match update {
+        IndexUpdate::Batch(entity, seqs, epoch, place) => {
+            index.batch(&entity, seqs, shard, epoch, place)
+        }
+        IndexUpdate::Delete(entity, to, epoch, position) => {
             index.delete(&entity, to, shard, epoch, position);
         }
-        Note::Other(epoch, position) => {
+        IndexUpdate::Other(epoch, position) => {
             index.shard(shard, epoch, position);
         }
     }
@@ -494,10 +501,10 @@ fn write_note(index: &mut SegmentIndex, shard: ShardId, note: Note) {
 
 /// Re-indexes an entry that was applied before, using the recorded amendments instead of any
 /// checks. Returns `None` if its writes are malformed.
-pub(crate) fn note_again(
+pub(crate) fn reindex(
     index: &mut SegmentIndex,
     shard: ShardId,
-    (entry, spot): (&Entry, Spot),
+    (entry, spot): (&Entry, EntryLocation),
     amended: impl Fn(Position) -> Option<Amended>,
 ) -> Option<()> {
     if let Body::Ops(ops) = &entry.body {
@@ -510,7 +517,7 @@ pub(crate) fn note_again(
                     let head = decode_batch_head(&op.payload)?;
                     let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
                     let records = head.count as u32;
-                    let place = Place { position, records, offset, len: len as u32 };
+                    let place = BatchLocation { position, records, offset, len: len as u32 };
                     index.batch(&head.entity, (head.first_seq, last), shard, epoch, place);
                 }
                 (Kind::Delete, amended) if amended.is_none_or(|a| a.deleted_to.is_some()) => {
@@ -529,7 +536,7 @@ pub(crate) fn note_again(
 }
 
 /// Returns a request to read the entity's head, or `None` if the name is not a valid id.
-fn no_head(name: Name<'_>, deletions: bool) -> Option<Pause> {
+fn need_head(name: Name<'_>, deletions: bool) -> Option<Pause> {
     name.to_id().map(|entity| Pause::Needs(Need::Head { entity, deletions }))
 }
 
@@ -542,7 +549,7 @@ fn last_position(entry: &Entry) -> Position {
     Position::new(entry.id.index, records.saturating_sub(1) as u16)
 }
 
-fn no_meaning(id: LogId) -> JournalError {
+fn malformed_write(id: LogId) -> JournalError {
     JournalError::corrupt("the log", 0, format!("a write in entry {} is malformed", id.index))
 }
 
@@ -550,10 +557,10 @@ fn no_meaning(id: LogId) -> JournalError {
 pub(crate) fn fetch(files: &Arc<Files>, need: Need) -> Result<Fetched, JournalError> {
     match need {
         Need::Head { entity, deletions } => {
-            let known = files.now().known(&entity, deletions, Access::Waiting);
-            Ok(Fetched::Head(entity, known.map_err(Missed::into_error)?))
+            let known = files.now().known(&entity, deletions, ReadMode::Blocking);
+            Ok(Fetched::Head(entity, known.map_err(ReadMiss::into_error)?))
         }
-        Need::Repeat(entity, range, request) => {
+        Need::Duplicate(entity, range, request) => {
             let mut replay = Replay::new(files.clone(), entity, range);
             loop {
                 let records = replay.next()?;
@@ -562,10 +569,10 @@ pub(crate) fn fetch(files: &Arc<Files>, need: Need) -> Result<Fetched, JournalEr
                 };
                 if let Some(record) = records.iter().find(of_request) {
                     let (last_seq, position) = (record.seq, record.position);
-                    return Ok(Fetched::Repeat(Some(Appended { last_seq, position })));
+                    return Ok(Fetched::Duplicate(Some(Appended { last_seq, position })));
                 }
                 if records.is_empty() || replay.is_done() {
-                    return Ok(Fetched::Repeat(None));
+                    return Ok(Fetched::Duplicate(None));
                 }
             }
         }

@@ -11,51 +11,51 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::checkpoint_admission::Copies;
+use super::checkpoint_admission::CheckpointAdmission;
 use crate::error::JournalError;
 
 /// Initial delay, which doubles after each failure.
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(300);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(300);
 
 /// The backoff state of the work that is deferred while the disk is full.
 #[derive(Debug, Default)]
-pub(crate) struct Full {
-    pub sealing: PutOff,
+pub(crate) struct DiskFullBackoff {
+    pub sealing: Backoff,
     /// Merging and compacting.
-    pub rewriting: PutOff,
-    pub copies: Copies,
+    pub rewriting: Backoff,
+    pub copies: CheckpointAdmission,
 }
 
 /// The time of the next attempt and the current delay.
 #[derive(Debug, Default)]
-pub(crate) struct PutOff(Mutex<Option<(Instant, Duration)>>);
+pub(crate) struct Backoff(Mutex<Option<(Instant, Duration)>>);
 
-impl Full {
+impl DiskFullBackoff {
     /// Resets the backoff of sealing and rewriting, because space may have been freed.
-    pub(crate) fn ends(&self) {
-        self.sealing.ends();
-        self.rewriting.ends();
+    pub(crate) fn reset(&self) {
+        self.sealing.reset();
+        self.rewriting.reset();
     }
 
     /// Returns the time until the next retry.
-    pub(crate) fn left(&self) -> Option<Duration> {
-        [self.sealing.left(), self.rewriting.left()].into_iter().flatten().min()
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        [self.sealing.remaining(), self.rewriting.remaining()].into_iter().flatten().min()
     }
 }
 
-impl PutOff {
+impl Backoff {
     fn lock(&self) -> MutexGuard<'_, Option<(Instant, Duration)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn ends(&self) {
+    pub(crate) fn reset(&self) {
         *self.lock() = None;
     }
 
     /// Returns the remaining delay, or zero if the work is due. Work that becomes due just before
     /// the worker sleeps must still be reported.
-    fn left(&self) -> Option<Duration> {
+    fn remaining(&self) -> Option<Duration> {
         let (until, _) = (*self.lock())?;
         Some(until.saturating_duration_since(Instant::now()))
     }
@@ -66,14 +66,14 @@ impl PutOff {
         &self,
         work: impl FnOnce() -> Result<bool, JournalError>,
     ) -> Result<bool, JournalError> {
-        if self.left().is_some_and(|left| !left.is_zero()) {
+        if self.remaining().is_some_and(|remaining| !remaining.is_zero()) {
             return Ok(false);
         }
         let done = work();
         let mut known = self.lock();
         let waited = known.take().map(|(_, waited)| waited);
         if let Err(JournalError::DiskFull { .. }) = done {
-            let wait = waited.map_or(FIRST, |waited| (2 * waited).min(LONGEST));
+            let wait = waited.map_or(INITIAL_DELAY, |waited| (2 * waited).min(MAX_DELAY));
             *known = Some((Instant::now() + wait, wait));
         }
         done
@@ -87,12 +87,16 @@ mod tests {
     use super::*;
 
     /// Offers work once per second, with or without disk space, and returns the number of attempts.
-    async fn tries(put_off: &PutOff, seconds: usize, room: bool) -> usize {
+    async fn tries(backoff: &Backoff, seconds: usize, has_space: bool) -> usize {
         let mut tries = 0;
         for _ in 0..seconds {
-            let _ = put_off.attempt(|| {
+            let _ = backoff.attempt(|| {
                 tries += 1;
-                if room { Ok(true) } else { Err(JournalError::DiskFull { message: "f".into() }) }
+                if has_space {
+                    Ok(true)
+                } else {
+                    Err(JournalError::DiskFull { message: "f".into() })
+                }
             });
             advance(Duration::from_secs(1)).await;
         }
@@ -101,13 +105,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn full_disk_causes_exponential_backoff() {
-        let put_off = PutOff::default();
-        assert_eq!(tries(&put_off, 63, false).await, 6, "after 1, 2, 4, 8, 16, 32 s");
-        assert_eq!(tries(&put_off, 3600, false).await, 14, "after 64, 128, 256, then 300 s each");
-        put_off.ends();
-        assert_eq!(put_off.left(), None);
-        assert_eq!(tries(&put_off, 1, false).await, 1);
-        assert_eq!(put_off.left(), Some(Duration::ZERO), "the retry is due");
-        assert_eq!(tries(&put_off, 10, true).await, 10, "disk space is available");
+        let backoff = Backoff::default();
+        assert_eq!(tries(&backoff, 63, false).await, 6, "after 1, 2, 4, 8, 16, 32 s");
+        assert_eq!(tries(&backoff, 3600, false).await, 14, "after 64, 128, 256, then 300 s each");
+        backoff.reset();
+        assert_eq!(backoff.remaining(), None);
+        assert_eq!(tries(&backoff, 1, false).await, 1);
+        assert_eq!(backoff.remaining(), Some(Duration::ZERO), "the retry is due");
+        assert_eq!(tries(&backoff, 10, true).await, 10, "disk space is available");
     }
 }

@@ -65,7 +65,7 @@ pub(crate) struct Replica {
 
 /// A marker that is about to be written: its frame payload and the state that it records.
 pub(crate) struct Mark<T> {
-    pub what: T,
+    pub payload: T,
     pub marked: Marked,
     /// Number of amended writes that it records.
     amended: usize,
@@ -74,7 +74,7 @@ pub(crate) struct Mark<T> {
 impl<T> Mark<T> {
     /// Returns the marker without its payload, for use once its frame has been encoded.
     pub(crate) fn done(&self) -> Mark<()> {
-        Mark { what: (), marked: self.marked.clone(), amended: self.amended }
+        Mark { payload: (), marked: self.marked.clone(), amended: self.amended }
     }
 }
 
@@ -102,13 +102,13 @@ impl Replica {
         }
         let membership = self.membership.clone();
         let changed = membership.filter(|(id, _)| self.staged.membership != Some(*id));
-        let what = Applied {
+        let payload = Applied {
             upto: self.applied,
             epoch: self.epoch,
             amended: self.amended.clone(),
             membership: changed,
         };
-        Some(Mark { what, marked: self.marked_in(segment), amended: self.amended.len() })
+        Some(Mark { payload, marked: self.marked_in(segment), amended: self.amended.len() })
     }
 
     /// Returns the state with which a new segment must start, if there is any.
@@ -122,8 +122,8 @@ impl Replica {
             amended: self.amended.clone(),
             membership: self.membership.clone(),
         };
-        let what = Carried { applied, vote: self.vote.clone() };
-        Some(Mark { what, marked: self.marked_in(segment), amended: self.amended.len() })
+        let payload = Carried { applied, vote: self.vote.clone() };
+        Some(Mark { payload, marked: self.marked_in(segment), amended: self.amended.len() })
     }
 
     fn marked_in(&self, segment: u64) -> Marked {
@@ -138,7 +138,7 @@ impl Replica {
     }
 
     /// Records that a marker is durable, and returns the deletions that it newly covers.
-    pub(crate) fn is_marked(&mut self, marked: Marked) -> Vec<Deletion> {
+    pub(crate) fn on_marker_durable(&mut self, marked: Marked) -> Vec<Deletion> {
         self.marked = marked;
         let upto = self.marked.applied.map(|id| id.index);
         let count = self.deletions.partition_point(|d| Some(d.position.index()) <= upto);
@@ -159,7 +159,7 @@ impl Replica {
     }
 
     /// Returns the reason that this group prevents a segment from being sealed, if any.
-    pub(crate) fn stands_in_the_way(&self, segment: u64) -> Option<Obstacle> {
+    pub(crate) fn sealing_obstacle(&self, segment: u64) -> Option<Obstacle> {
         if let Some(id) = self.entries.last_within(segment) {
             return Some(Obstacle::Entries(id));
         }

@@ -18,7 +18,7 @@ use crate::{
     error::JournalError,
     id::{MAX_SHARDS, ShardId},
     log::{
-        format::layout::{FILE_HEADER_BYTES, FileHeader, FileKind, Meta, Named, parse_name},
+        format::layout::{FILE_HEADER_BYTES, FileHeader, FileKind, FileName, Meta, parse_name},
         segment::{
             active::Live,
             file_set::Files,
@@ -87,20 +87,20 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
 }
 
 fn check(config: &LogConfig) -> Result<(), JournalError> {
-    let refuse = |reason: &str| {
+    let reject = |reason: &str| {
         Err(JournalError::Incompatible { path: config.dir.clone(), reason: reason.into() })
     };
     if config.shards == 0 || config.shards > MAX_SHARDS {
-        return refuse("shards must be 1 to 256");
+        return reject("shards must be 1 to 256");
     }
     if !(16 << 10..=1 << 30).contains(&config.segment_bytes) {
-        return refuse("segment_bytes must be 16 KiB to 1 GiB");
+        return reject("segment_bytes must be 16 KiB to 1 GiB");
     }
     if config.merged_bytes > 2 << 30 {
-        return refuse("merged_bytes must be at most 2 GiB");
+        return reject("merged_bytes must be at most 2 GiB");
     }
     if config.limits.max_batch_bytes > crate::log::format::frame::MAX_PAYLOAD_BYTES / 2 {
-        return refuse("max_batch_bytes must be at most 128 MiB");
+        return reject("max_batch_bytes must be at most 128 MiB");
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<SharedLock, JournalError> {
 }
 
 /// The valid files. Files that were superseded but not yet removed are removed while listing.
-struct Found {
+struct ValidFiles {
     /// Oldest first.
     files: Vec<FoundFile>,
     next_segment: u64,
@@ -125,26 +125,26 @@ enum FoundFile {
     Segment(Live),
 }
 
-fn list(disk: &dyn Disk, dir: &Path, meta: &Meta) -> Result<Found, JournalError> {
+fn list(disk: &dyn Disk, dir: &Path, meta: &Meta) -> Result<ValidFiles, JournalError> {
     let names = disk.list(dir).map_err(|e| JournalError::read(dir, &e))?;
     let (mut files, mut stale) = (Vec::new(), Vec::new());
     for name in names {
         match parse_name(&name) {
             // Use generation 0, so that a sealed file takes precedence over a segment with the same
             // number.
-            Named::Segment(id) => files.push((id, Reverse((id, 0)), name)),
-            Named::Sealed { first, last, generation } => {
+            FileName::Segment(id) => files.push((id, Reverse((id, 0)), name)),
+            FileName::Sealed { first, last, generation } => {
                 files.push((first, Reverse((last, generation)), name));
             }
-            Named::Temporary => stale.push(name),
-            Named::Other => {}
+            FileName::Temporary => stale.push(name),
+            FileName::Other => {}
         }
     }
     files.sort();
     let ranges: Vec<_> = files.iter().map(|(first, rest, _)| (*first, rest.0.0)).collect();
     let chain = chain(&ranges);
     let end = chain.last().map_or(0, |at| ranges[*at].1);
-    let mut found = Found { files: Vec::new(), next_segment: 1 };
+    let mut found = ValidFiles { files: Vec::new(), next_segment: 1 };
     for (at, (first, Reverse((last, _)), name)) in files.into_iter().enumerate() {
         if chain.contains(&at) {
             found.files.push(open_file(disk, dir.join(name), meta, (first, last))?);

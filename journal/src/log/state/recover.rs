@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    apply::note_again,
+    apply::reindex,
     group_state::{Marked, Replica},
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         format::markers::{Amended, Applied, Carried},
         segment::{
             active::Live,
-            entries::Spot,
+            entries::EntryLocation,
             entry_reader::{Stored, read_entries},
             footer::ShardRow,
             scan::Item,
@@ -54,7 +54,7 @@ impl Recovered {
     pub(crate) fn item(&mut self, (segment, sealed): (u64, bool), item: Item) -> Option<()> {
         match item {
             Item::Entry { id, offset, len } => {
-                let spot = Spot { segment, offset, len };
+                let spot = EntryLocation { segment, offset, len };
                 // Superseded or rewritten entries do not prevent their segment from being sealed.
                 // Their successors may be in the next segment and appear to follow a gap, but they
                 // were superseded or rewritten too.
@@ -102,14 +102,14 @@ impl Recovered {
 }
 
 /// Adds the applied entries of a segment to its index.
-pub(crate) fn note_applied(groups: &[Recovered], live: &Live) -> Result<(), JournalError> {
+pub(crate) fn index_applied(groups: &[Recovered], live: &Live) -> Result<(), JournalError> {
     let of = |(n, group): (usize, &Recovered)| group.applied_in(ShardId(n as u16), live.id);
     let mut entries: Vec<Stored> = groups.iter().enumerate().flat_map(of).collect();
     entries.sort_unstable_by_key(|stored| stored.spot.offset);
     read_entries(live, &entries, |entry, Stored { shard, spot, .. }| {
         let amended = &groups[usize::from(shard.0)].amended;
         let amended = |position| amended.get(&position).copied();
-        live.with(|index| note_again(index, *shard, (&entry, *spot), amended)).ok_or_else(|| {
+        live.with(|index| reindex(index, *shard, (&entry, *spot), amended)).ok_or_else(|| {
             let what = "the entry's writes are malformed";
             JournalError::corrupt(&live.path, spot.offset, what)
         })

@@ -17,10 +17,10 @@ use tokio::{
 
 use super::{
     apply::Deletion,
-    disk_full_backoff::Full,
+    disk_full_backoff::DiskFullBackoff,
     group_state::{Group, Obstacle, Replica},
     options::LogConfig,
-    sync_latency::Pace,
+    sync_latency::SyncLatency,
     throttle::Throttle,
 };
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// How long a checkpoint installation waits for the next segment.
-const SEGMENT_PATIENCE: Duration = Duration::from_secs(5);
+const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Callback that reports whether a write became durable. It runs on the writer, so it must be fast.
 pub(crate) type Flushed = Box<dyn FnOnce(Result<(), JournalError>) + Send>;
@@ -62,9 +62,9 @@ pub(crate) enum Task {
     /// Replace a shard's data with a checkpoint.
     Install(Box<StagedCheckpoint>, oneshot::Sender<Result<(), JournalError>>),
     /// Rewrite the entries that are in segments older than their shard's checkpoint.
-    BringOver(ShardId, oneshot::Sender<Result<(), JournalError>>),
+    CarryOver(ShardId, oneshot::Sender<Result<(), JournalError>>),
     /// Rewrite a shard's unapplied entries.
-    Renew(ShardId, oneshot::Sender<Result<(), JournalError>>),
+    RewriteUnapplied(ShardId, oneshot::Sender<Result<(), JournalError>>),
     /// Close gracefully.
     Close,
     /// Stop writing immediately.
@@ -83,7 +83,7 @@ pub(crate) enum State {
 }
 
 /// State shared by the components of a log.
-pub(crate) struct Shared {
+pub(crate) struct LogContext {
     pub config: LogConfig,
     pub env: Env,
     pub log_id: u64,
@@ -96,11 +96,11 @@ pub(crate) struct Shared {
     pub queued_bytes: AtomicUsize,
     /// Total size of the entries cached in memory.
     pub recent_bytes: AtomicUsize,
-    pub room: Room,
+    pub space: DiskSpace,
     /// Held while a checkpoint is being installed.
     pub installing: tokio::sync::Mutex<()>,
-    pub full: Full,
-    pub pace: Pace,
+    pub full: DiskFullBackoff,
+    pub pace: SyncLatency,
     /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
     /// Wakes the maintenance worker.
@@ -110,12 +110,12 @@ pub(crate) struct Shared {
     /// Notified when the log stops.
     pub ended: Notify,
     /// Set while sealing is failing or blocked, so that appends do not wait for it.
-    pub sealing_stuck: AtomicBool,
+    pub sealing_stalled: AtomicBool,
 }
 
 /// Preallocated disk space available to the log.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct DiskSpace {
     /// Bytes left in the active segment.
     pub active: AtomicU64,
     /// Capacity of the preallocated segment, in bytes.
@@ -123,30 +123,30 @@ pub(crate) struct Room {
     /// Whether the latest attempt to create a segment failed. Checked for every command.
     is_short: AtomicBool,
     /// The error from that attempt.
-    lack: Mutex<Option<JournalError>>,
+    allocation_error: Mutex<Option<JournalError>>,
     /// Notified when a segment is created or taken, or when creation fails.
-    noted: Notify,
+    changed: Notify,
 }
 
-impl Room {
+impl DiskSpace {
     /// Returns the error from the latest attempt to create a segment, if it failed.
-    pub(crate) fn lack(&self) -> Option<JournalError> {
+    pub(crate) fn allocation_error(&self) -> Option<JournalError> {
         if !self.is_short.load(Ordering::Acquire) {
             return None;
         }
-        self.lack.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.allocation_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records the result of an attempt to create a segment.
-    pub(crate) fn note(&self, lack: Option<JournalError>) {
-        let mut known = self.lack.lock().unwrap_or_else(PoisonError::into_inner);
-        self.is_short.store(lack.is_some(), Ordering::Release);
-        *known = lack;
-        self.noted.notify_waiters();
+    pub(crate) fn note(&self, allocation_error: Option<JournalError>) {
+        let mut known = self.allocation_error.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_short.store(allocation_error.is_some(), Ordering::Release);
+        *known = allocation_error;
+        self.changed.notify_waiters();
     }
 }
 
-impl Shared {
+impl LogContext {
     pub(crate) fn new(
         config: LogConfig,
         env: Env,
@@ -165,14 +165,14 @@ impl Shared {
             stopped: AtomicBool::new(false),
             queued_bytes: AtomicUsize::new(0),
             recent_bytes: AtomicUsize::new(0),
-            room: Room::default(),
+            space: DiskSpace::default(),
             installing: tokio::sync::Mutex::default(),
-            full: Full::default(),
-            pace: Pace::default(),
+            full: DiskFullBackoff::default(),
+            pace: SyncLatency::default(),
             work: Notify::new(),
             sealed_one: Notify::new(),
             ended: Notify::new(),
-            sealing_stuck: AtomicBool::new(false),
+            sealing_stalled: AtomicBool::new(false),
         }
     }
 
@@ -194,7 +194,7 @@ impl Shared {
     pub(crate) fn admit(&self, bytes: usize) -> Result<(), JournalError> {
         self.check_open()?;
         match self.shortage() {
-            Some((room, error)) if bytes as u64 > room => Err(error),
+            Some((space, error)) if bytes as u64 > space => Err(error),
             _ => Ok(()),
         }
     }
@@ -206,20 +206,20 @@ impl Shared {
         if queued_bytes > self.config.queue_bytes {
             return Some((0, JournalError::Busy { queued_bytes }));
         }
-        let lack = self.room.lack()?;
+        let allocation_error = self.space.allocation_error()?;
         let known =
-            self.room.active.load(Ordering::Acquire) + self.room.spare.load(Ordering::Acquire);
-        Some((known.saturating_sub(queued_bytes as u64 + self.reserve()), lack))
+            self.space.active.load(Ordering::Acquire) + self.space.spare.load(Ordering::Acquire);
+        Some((known.saturating_sub(queued_bytes as u64 + self.reserve()), allocation_error))
     }
 
     /// Waits until the next segment is ready or its creation has failed.
     pub(crate) async fn wait_for_segment(&self) {
-        let look = || {
-            let made = self.room.spare.load(Ordering::Acquire) > 0;
-            (made || self.room.lack().is_some() || self.is_stopped()).then_some(())
+        let check = || {
+            let made = self.space.spare.load(Ordering::Acquire) > 0;
+            (made || self.space.allocation_error().is_some() || self.is_stopped()).then_some(())
         };
         // On timeout, the writer creates the segment.
-        let _ = timeout(SEGMENT_PATIENCE, until(&self.room.noted, look)).await;
+        let _ = timeout(SEGMENT_TIMEOUT, until(&self.space.changed, check)).await;
     }
 
     /// Returns an error if the log does not accept writes.
@@ -285,7 +285,7 @@ impl Shared {
             group.applied.notify_waiters();
         }
         self.ended.notify_waiters();
-        self.room.noted.notify_waiters();
+        self.space.changed.notify_waiters();
         self.work.notify_one();
         self.sealed_one.notify_one();
     }
@@ -293,7 +293,7 @@ impl Shared {
     /// Returns, per group, what prevents a segment from being sealed.
     pub(crate) fn obstacles(&self, live: &Live) -> Vec<(ShardId, Obstacle)> {
         let of =
-            |group: &Arc<Group>| Some((group.shard, group.replica().stands_in_the_way(live.id)?));
+            |group: &Arc<Group>| Some((group.shard, group.replica().sealing_obstacle(live.id)?));
         self.groups.iter().filter_map(of).collect()
     }
 

@@ -5,39 +5,39 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::{Duration, Instant};
 
 /// How long a measurement stays valid, so that an idle log is not reported as slow.
-const COUNTS: Duration = Duration::from_secs(10);
+const MEASUREMENT_TTL: Duration = Duration::from_secs(10);
 
 /// The sync latency of a log.
 #[derive(Debug, Default)]
-pub(crate) struct Pace(Mutex<Measured>);
+pub(crate) struct SyncLatency(Mutex<Measured>);
 
 #[derive(Debug, Default)]
 struct Measured {
     /// When the oldest pending write started waiting.
     since: Option<Instant>,
     /// Recent latency, smoothed over several group commits.
-    lately_ms: u64,
+    recent_ms: u64,
     ended: Option<Instant>,
 }
 
-impl Pace {
+impl SyncLatency {
     fn lock(&self) -> MutexGuard<'_, Measured> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a write is pending.
-    pub(crate) fn begins(&self) {
+    pub(crate) fn write_queued(&self) {
         self.lock().since.get_or_insert_with(Instant::now);
     }
 
     /// Records that a group commit is durable. `more` returns whether writes are still pending. It
     /// is called under the lock, so that a concurrent write is not missed.
-    pub(crate) fn ends(&self, more: impl FnOnce() -> bool) {
+    pub(crate) fn commit_finished(&self, more: impl FnOnce() -> bool) {
         let now = Instant::now();
         let mut measured = self.lock();
         let Some(since) = measured.since.take() else { return };
         let took_ms = now.saturating_duration_since(since).as_millis() as u64;
-        measured.lately_ms = (3 * measured.lately_ms + took_ms) / 4;
+        measured.recent_ms = (3 * measured.recent_ms + took_ms) / 4;
         measured.ended = Some(now);
         measured.since = more().then_some(now);
     }
@@ -46,8 +46,8 @@ impl Pace {
     pub(crate) fn delay_ms(&self) -> u64 {
         let measured = self.lock();
         let waits = measured.since.map_or(0, |since| since.elapsed().as_millis() as u64);
-        let counts = measured.ended.is_some_and(|ended| ended.elapsed() < COUNTS);
-        waits.max(if counts { measured.lately_ms } else { 0 })
+        let is_recent = measured.ended.is_some_and(|ended| ended.elapsed() < MEASUREMENT_TTL);
+        waits.max(if is_recent { measured.recent_ms } else { 0 })
     }
 }
 
@@ -59,27 +59,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delay_reflects_pending_and_recent_writes() {
-        let pace = Pace::default();
-        assert_eq!(pace.delay_ms(), 0);
-        pace.begins();
+        let sync_latency = SyncLatency::default();
+        assert_eq!(sync_latency.delay_ms(), 0);
+        sync_latency.write_queued();
         advance(Duration::from_millis(700)).await;
-        pace.begins();
-        assert_eq!(pace.delay_ms(), 700, "the oldest pending write counts");
+        sync_latency.write_queued();
+        assert_eq!(sync_latency.delay_ms(), 700, "the oldest pending write counts");
         advance(Duration::from_millis(100)).await;
-        pace.ends(|| false);
-        assert_eq!(pace.delay_ms(), 200, "a quarter of 800 ms");
+        sync_latency.commit_finished(|| false);
+        assert_eq!(sync_latency.delay_ms(), 200, "a quarter of 800 ms");
         for _ in 0..20 {
-            pace.begins();
+            sync_latency.write_queued();
             advance(Duration::from_millis(2)).await;
-            pace.ends(|| false);
+            sync_latency.commit_finished(|| false);
         }
-        assert!(pace.delay_ms() < 4, "{}", pace.delay_ms());
+        assert!(sync_latency.delay_ms() < 4, "{}", sync_latency.delay_ms());
         // Another slow write, and then the log goes idle.
-        pace.begins();
+        sync_latency.write_queued();
         advance(Duration::from_millis(8_000)).await;
-        pace.ends(|| false);
-        assert!(pace.delay_ms() >= 2_000);
-        advance(COUNTS).await;
-        assert_eq!(pace.delay_ms(), 0);
+        sync_latency.commit_finished(|| false);
+        assert!(sync_latency.delay_ms() >= 2_000);
+        advance(MEASUREMENT_TTL).await;
+        assert_eq!(sync_latency.delay_ms(), 0);
     }
 }

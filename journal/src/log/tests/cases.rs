@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     super::{
         group_log::GroupLog,
-        node_log::{NodeLog, Wish},
+        node_log::{LogRequest, NodeLog},
     },
     append, config, env,
     model::{Op, entity, logged},
@@ -36,7 +36,7 @@ use crate::{
             layout::{FileHeader, segment_name},
         },
         segment::{active::Live, checkpoint_receiver::Staged, file_set::Files},
-        state::shared::Shared,
+        state::shared::LogContext,
         write::writer::Writer,
     },
 };
@@ -150,7 +150,7 @@ fn new_segment_is_synced_every_mebibyte() {
 #[tokio::test(start_paused = true)]
 async fn commits_tolerate_one_extra_unsealed_segment() {
     let disk = CrashDisk::default();
-    let shared = Shared::new(config(), env(&disk, 1), 1, Arc::new(Files::new(2)), Vec::new());
+    let shared = LogContext::new(config(), env(&disk, 1), 1, Arc::new(Files::new(2)), Vec::new());
     // The last segment is active, and one more may be unsealed.
     for (segments, waits) in [(1, false), (2, false), (3, false), (4, true)] {
         let live = Live::create(&disk, Path::new("/log"), segments, (1, 1), 4 << 10).unwrap();
@@ -172,7 +172,7 @@ async fn full_disk_reserves_space_for_votes() {
     sleep(Duration::from_millis(10)).await;
     disk.set_room(Some(0));
     let mut index = 1;
-    let refused = loop {
+    let rejected = loop {
         let ops = vec![batch(index - 1, 1000)];
         let entry = entry(1, index, ops);
         match group.admit(entry.bytes()) {
@@ -183,7 +183,7 @@ async fn full_disk_reserves_space_for_votes() {
         index += 1;
         assert!(index < 100, "no entry was rejected");
     };
-    assert!(matches!(refused, JournalError::DiskFull { .. }), "{refused}");
+    assert!(matches!(rejected, JournalError::DiskFull { .. }), "{rejected}");
     assert!(index > 20, "expected the preallocated segment to be used: {index}");
     // Callers that check for backpressure before handling a command learn of it earlier.
     let short = log.shortage();
@@ -195,9 +195,9 @@ async fn full_disk_reserves_space_for_votes() {
     let more: Vec<_> = (index..index + 20).map(|i| entry(1, i, vec![batch(i - 1, 1000)])).collect();
     let waiting = append(&group, more);
     tokio::pin!(waiting);
-    let patience = Duration::from_secs(3);
+    let limit = Duration::from_secs(3);
     assert!(
-        tokio::time::timeout(patience, &mut waiting).await.is_err(),
+        tokio::time::timeout(limit, &mut waiting).await.is_err(),
         "the append should wait for disk space"
     );
     // Raft infers from a durable vote that earlier entries are durable, so the vote waits too.
@@ -205,7 +205,7 @@ async fn full_disk_reserves_space_for_votes() {
     let voted = vote(&group, 11);
     tokio::pin!(voted);
     assert!(
-        tokio::time::timeout(patience, &mut voted).await.is_err(),
+        tokio::time::timeout(limit, &mut voted).await.is_err(),
         "the vote should wait for the earlier entries"
     );
     vote(&log.group(ShardId(1)), 11).await.unwrap();
@@ -238,7 +238,9 @@ async fn segment_is_sealed_once_all_groups_release_it() {
     assert!(disk.names().contains(&segment), "the other group's entry is not released");
     let of_other = async {
         loop {
-            if let Wish::Release { shard: ShardId(1), upto, .. } = wishes.recv().await.unwrap() {
+            if let LogRequest::Release { shard: ShardId(1), upto, .. } =
+                wishes.recv().await.unwrap()
+            {
                 return upto;
             }
         }
@@ -380,7 +382,7 @@ async fn checkpoint(from: &GroupLog, to: &GroupLog) -> Staged {
     let state = from.state();
     let (cut, epoch) = (state.applied.unwrap(), state.epoch);
     let mut image = from.image(cut, epoch).await.unwrap();
-    let mut intake = to.intake(cut, epoch).unwrap();
+    let mut intake = to.checkpoint_receiver(cut, epoch).unwrap();
     while let Some(chunk) = image.next_chunk(1000).unwrap() {
         intake.take(&chunk).unwrap();
     }

@@ -22,7 +22,7 @@ use crate::{
 
 const ENTITIES: usize = 3;
 /// An operation that takes longer than this is considered hung.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Rng(u64);
 
@@ -195,7 +195,7 @@ impl Group {
         let mut last = Position::ZERO;
         let mut found = 0;
         while found < count {
-            let next = timeout(PATIENCE, tail.next()).await;
+            let next = timeout(STEP_TIMEOUT, tail.next()).await;
             let next = next
                 .unwrap_or_else(|_| panic!("{what}: the tail returned {found} of {count} records"));
             for record in next.expect("more").expect("readable") {
@@ -235,7 +235,13 @@ impl Group {
 }
 
 /// Runs one process lifetime, from startup until it crashes or completes its steps.
-async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64, what: &str) {
+async fn run_lifetime(
+    disk: &CrashDisk,
+    rng: &mut Rng,
+    groups: &mut [Group],
+    steps: u64,
+    what: &str,
+) {
     let (log, wishes) = match open(disk, rng.0).await {
         Ok(opened) => opened,
         Err(error) => {
@@ -272,7 +278,7 @@ async fn live(disk: &CrashDisk, rng: &mut Rng, groups: &mut [Group], steps: u64,
     for _ in 0..steps {
         let at = rng.below(groups.len() as u64) as usize;
         let kind = rng.below(15);
-        let done = timeout(PATIENCE, step(&log, &mut groups[at], rng, kind)).await;
+        let done = timeout(STEP_TIMEOUT, step(&log, &mut groups[at], rng, kind)).await;
         let done = done.unwrap_or_else(|_| panic!("{what}: step {kind} timed out"));
         match done {
             Err(JournalError::Unavailable { .. }) | Ok(()) if !disk.is_down() => {}
@@ -309,8 +315,8 @@ async fn step(
             group.votes.0 = group.votes.1;
         }
         7 if group.wanted.len() > group.committed => {
-            let gone = group.wanted.len() - group.committed;
-            let keep = group.committed + rng.below(gone as u64) as usize;
+            let uncommitted = group.wanted.len() - group.committed;
+            let keep = group.committed + rng.below(uncommitted as u64) as usize;
             group.wanted.truncate(keep);
             // Until the next durable write, truncated entries may reappear, unless their segment
             // was sealed.
@@ -376,11 +382,11 @@ async fn history(seed: u64) {
         let n = [early, rng.below(60), rng.below(400), u64::MAX / 2][rng.below(4) as usize];
         disk.set_fault(Fault::TearAt(n.max(1)));
         let steps = 1 + rng.below(60);
-        live(&disk, &mut rng, &mut groups, steps, &what).await;
+        run_lifetime(&disk, &mut rng, &mut groups, steps, &what).await;
         let keep = [Keep::Nothing, Keep::Everything, Keep::Sectors][rng.below(3) as usize];
         disk = disk.after_crash(keep);
     }
-    live(&disk, &mut rng, &mut groups, 8, &format!("seed {seed}, last")).await;
+    run_lifetime(&disk, &mut rng, &mut groups, 8, &format!("seed {seed}, last")).await;
 }
 
 /// Runs the history for a seed deterministically.

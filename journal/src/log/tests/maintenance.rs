@@ -26,7 +26,7 @@ use crate::{
     journal::ReplayRange,
     log::{
         group_log::GroupLog,
-        node_log::{NodeLog, Wish},
+        node_log::{LogRequest, NodeLog},
         segment::{
             footer::{PAGE_BYTES, Trailer},
             sealed::Sealed,
@@ -36,20 +36,20 @@ use crate::{
 };
 
 /// A log whose shard 0 applies and releases every entry immediately.
-struct Kept {
+struct Fixture {
     disk: CrashDisk,
     log: Arc<NodeLog>,
     group: GroupLog,
-    wishes: mpsc::UnboundedReceiver<Wish>,
+    wishes: mpsc::UnboundedReceiver<LogRequest>,
 }
 
-impl Kept {
+impl Fixture {
     /// Opens a log that merges files up to `merged_bytes`, and writes its first entry and a claim.
     async fn new(merged_bytes: u64) -> Self {
-        let mut kept = Self::open(CrashDisk::default(), merged_bytes).await;
-        kept.write(Vec::new()).await;
-        kept.write(vec![Op::Claim]).await;
-        kept
+        let mut fixture = Self::open(CrashDisk::default(), merged_bytes).await;
+        fixture.write(Vec::new()).await;
+        fixture.write(vec![Op::Claim]).await;
+        fixture
     }
 
     async fn open(disk: CrashDisk, merged_bytes: u64) -> Self {
@@ -106,17 +106,17 @@ impl Kept {
 /// counted in every file, back to the previous deletion.
 #[tokio::test(start_paused = true)]
 async fn deletion_reclaims_space_in_all_files() {
-    let mut kept = Kept::new(0).await;
+    let mut fixture = Fixture::new(0).await;
     for _ in 0..3 {
-        kept.events(0, 50).await;
-        kept.log.maintain().await.unwrap();
+        fixture.events(0, 50).await;
+        fixture.log.maintain().await.unwrap();
     }
-    let before = kept.sealed();
+    let before = fixture.sealed();
     assert_eq!(before.len(), 3, "{before:?}");
-    kept.delete(0, 150).await;
-    kept.events(0, 1).await;
-    kept.log.maintain().await.unwrap();
-    let after = kept.sealed();
+    fixture.delete(0, 150).await;
+    fixture.events(0, 1).await;
+    fixture.log.maintain().await.unwrap();
+    let after = fixture.sealed();
     assert!(before.iter().zip(&after).all(|(before, after)| after * 2 < *before), "{after:?}");
 }
 
@@ -125,16 +125,16 @@ async fn deletion_reclaims_space_in_all_files() {
 /// compacted, however much of it was deleted. Fix: earlier deletions are counted after opening.
 #[tokio::test(start_paused = true)]
 async fn deletion_before_restart_reclaims_space() {
-    let mut kept = Kept::new(0).await;
-    kept.events(0, 30).await;
-    kept.events(1, 30).await;
-    kept.log.maintain().await.unwrap();
-    let before = kept.sealed()[0];
-    kept.delete(0, 30).await;
-    kept.log.shutdown().await;
-    let kept = Kept::open(kept.disk, 0).await;
+    let mut fixture = Fixture::new(0).await;
+    fixture.events(0, 30).await;
+    fixture.events(1, 30).await;
+    fixture.log.maintain().await.unwrap();
+    let before = fixture.sealed()[0];
+    fixture.delete(0, 30).await;
+    fixture.log.shutdown().await;
+    let fixture = Fixture::open(fixture.disk, 0).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let after = kept.sealed()[0];
+    let after = fixture.sealed()[0];
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
@@ -143,19 +143,19 @@ async fn deletion_before_restart_reclaims_space() {
 /// first.
 #[tokio::test(start_paused = true)]
 async fn counting_deleted_events_reads_each_file_once() {
-    let mut kept = Kept::new(0).await;
+    let mut fixture = Fixture::new(0).await;
     for file in 0..12 {
         for n in 1..=20 {
-            kept.events(20 * file + n, 1).await;
+            fixture.events(20 * file + n, 1).await;
         }
-        kept.events(0, 1).await;
-        kept.delete(0, file as u64 + 1).await;
-        kept.log.maintain().await.unwrap();
+        fixture.events(0, 1).await;
+        fixture.delete(0, file as u64 + 1).await;
+        fixture.log.maintain().await.unwrap();
     }
-    assert_eq!(kept.sealed().len(), 12);
-    kept.log.shutdown().await;
-    let (disk, before) = (kept.disk.clone(), kept.disk.reads());
-    let _kept = Kept::open(kept.disk, 0).await;
+    assert_eq!(fixture.sealed().len(), 12);
+    fixture.log.shutdown().await;
+    let (disk, before) = (fixture.disk.clone(), fixture.disk.reads());
+    let _kept = Fixture::open(fixture.disk, 0).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let reads = disk.reads() - before;
     assert!(reads < 1000, "{reads} reads for 12 files with 21 entities");
@@ -166,24 +166,24 @@ async fn counting_deleted_events_reads_each_file_once() {
 /// deletion. This test makes an intermediate file unreadable.
 #[tokio::test(start_paused = true)]
 async fn deletion_lookup_stops_at_newest_deletion() {
-    let mut kept = Kept::new(0).await;
-    kept.events(0, 30).await;
-    kept.log.maintain().await.unwrap();
-    kept.events(0, 30).await;
-    kept.delete(0, 1).await;
-    kept.log.maintain().await.unwrap();
-    let before = kept.sealed()[0];
-    kept.delete(0, 30).await;
-    kept.log.shutdown().await;
-    let between = kept.files().remove(1);
+    let mut fixture = Fixture::new(0).await;
+    fixture.events(0, 30).await;
+    fixture.log.maintain().await.unwrap();
+    fixture.events(0, 30).await;
+    fixture.delete(0, 1).await;
+    fixture.log.maintain().await.unwrap();
+    let before = fixture.sealed()[0];
+    fixture.delete(0, 30).await;
+    fixture.log.shutdown().await;
+    let between = fixture.files().remove(1);
     let mut bytes = vec![0; between.len().unwrap() as usize];
     between.read_exact_at(0, &mut bytes).unwrap();
     // The last occurrence of the entity's name is in the file's index.
     let name = bytes.windows(5).rposition(|name| name == b"order").unwrap();
     between.write_at(name as u64, b"ORDER").unwrap();
-    let kept = Kept::open(kept.disk, 0).await;
+    let fixture = Fixture::open(fixture.disk, 0).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let after = kept.sealed()[0];
+    let after = fixture.sealed()[0];
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
@@ -193,20 +193,21 @@ async fn deletion_lookup_stops_at_newest_deletion() {
 /// unreadable.
 #[tokio::test(start_paused = true)]
 async fn old_files_are_not_read_for_new_events() {
-    let mut kept = Kept::new(0).await;
+    let mut fixture = Fixture::new(0).await;
     for _ in 0..2 {
-        kept.events(0, 20).await;
-        kept.log.maintain().await.unwrap();
+        fixture.events(0, 20).await;
+        fixture.log.maintain().await.unwrap();
     }
     // Write enough other entities to evict this one's cached head.
     for other in 1..50 {
-        kept.events(other, 1).await;
+        fixture.events(other, 1).await;
     }
-    let old = kept.files().remove(0);
+    let old = fixture.files().remove(0);
     old.write_at(64, &vec![0xff; old.len().unwrap() as usize - 64]).unwrap();
     let (expected, events) = (40, vec![vec![5; 100]]);
-    kept.write(vec![Op::Batch { entity: 0, epoch: 1, expected, events, request: None }]).await;
-    let replay = |from| kept.log.replay(&entity(0, 0), ReplayRange::from(Seq(from))).try_concat();
+    fixture.write(vec![Op::Batch { entity: 0, epoch: 1, expected, events, request: None }]).await;
+    let replay =
+        |from| fixture.log.replay(&entity(0, 0), ReplayRange::from(Seq(from))).try_concat();
     let seqs: Vec<_> = replay(21).await.unwrap().iter().map(|record| record.seq.0).collect();
     assert_eq!(seqs, (21..=41).collect::<Vec<_>>());
     assert!(
@@ -220,11 +221,11 @@ async fn old_files_are_not_read_for_new_events() {
 /// deletions. This test makes all sealed files unreadable.
 #[tokio::test(start_paused = true)]
 async fn listing_deletions_skips_files_without_any() {
-    let mut kept = Kept::new(0).await;
-    kept.events(0, 50).await;
-    kept.log.maintain().await.unwrap();
-    kept.disk.make_unreadable(".sealed");
-    assert!(kept.group.deletions().await.next().await.is_none());
+    let mut fixture = Fixture::new(0).await;
+    fixture.events(0, 50).await;
+    fixture.log.maintain().await.unwrap();
+    fixture.disk.make_unreadable(".sealed");
+    assert!(fixture.group.deletions().await.next().await.is_none());
 }
 
 /// Cause: looking up a new entity searched the directories of all files. Consequence: with many
@@ -232,20 +233,20 @@ async fn listing_deletions_skips_files_without_any() {
 /// filter rules the entity out. This test makes the directory unreadable.
 #[tokio::test(start_paused = true)]
 async fn bloom_filter_skips_directory_for_new_entities() {
-    let mut kept = Kept::new(1 << 20).await;
+    let mut fixture = Fixture::new(1 << 20).await;
     for other in 1..=300 {
-        kept.events(other, 1).await;
+        fixture.events(other, 1).await;
     }
-    kept.log.maintain().await.unwrap();
-    kept.log.verify().await.unwrap();
-    let mut files = kept.files();
+    fixture.log.maintain().await.unwrap();
+    fixture.log.verify().await.unwrap();
+    let mut files = fixture.files();
     assert_eq!(files.len(), 1, "all files should be merged into one");
     let old = Sealed::open("/log/old".into(), files.remove(0)).unwrap();
     let Trailer { directory, pages, .. } = old.trailer;
     old.file.write_at(directory, &vec![0xff; pages as usize * PAGE_BYTES]).unwrap();
-    assert!(kept.log.head(&entity(0, 1)).await.is_err(), "the directory should be unreadable");
-    kept.events(0, 1).await;
-    assert_eq!(kept.log.head(&entity(0, 0)).await.unwrap().last_seq, Seq(1));
+    assert!(fixture.log.head(&entity(0, 1)).await.is_err(), "the directory should be unreadable");
+    fixture.events(0, 1).await;
+    assert_eq!(fixture.log.head(&entity(0, 0)).await.unwrap().last_seq, Seq(1));
 }
 
 /// Cause: a merge that hit corruption was retried every second, and no other work ran. Consequence:
@@ -253,19 +254,21 @@ async fn bloom_filter_skips_directory_for_new_entities() {
 /// replica. Fix: a corrupted file is reported and skipped, and the others are merged.
 #[tokio::test(start_paused = true)]
 async fn corrupted_file_does_not_block_other_merges() {
-    let mut kept = Kept::new(64 << 10).await;
-    kept.events(0, 50).await;
-    kept.log.maintain().await.unwrap();
-    kept.files()[0].write_at(150, &[0xff; 4]).unwrap();
-    kept.events(0, 400).await;
+    let mut fixture = Fixture::new(64 << 10).await;
+    fixture.events(0, 50).await;
+    fixture.log.maintain().await.unwrap();
+    fixture.files()[0].write_at(150, &[0xff; 4]).unwrap();
+    fixture.events(0, 400).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let sizes = kept.sealed();
+    let sizes = fixture.sealed();
     assert!(sizes[1] > 3 * sizes[0], "four files should be merged: {sizes:?}");
-    let reported = |wish: &Wish| matches!(wish, Wish::Mend(ShardId(0), JournalError::Corrupt(_)));
-    let wishes: Vec<_> = std::iter::from_fn(|| kept.wishes.try_recv().ok()).collect();
+    let reported = |wish: &LogRequest| {
+        matches!(wish, LogRequest::Repair(ShardId(0), JournalError::Corrupt(_)))
+    };
+    let wishes: Vec<_> = std::iter::from_fn(|| fixture.wishes.try_recv().ok()).collect();
     assert_eq!(wishes.iter().filter(|wish| reported(wish)).count(), 1, "{wishes:?}");
-    let told = kept.log.maintain().await;
-    assert!(matches!(told, Err(JournalError::Corrupt(_))), "{told:?}");
+    let result = fixture.log.maintain().await;
+    assert!(matches!(result, Err(JournalError::Corrupt(_))), "{result:?}");
 }
 
 /// Cause: if there was no disk space to seal a segment or merge files, no other work was tried.
@@ -273,20 +276,20 @@ async fn corrupted_file_does_not_block_other_merges() {
 /// because it frees space.
 #[tokio::test(start_paused = true)]
 async fn full_disk_reclaims_deleted_events() {
-    let mut kept = Kept::new(0).await;
-    kept.events(0, 60).await;
-    kept.log.maintain().await.unwrap();
-    kept.disk.set_room(Some(8 << 10));
-    let before = kept.sealed()[0];
+    let mut fixture = Fixture::new(0).await;
+    fixture.events(0, 60).await;
+    fixture.log.maintain().await.unwrap();
+    fixture.disk.set_room(Some(8 << 10));
+    let before = fixture.sealed()[0];
     assert!(before > 9 << 10, "a file of this size should not fit: {before}");
-    kept.events(1, 90).await;
-    assert_eq!(kept.log.usage().segments, 2, "one segment should be full");
-    kept.delete(0, 54).await;
+    fixture.events(1, 90).await;
+    assert_eq!(fixture.log.usage().segments, 2, "one segment should be full");
+    fixture.delete(0, 54).await;
     // The vote's group commit carries the marker that covers the deletion and allows the full
     // segment to be sealed.
-    vote(&kept.group, 1).await.unwrap();
+    vote(&fixture.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let after = kept.sealed();
+    let after = fixture.sealed();
     assert!(after[0] * 2 < before, "{before} bytes before, {after:?} after");
 }
 
@@ -295,19 +298,19 @@ async fn full_disk_reclaims_deleted_events() {
 /// obsolete. Fix: the threshold is lower while disk space is low.
 #[tokio::test(start_paused = true)]
 async fn rejected_checkpoint_lowers_compaction_threshold() {
-    let mut kept = Kept::new(0).await;
-    kept.events(0, 50).await;
-    kept.log.maintain().await.unwrap();
-    let before = kept.sealed()[0];
-    kept.delete(0, 12).await;
+    let mut fixture = Fixture::new(0).await;
+    fixture.events(0, 50).await;
+    fixture.log.maintain().await.unwrap();
+    let before = fixture.sealed()[0];
+    fixture.delete(0, 12).await;
     // The vote's group commit carries the marker that covers the deletion.
-    vote(&kept.group, 1).await.unwrap();
+    vote(&fixture.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(kept.sealed(), [before], "too little is deleted to compact the file");
+    assert_eq!(fixture.sealed(), [before], "too little is deleted to compact the file");
     let full = JournalError::DiskFull { message: "no space left".into() };
-    kept.group.not_taken(&full, Duration::ZERO);
+    fixture.group.record_checkpoint_failure(&full, Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let after = kept.sealed()[0];
+    let after = fixture.sealed()[0];
     assert!(after + 1000 < before, "{before} bytes before, {after} after");
 }
 
@@ -315,20 +318,20 @@ async fn rejected_checkpoint_lowers_compaction_threshold() {
 /// attempt used up the remaining space and still failed. Fix: free space is checked first.
 #[tokio::test(start_paused = true)]
 async fn merge_requires_free_disk_space() {
-    let mut kept = Kept::new(0).await;
+    let mut fixture = Fixture::new(0).await;
     for _ in 0..2 {
-        kept.events(0, 50).await;
-        kept.log.maintain().await.unwrap();
+        fixture.events(0, 50).await;
+        fixture.log.maintain().await.unwrap();
     }
-    kept.log.shutdown().await;
-    let disk = kept.disk;
+    fixture.log.shutdown().await;
+    let disk = fixture.disk;
     let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
     // Enough for the next segment, but not for the contents of both files.
     disk.set_room(Some(20 << 10));
-    let kept = Kept::open_with(disk, env, 64 << 10).await;
-    let told = kept.log.maintain().await;
-    assert!(matches!(told, Err(JournalError::DiskFull { .. })), "{told:?}");
+    let fixture = Fixture::open_with(disk, env, 64 << 10).await;
+    let result = fixture.log.maintain().await;
+    assert!(matches!(result, Err(JournalError::DiskFull { .. })), "{result:?}");
     let begun: Vec<_> = std::iter::from_fn(|| begins.try_recv().ok()).collect();
     assert!(begun.iter().all(|name| name.contains(".g1.")), "a merge was started: {begun:?}");
 }
@@ -341,22 +344,22 @@ async fn sealing_backs_off_on_full_disk() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
-    let mut kept = Kept::open_with(disk, env, 0).await;
-    kept.write(Vec::new()).await;
-    kept.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 0).await;
+    fixture.write(Vec::new()).await;
+    fixture.write(vec![Op::Claim]).await;
     // Let the next segment be created, then leave no space for a sealed file.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    kept.disk.set_room(Some(8 << 10));
-    while kept.log.usage().segments == 1 {
-        kept.events(0, 1).await;
+    fixture.disk.set_room(Some(8 << 10));
+    while fixture.log.usage().segments == 1 {
+        fixture.events(0, 1).await;
     }
-    vote(&kept.group, 1).await.unwrap();
+    vote(&fixture.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(100)).await;
     let tries = std::iter::from_fn(|| begins.try_recv().ok()).count();
     assert!((2..10).contains(&tries), "{tries} attempts in 100 s");
-    kept.disk.set_room(None);
+    fixture.disk.set_room(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(kept.sealed().len(), 1, "the segment should be sealed once there is disk space");
+    assert_eq!(fixture.sealed().len(), 1, "the segment should be sealed once there is disk space");
 }
 
 /// Cause: a segment was kept as long as it held an unapplied entry, and once a shard had moved to
@@ -365,8 +368,8 @@ async fn sealing_backs_off_on_full_disk() {
 /// Fix: such entries are rewritten to the newest segment.
 #[tokio::test(start_paused = true)]
 async fn unapplied_entries_do_not_pin_segments() {
-    let mut kept = Kept::new(64 << 10).await;
-    let other = kept.log.group(ShardId(1));
+    let mut fixture = Fixture::new(64 << 10).await;
+    let other = fixture.log.group(ShardId(1));
     vote(&other, 5).await.unwrap();
     let mut left = Vec::new();
     for index in 0..6 {
@@ -374,15 +377,15 @@ async fn unapplied_entries_do_not_pin_segments() {
         let batch = Op::Batch { entity: 0, epoch: 1, expected: index, events, request: None };
         left.push(logged(1, 1, index, vec![batch]).entry);
         append(&other, left[index as usize..].to_vec()).await.unwrap();
-        kept.events(0, 40).await;
+        fixture.events(0, 40).await;
     }
-    kept.events(0, 1200).await;
-    assert!(kept.log.usage().segments > 10, "{:?}", kept.log.usage());
+    fixture.events(0, 1200).await;
+    assert!(fixture.log.usage().segments > 10, "{:?}", fixture.log.usage());
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(kept.log.usage().segments <= 4, "{:?}", kept.log.usage());
+    assert!(fixture.log.usage().segments <= 4, "{:?}", fixture.log.usage());
 
-    let kept = Kept::open(kept.disk.after_crash(Keep::Nothing), 64 << 10).await;
-    let other = kept.log.group(ShardId(1));
+    let fixture = Fixture::open(fixture.disk.after_crash(Keep::Nothing), 64 << 10).await;
+    let other = fixture.log.group(ShardId(1));
     assert_eq!((other.state().applied, other.state().last), (None, Some(left[5].id)));
     assert_eq!(other.read(0, 6, usize::MAX).await.unwrap(), left);
     other.apply(&left).await.unwrap();
@@ -428,16 +431,16 @@ fn gate(disk: &CrashDisk, env: Env) -> (Env, Paths, threads::Sender<()>, Paths) 
 async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
-    let mut kept = Kept::open_with(disk, env, 0).await;
-    kept.write(Vec::new()).await;
-    kept.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 0).await;
+    fixture.write(Vec::new()).await;
+    fixture.write(vec![Op::Claim]).await;
     while begins.try_recv().is_err() {
-        kept.events(0, 1).await;
+        fixture.events(0, 1).await;
     }
     // Maintenance is blocked from here on. The writer takes the preallocated segment.
-    let segments = kept.log.usage().segments;
-    while kept.log.usage().segments == segments {
-        kept.events(0, 1).await;
+    let segments = fixture.log.usage().segments;
+    while fixture.log.usage().segments == segments {
+        fixture.events(0, 1).await;
     }
     while names.try_recv().is_ok() {}
     drop(hold);
@@ -452,21 +455,21 @@ async fn segments_are_preallocated_during_rewrites() {
 async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
-    let mut kept = Kept::open_with(disk, env, 64 << 10).await;
-    kept.write(Vec::new()).await;
-    kept.write(vec![Op::Claim]).await;
-    kept.events(0, 100).await;
-    assert!(kept.log.usage().segments > 1, "the test needs something to merge");
-    let log = kept.log.clone();
+    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await;
+    fixture.write(Vec::new()).await;
+    fixture.write(vec![Op::Claim]).await;
+    fixture.events(0, 100).await;
+    assert!(fixture.log.usage().segments > 1, "the test needs something to merge");
+    let log = fixture.log.clone();
     let maintained = tokio::spawn(async move { log.maintain().await });
     while !begins.recv().await.unwrap().contains(".g2.") {
         hold.send(()).unwrap();
     }
     // The merge is blocked from here on. Fill more segments than may stay unsealed.
-    while kept.log.usage().segments < 4 {
-        kept.events(0, 1).await;
+    while fixture.log.usage().segments < 4 {
+        fixture.events(0, 1).await;
     }
-    vote(&kept.group, 1).await.unwrap();
+    vote(&fixture.group, 1).await.unwrap();
     while names.try_recv().is_ok() {}
     drop(hold);
     let first = loop {
@@ -486,34 +489,34 @@ async fn segments_are_sealed_during_rewrites() {
 async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = gate(&disk, Env::production());
-    let mut kept = Kept::open_with(disk, env, 64 << 10).await;
-    kept.write(Vec::new()).await;
-    kept.write(vec![Op::Claim]).await;
-    kept.events(0, 100).await;
-    let log = kept.log.clone();
+    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await;
+    fixture.write(Vec::new()).await;
+    fixture.write(vec![Op::Claim]).await;
+    fixture.events(0, 100).await;
+    let log = fixture.log.clone();
     let maintained = tokio::spawn(async move { log.maintain().await });
     while !begins.recv().await.unwrap().contains(".g2.") {
         hold.send(()).unwrap();
     }
     // From here on, entries are released only on request.
-    while kept.log.usage().segments < 4 {
-        let expected = kept.log.head(&entity(0, 0)).await.unwrap().last_seq.0;
+    while fixture.log.usage().segments < 4 {
+        let expected = fixture.log.head(&entity(0, 0)).await.unwrap().last_seq.0;
         let events = vec![vec![5; 100]];
         let batch = Op::Batch { entity: 0, epoch: 1, expected, events, request: None };
-        let index = kept.group.state().last.map_or(0, |id| id.index + 1);
+        let index = fixture.group.state().last.map_or(0, |id| id.index + 1);
         let entry = logged(0, 1, index, vec![batch]).entry;
-        append(&kept.group, vec![entry.clone()]).await.unwrap();
-        kept.group.apply(std::slice::from_ref(&entry)).await.unwrap();
+        append(&fixture.group, vec![entry.clone()]).await.unwrap();
+        fixture.group.apply(std::slice::from_ref(&entry)).await.unwrap();
     }
-    while kept.wishes.try_recv().is_ok() {}
+    while fixture.wishes.try_recv().is_ok() {}
     // Release requests are sent once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     // Let the merge run, but keep the rename of its output blocked.
     hold.send(()).unwrap();
-    let asked = tokio::time::timeout(Duration::from_secs(10), kept.wishes.recv()).await;
-    assert!(matches!(asked, Ok(Some(Wish::Release { .. }))), "{asked:?}");
+    let asked = tokio::time::timeout(Duration::from_secs(10), fixture.wishes.recv()).await;
+    assert!(matches!(asked, Ok(Some(LogRequest::Release { .. }))), "{asked:?}");
     drop(hold);
-    kept.group.purge(kept.group.state().applied.unwrap());
+    fixture.group.purge(fixture.group.state().applied.unwrap());
     maintained.await.unwrap().unwrap();
 }
 

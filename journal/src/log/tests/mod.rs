@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     format::entry::Entry,
     group_log::GroupLog,
-    node_log::{NodeLog, Wish},
+    node_log::{LogRequest, NodeLog},
     state::options::LogConfig,
 };
 use crate::{
@@ -68,19 +68,19 @@ fn config() -> LogConfig {
     config
 }
 
-type Opened = (Arc<NodeLog>, mpsc::UnboundedReceiver<Wish>);
+type Opened = (Arc<NodeLog>, mpsc::UnboundedReceiver<LogRequest>);
 
 async fn open(disk: &CrashDisk, seed: u64) -> Result<Opened, JournalError> {
     NodeLog::open(config(), env(disk, seed)).await
 }
 
 /// Purges applied entries whenever the log requests a release.
-fn release(log: &Arc<NodeLog>, mut wishes: mpsc::UnboundedReceiver<Wish>) {
+fn release(log: &Arc<NodeLog>, mut wishes: mpsc::UnboundedReceiver<LogRequest>) {
     let log = Arc::downgrade(log);
     tokio::spawn(async move {
         while let Some(wish) = wishes.recv().await {
             let Some(log) = log.upgrade() else { return };
-            let Wish::Release { shard, .. } = wish else { continue };
+            let LogRequest::Release { shard, .. } = wish else { continue };
             let group = log.group(shard);
             if let Some(applied) = group.state().applied {
                 group.purge(applied);

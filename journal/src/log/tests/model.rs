@@ -52,11 +52,11 @@ impl From<&Outcome> for Verdict {
             Outcome::Appended(appended) => Verdict::Appended(appended.last_seq.0),
             Outcome::Together(all) => Verdict::Together(all.len()),
             Outcome::Deleted => Verdict::Deleted,
-            Outcome::Refused(JournalError::StaleEpoch { .. }) => Verdict::Stale,
-            Outcome::Refused(JournalError::WrongExpectedSeq { actual, .. }) => {
+            Outcome::Rejected(JournalError::StaleEpoch { .. }) => Verdict::Stale,
+            Outcome::Rejected(JournalError::WrongExpectedSeq { actual, .. }) => {
                 Verdict::Wrong(actual.0)
             }
-            Outcome::Refused(other) => panic!("{other}"),
+            Outcome::Rejected(other) => panic!("{other}"),
         }
     }
 }
@@ -81,17 +81,17 @@ impl Applied {
 
     /// Applies a write and returns its outcome. An atomic write also returns one outcome per batch.
     pub(super) fn apply(&mut self, term: u64, op: &Op) -> Vec<Verdict> {
-        let Op::Together(batches) = op else { return vec![self.one(term, op)] };
-        if let Some(refused) = batches.iter().find_map(|batch| self.misfit(batch)) {
-            return vec![refused; batches.len() + 1];
+        let Op::Together(batches) = op else { return vec![self.apply_one(term, op)] };
+        if let Some(rejected) = batches.iter().find_map(|batch| self.rejection(batch)) {
+            return vec![rejected; batches.len() + 1];
         }
-        let each = batches.iter().map(|batch| self.one(term, batch));
+        let each = batches.iter().map(|batch| self.apply_one(term, batch));
         let each: Vec<_> = each.collect();
         std::iter::once(Verdict::Together(batches.len())).chain(each).collect()
     }
 
     /// Returns the reason to reject a batch, if any.
-    fn misfit(&self, op: &Op) -> Option<Verdict> {
+    fn rejection(&self, op: &Op) -> Option<Verdict> {
         let Op::Batch { entity, epoch, expected, .. } = op else { panic!("not a batch: {op:?}") };
         let actual = self.streams[*entity].events.len() as u64;
         match *epoch == self.epoch {
@@ -100,7 +100,7 @@ impl Applied {
         }
     }
 
-    fn one(&mut self, term: u64, op: &Op) -> Verdict {
+    fn apply_one(&mut self, term: u64, op: &Op) -> Verdict {
         match op {
             Op::Together(_) => panic!("atomic writes cannot be nested"),
             Op::Claim => {

@@ -13,12 +13,12 @@ use crate::{
     log::{
         format::layout::{FILE_HEADER_BYTES, RESERVED_BYTES},
         segment::active::Live,
-        state::shared::Shared,
+        state::shared::LogContext,
     },
 };
 
 /// Creates segments before they are needed.
-pub(crate) struct Spares {
+pub(crate) struct PreallocatedSegments {
     next_id: u64,
     spare: Option<Live>,
     /// Whether the next segment to create is a short one.
@@ -31,7 +31,7 @@ pub(crate) struct Spares {
 /// out, which is too expensive to repeat for every append.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
 
-impl Spares {
+impl PreallocatedSegments {
     pub(crate) fn new(next_id: u64, spare: Option<Live>) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self { next_id, spare, short: false, failed: None }))
     }
@@ -42,7 +42,7 @@ impl Spares {
     }
 
     /// Creates the next segment if it does not exist yet.
-    pub(crate) fn prepare(&mut self, shared: &Shared) -> Result<(), JournalError> {
+    pub(crate) fn prepare(&mut self, shared: &LogContext) -> Result<(), JournalError> {
         if self.spare.is_none() {
             let key = (shared.env.entropy.next_u64(), shared.log_id);
             let bytes = shared.config.segment_bytes / if self.short { 4 } else { 1 };
@@ -50,22 +50,26 @@ impl Spares {
             self.spare = Some(made.map_err(|error| self.failed(shared, &error))?);
             self.next_id += 1;
             // There was disk space for a segment, so there may be enough to seal one.
-            shared.full.sealing.ends();
+            shared.full.sealing.reset();
             if self.failed.is_some() {
                 // The previous attempt failed, so space was freed, possibly enough for a rewrite
                 // too.
-                shared.full.rewriting.ends();
+                shared.full.rewriting.reset();
                 shared.work.notify_one();
             }
         }
         self.failed = None;
-        self.note(shared);
+        self.publish_space(shared);
         Ok(())
     }
 
     /// Like [`prepare`](Self::prepare), but ensures capacity for `bytes` of frames. After a recent
     /// failure, returns that error without retrying.
-    pub(crate) fn prepare_for(&mut self, shared: &Shared, bytes: u64) -> Result<(), JournalError> {
+    pub(crate) fn prepare_for(
+        &mut self,
+        shared: &LogContext,
+        bytes: u64,
+    ) -> Result<(), JournalError> {
         match &self.failed {
             Some((at, error)) if at.elapsed() < RETRY => return Err(error.clone()),
             _ => self.prepare(shared)?,
@@ -79,11 +83,11 @@ impl Spares {
     }
 
     /// Takes the next segment, with capacity for `bytes` of frames.
-    pub(crate) fn take(&mut self, shared: &Shared, bytes: u64) -> Result<Live, JournalError> {
+    pub(crate) fn take(&mut self, shared: &LogContext, bytes: u64) -> Result<Live, JournalError> {
         self.prepare_for(shared, bytes)?;
         let taken = self.spare.take().ok_or(JournalError::Closed);
         self.short = false;
-        self.note(shared);
+        self.publish_space(shared);
         taken
     }
 
@@ -96,16 +100,16 @@ impl Spares {
     }
 
     /// Publishes the available space.
-    fn note(&self, shared: &Shared) {
+    fn publish_space(&self, shared: &LogContext) {
         let spare = self.spare.as_ref().map_or(0, |spare| spare.capacity - FILE_HEADER_BYTES);
-        shared.room.spare.store(spare, Ordering::Release);
-        shared.room.note(self.failed.as_ref().map(|(_, error)| error.clone()));
+        shared.space.spare.store(spare, Ordering::Release);
+        shared.space.note(self.failed.as_ref().map(|(_, error)| error.clone()));
     }
 
-    fn failed(&mut self, shared: &Shared, error: &io::Error) -> JournalError {
+    fn failed(&mut self, shared: &LogContext, error: &io::Error) -> JournalError {
         let error = JournalError::write("creating a segment in", shared.dir(), error);
         self.failed = Some((Instant::now(), error.clone()));
-        self.note(shared);
+        self.publish_space(shared);
         error
     }
 }

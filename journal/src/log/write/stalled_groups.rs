@@ -18,55 +18,55 @@ use crate::{
         format::entry::LogId,
         state::{
             group_state::Obstacle,
-            shared::{Shared, Task},
+            shared::{LogContext, Task},
         },
     },
 };
 
 /// Time without progress after which a group counts as stalled. A group in contact with its leader
 /// applies entries much sooner.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A group's applied position, the time since which it has not changed, and the stall timeout. The
 /// timeout grows each time, because entries that exceed the allowed unsealed segments block sealing
 /// wherever they are written.
-type Stand = (Option<LogId>, Instant, Duration);
+type Progress = (Option<LogId>, Instant, Duration);
 
 /// The groups whose unapplied entries block sealing.
 #[derive(Default)]
-pub(crate) struct Stuck(BTreeMap<ShardId, Stand>);
+pub(crate) struct StalledGroups(BTreeMap<ShardId, Progress>);
 
-impl Stuck {
+impl StalledGroups {
     /// Updates the set from the current obstacles and returns the groups that have stalled. A group
     /// is reported again after twice its previous timeout.
-    pub(crate) fn look(
+    pub(crate) fn find_stalled(
         &mut self,
-        shared: &Shared,
+        shared: &LogContext,
         obstacles: &[(ShardId, Obstacle)],
     ) -> Vec<ShardId> {
         let now = Instant::now();
         let before = std::mem::take(&mut self.0);
-        let mut long = Vec::new();
+        let mut stalled = Vec::new();
         for (shard, obstacle) in obstacles {
             let applied = shared.group(*shard).replica().applied;
             if !matches!(obstacle, Obstacle::Entries(last) if Some(*last) > applied) {
                 continue;
             }
             let known = before.get(shard).filter(|(at, ..)| *at == applied).copied();
-            let (_, mut since, mut patience) = known.unwrap_or((applied, now, PATIENCE));
-            if now - since >= patience {
-                long.push(*shard);
-                (since, patience) = (now, patience.saturating_mul(2));
+            let (_, mut since, mut timeout) = known.unwrap_or((applied, now, STALL_TIMEOUT));
+            if now - since >= timeout {
+                stalled.push(*shard);
+                (since, timeout) = (now, timeout.saturating_mul(2));
             }
-            self.0.insert(*shard, (applied, since, patience));
+            self.0.insert(*shard, (applied, since, timeout));
         }
-        long
+        stalled
     }
 }
 
 /// Asks the writer to rewrite a shard's unapplied entries. Returns `false` if they were not moved.
 pub(crate) async fn renew(
-    shared: &Shared,
+    shared: &LogContext,
     shard: ShardId,
     queue: mpsc::UnboundedSender<Task>,
 ) -> bool {
@@ -74,12 +74,12 @@ pub(crate) async fn renew(
     // right now is not stalled.
     let Ok(_turn) = shared.group(shard).applier.try_lock() else { return false };
     // An entry is indexed in the segment that holds it, so a partially applied entry cannot move.
-    if shared.group(shard).machine().is_midway() {
+    if shared.group(shard).machine().is_partially_applied() {
         return false;
     }
     let (done, written) = oneshot::channel();
     // A failed send is reported through `written`.
-    let _ = queue.send(Task::Renew(shard, done));
+    let _ = queue.send(Task::RewriteUnapplied(shard, done));
     drop(queue);
     match written.await {
         Ok(Ok(())) => {

@@ -23,11 +23,11 @@ use crate::{
         node_log::NodeLog,
     },
     raft::{
-        checkpoint::{self, Content},
+        checkpoint::{self, CheckpointData},
         checkpoint_receive,
-        lagging::Behind,
+        lagging::LaggingFollowers,
         lease::Lease,
-        log_store::{Alarm, Store},
+        log_store::{DamageReporter, Store},
         network::Network,
         propose::Proposals,
         types::{Group, RaftEntry, RaftMembership, SnapshotMeta, encode_vote, to_log_id},
@@ -47,7 +47,7 @@ fn membership(configs: &[&[u32]], others: &[u32]) -> RaftMembership {
 
 /// Starts three nodes in joint consensus between the first node alone and all three. Returns the
 /// cluster and the leader.
-async fn half_way() -> (Cluster, Arc<LogJournal>) {
+async fn in_joint_consensus() -> (Cluster, Arc<LogJournal>) {
     let cluster = Cluster::new(3).await;
     cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
     let owner = cluster.owner().await;
@@ -61,7 +61,7 @@ async fn half_way() -> (Cluster, Arc<LogJournal>) {
 }
 
 /// Waits until the leader has applied its whole log and all other replicas have it on disk.
-async fn all_have_all(leader: &LogJournal) {
+async fn wait_until_replicated(leader: &LogJournal) {
     until(leader, |group| {
         let last = group.last_index;
         group.applied_index == last && group.replicated.values().all(|at| *at == last)
@@ -71,22 +71,22 @@ async fn all_have_all(leader: &LogJournal) {
 
 /// Returns a cluster, its owner, and a member to which the owner can transfer leadership
 /// immediately.
-async fn about_to_hand_over() -> (Cluster, Arc<LogJournal>, Member) {
+async fn ready_for_transfer() -> (Cluster, Arc<LogJournal>, Member) {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
-    all_have_all(&owner).await;
+    wait_until_replicated(&owner).await;
     let leader = owner.group(SHARD).leader.expect("known");
     let next = (1..=3).map(member).find(|one| *one != leader).expect("another");
     (cluster, owner, next)
 }
 
 /// Returns the committed membership.
-async fn agreed(node: &LogJournal) -> RaftMembership {
-    let look = |state: &openraft::RaftState<Group>| {
+async fn committed_membership(node: &LogJournal) -> RaftMembership {
+    let read_membership = |state: &openraft::RaftState<Group>| {
         state.membership_state.committed().membership().clone()
     };
-    node.replica(SHARD).expect("runs").raft.with_raft_state(look).await.expect("runs")
+    node.replica(SHARD).expect("runs").raft.with_raft_state(read_membership).await.expect("runs")
 }
 
 /// Cause: a change was considered complete based on the union of all voters. While voters are being
@@ -96,27 +96,27 @@ async fn agreed(node: &LogJournal) -> RaftMembership {
 /// is complete only once the desired set alone is committed.
 #[tokio::test]
 async fn retried_change_leaves_joint_consensus() {
-    let (cluster, owner) = half_way().await;
+    let (cluster, owner) = in_joint_consensus().await;
 
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
     owner.change_members(SHARD, voters, BTreeSet::new()).await.expect("changed");
-    assert_eq!(agreed(&owner).await, membership(&[&[1, 2, 3]], &[]));
+    assert_eq!(committed_membership(&owner).await, membership(&[&[1, 2, 3]], &[]));
     cluster.end().await;
 }
 
 /// A transport that buffers one frame at a time, and responds to each as a follower that has all of
 /// its entries.
 #[derive(Default)]
-struct Narrow {
+struct SingleFrameTransport {
     full: Arc<Mutex<bool>>,
-    ear: Mutex<Option<Arc<dyn Receiver>>>,
+    listener: Mutex<Option<Arc<dyn Receiver>>>,
     /// How long the process stalls after sending a frame.
-    stops: Duration,
+    stall: Duration,
     /// Additional delay before each response.
-    takes: Duration,
+    delay: Duration,
 }
 
-impl Transport for Narrow {
+impl Transport for SingleFrameTransport {
     fn me(&self) -> Member {
         member(1)
     }
@@ -125,31 +125,31 @@ impl Transport for Narrow {
         64 << 20
     }
 
-    fn send(&self, to: Member, _: Channel, _: Class, frame: Bytes) -> Result<(), SendError> {
+    fn send(&self, to: Member, _: Channel, _: Priority, frame: Bytes) -> Result<(), SendError> {
         if std::mem::replace(&mut *self.full.lock().expect("lock"), true) {
             return Err(SendError::Full);
         }
-        let (full, ear) = (self.full.clone(), self.ear.lock().expect("lock").clone());
+        let (full, listener) = (self.full.clone(), self.listener.lock().expect("lock").clone());
         let (header, body) = wire::parse(frame).expect("well-formed");
         let (seq, request) = wire::decode_append(SHARD, &body).expect("entries");
         let last = request.entries.last().map(|entry| entry.log_id);
         let header = wire::Header { kind: wire::Kind::Appended, ..header };
         let frame = wire::encode_appended(header, seq, &Some(Ok(last)));
-        let takes = Duration::from_millis(5) + self.takes;
+        let delay = Duration::from_millis(5) + self.delay;
         tokio::spawn(async move {
-            tokio::time::sleep(takes).await;
+            tokio::time::sleep(delay).await;
             *full.lock().expect("lock") = false;
-            ear.expect("listens").event(Event::Frame { from: to, session: 1, frame });
+            listener.expect("listens").event(Event::Frame { from: to, session: 1, frame });
         });
-        if !self.stops.is_zero() {
+        if !self.stall.is_zero() {
             // The clock advances on the first poll.
-            let _ = tokio::time::advance(self.stops).now_or_never();
+            let _ = tokio::time::advance(self.stall).now_or_never();
         }
         Ok(())
     }
 
     fn listen(&self, _: Channel, receiver: Arc<dyn Receiver>) {
-        *self.ear.lock().expect("lock") = Some(receiver);
+        *self.listener.lock().expect("lock") = Some(receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -162,7 +162,7 @@ impl Transport for Narrow {
 }
 
 /// Opens an empty node log, which closes when dropped, and returns it with its group's log.
-async fn a_log() -> (Arc<NodeLog>, GroupLog) {
+async fn open_empty_log() -> (Arc<NodeLog>, GroupLog) {
     let opened = NodeLog::open(config(Path::new("/log")), env(&CrashDisk::default(), 1)).await;
     let (node, _) = opened.expect("opens");
     let group = node.group(SHARD);
@@ -174,11 +174,15 @@ async fn a_log() -> (Arc<NodeLog>, GroupLog) {
 /// the second wait is skipped if the first vote and all entries are on disk.
 #[tokio::test]
 async fn committing_a_durable_vote_does_not_wait() {
-    let (_node, group) = a_log().await;
-    let (alarm, _reports) = mpsc::unbounded_channel();
+    let (_node, group) = open_empty_log().await;
+    let (damage_tx, _reports) = mpsc::unbounded_channel();
     let lease = Arc::new(Lease::new(7, Timing::default()));
-    let mut store =
-        Store::new(group.clone(), Proposals::new(SHARD, Arc::default()), Alarm(alarm), lease);
+    let mut store = Store::new(
+        group.clone(),
+        Proposals::new(SHARD, Arc::default()),
+        DamageReporter(damage_tx),
+        lease,
+    );
     let won = RaftVote::new_committed;
     // The log writer runs only while this test awaits something.
     assert!(store.save_vote(&won(1, 7)).now_or_never().is_none(), "no vote was granted yet");
@@ -222,7 +226,7 @@ async fn new_leader_does_not_resend_entries() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let entries = |(_, frame): (Class, Bytes)| {
+    let entries = |(_, frame): (Priority, Bytes)| {
         let (header, body) = wire::parse(frame).expect("well-formed");
         let request = wire::decode_append(SHARD, &body).filter(|_| header.kind == Kind::Append);
         request.map(|(_, request)| request.entries).unwrap_or_default()
@@ -248,7 +252,7 @@ async fn leadership_transfer_uses_data_lane() {
         .await
         .expect("leadership is transferred");
     let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let class_of_it = |(class, frame): (Class, Bytes)| {
+    let transfer_class = |(class, frame): (Priority, Bytes)| {
         let (header, body) = wire::parse(frame).expect("well-formed");
         let call = if header.kind == Kind::Call { Call::decode(&body) } else { None };
         match call? {
@@ -257,17 +261,17 @@ async fn leadership_transfer_uses_data_lane() {
             _ => None,
         }
     };
-    let classes: Vec<_> = sent.into_iter().filter_map(class_of_it).collect();
+    let classes: Vec<_> = sent.into_iter().filter_map(transfer_class).collect();
     assert!(!classes.is_empty());
-    assert!(classes.iter().all(|class| *class == Class::Data), "{classes:?}");
+    assert!(classes.iter().all(|class| *class == Priority::Data), "{classes:?}");
 
     *cluster.net.full.lock().expect("lock") = true;
-    let port = Port { me: member(9), net: cluster.net.clone() };
-    let (asker, _wanted) = Peers::new(Arc::new(port), 1);
+    let port = TestTransport { me: member(9), net: cluster.net.clone() };
+    let (requester, _wanted) = Peers::new(Arc::new(port), 1);
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
-    let answer = asker.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
-    assert!(matches!(answer, Ok(Answer::Done)), "{answer:?}");
+    let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
+    assert!(matches!(response, Ok(Response::Done)), "{response:?}");
     *cluster.net.full.lock().expect("lock") = false;
     cluster.end().await;
 }
@@ -277,17 +281,17 @@ async fn leadership_transfer_uses_data_lane() {
 /// its vote along with the transfer request.
 #[tokio::test(start_paused = true)]
 async fn transferring_leader_sends_unsolicited_vote() {
-    let (cluster, owner, next) = about_to_hand_over().await;
+    let (cluster, owner, next) = ready_for_transfer().await;
     cluster.net.sent.lock().expect("lock").clear();
     owner.transfer_leadership(SHARD, next).await.expect("leadership is transferred");
     let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let unasked = |(_, frame): (Class, Bytes)| {
+    let unsolicited = |(_, frame): (Priority, Bytes)| {
         let (header, body) = wire::parse(frame).expect("well-formed");
-        let unasked = header.kind == Kind::Answer && header.id == wire::UNASKED;
-        if unasked { Answer::decode(&body) } else { None }
+        let unsolicited = header.kind == Kind::Response && header.id == wire::UNSOLICITED_ID;
+        if unsolicited { Response::decode(&body) } else { None }
     };
-    let votes: Vec<_> = sent.into_iter().filter_map(unasked).collect();
-    let [Answer::Vote(vote)] = votes.as_slice() else { panic!("{votes:?}") };
+    let votes: Vec<_> = sent.into_iter().filter_map(unsolicited).collect();
+    let [Response::Vote(vote)] = votes.as_slice() else { panic!("{votes:?}") };
     assert_eq!((vote.vote_granted, vote.vote.leader_id.voted_for), (true, next.to_u64()));
     cluster.end().await;
 }
@@ -297,11 +301,11 @@ async fn transferring_leader_sends_unsolicited_vote() {
 /// seconds had passed. Fix: a transfer fails as soon as any other member leads.
 #[tokio::test(start_paused = true)]
 async fn transfer_fails_once_another_member_leads() {
-    let (cluster, owner, next) = about_to_hand_over().await;
+    let (cluster, owner, next) = ready_for_transfer().await;
     cluster.net.cut.lock().expect("lock").insert(next);
     let began = tokio::time::Instant::now();
-    let handed = owner.transfer_leadership(SHARD, next).await;
-    assert!(matches!(handed, Err(JournalError::Membership { .. })), "{handed:?}");
+    let transferred = owner.transfer_leadership(SHARD, next).await;
+    assert!(matches!(transferred, Err(JournalError::Membership { .. })), "{transferred:?}");
     assert!(began.elapsed() < Duration::from_millis(1_500), "{:?}", began.elapsed());
     cluster.net.cut.lock().expect("lock").clear();
     cluster.end().await;
@@ -309,20 +313,20 @@ async fn transfer_fails_once_another_member_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn unsolicited_vote_needs_no_request() {
-    let port = Arc::new(Port { me: member(1), net: Arc::default() });
+    let port = Arc::new(TestTransport { me: member(1), net: Arc::default() });
     let (peers, _wanted) = Peers::new(port, 1);
-    let (_node, log) = a_log().await;
-    let (me, patience) = (member(1).to_u64(), Duration::from_secs(1));
-    let (lease, behind) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
+    let (_node, log) = open_empty_log().await;
+    let (me, timeout) = (member(1).to_u64(), Duration::from_secs(1));
+    let (lease, lagging) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
     let votes = Arc::<Votes>::default();
     let given = votes.clone();
-    let mut network = Network { peers, log, shard: SHARD, patience, lease, behind, votes };
+    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = VoteRequest::<Group>::new(RaftVote::new(2, me), None);
-    let asked = link.vote(request.clone(), RPCOption::new(patience)).await;
+    let asked = link.vote(request.clone(), RPCOption::new(timeout)).await;
     assert!(asked.is_err(), "the peer is unreachable");
     given.note(member(2), &VoteResponse::new(request.vote, None, true));
-    assert!(link.vote(request, RPCOption::new(patience)).await.is_ok());
+    assert!(link.vote(request, RPCOption::new(timeout)).await.is_ok());
 }
 
 /// Cause: a new leader probed its followers' logs and owned the shard only once a quorum had
@@ -338,7 +342,7 @@ async fn new_leader_owns_shard_before_any_append_response() {
     for expected in 0..40 {
         first.append(batch(epoch, expected, "x")).await.expect("appended");
     }
-    all_have_all(&first).await;
+    wait_until_replicated(&first).await;
     let at = cluster
         .nodes
         .iter()
@@ -346,7 +350,7 @@ async fn new_leader_owns_shard_before_any_append_response() {
         .expect("the owner is one of the nodes");
     let next = (at + 1) % 3;
     let mut owners = cluster.nodes[next].ownerships();
-    *cluster.net.deaf.lock().expect("lock") = true;
+    *cluster.net.drop_append_responses.lock().expect("lock") = true;
     first
         .transfer_leadership(SHARD, member(next as u32 + 1))
         .await
@@ -356,7 +360,7 @@ async fn new_leader_owns_shard_before_any_append_response() {
     tokio::time::timeout(Duration::from_secs(2), owned)
         .await
         .expect("the new leader owns the shard");
-    *cluster.net.deaf.lock().expect("lock") = false;
+    *cluster.net.drop_append_responses.lock().expect("lock") = false;
     cluster.end().await;
 }
 
@@ -370,7 +374,7 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
     let mut cluster = Cluster::on(&disks).await;
     let first = cluster.owner().await;
     let epoch = first.claim(SHARD).await.expect("claims");
-    all_have_all(&first).await;
+    wait_until_replicated(&first).await;
     let at = cluster
         .nodes
         .iter()
@@ -381,7 +385,7 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
     for expected in 0..40 {
         first.append(batch(epoch, expected, "x")).await.expect("appended");
     }
-    all_have_all(&first).await;
+    wait_until_replicated(&first).await;
     // The next leader learns from the follower's vote how much of the log it had.
     first
         .transfer_leadership(SHARD, member(next as u32 + 1))
@@ -389,7 +393,7 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
         .expect("leadership is transferred");
     let leader = cluster.nodes[next].clone();
     until(&leader, |group| group.role == Role::Leader).await;
-    all_have_all(&leader).await;
+    wait_until_replicated(&leader).await;
     assert!(leader.group(SHARD).forgetful.is_empty());
 
     cluster.nodes[forgets].shutdown().await;
@@ -438,19 +442,19 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
 /// never caught up. Fix: the request waits for buffer space.
 #[tokio::test(start_paused = true)]
 async fn entries_wait_for_link_capacity() {
-    let narrow = Arc::new(Narrow::default());
-    let (peers, _wanted) = Peers::new(narrow.clone(), 1);
-    let patience = Duration::from_millis(600);
+    let single_frame = Arc::new(SingleFrameTransport::default());
+    let (peers, _wanted) = Peers::new(single_frame.clone(), 1);
+    let timeout = Duration::from_millis(600);
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
-    let (_node, log) = a_log().await;
-    let behind = Arc::<Behind>::default();
+    let (_node, log) = open_empty_log().await;
+    let lagging = Arc::<LaggingFollowers>::default();
     let mut network = Network {
         peers,
         log,
         shard: SHARD,
-        patience,
+        timeout,
         lease,
-        behind: behind.clone(),
+        lagging: lagging.clone(),
         votes: Arc::default(),
     };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
@@ -462,31 +466,31 @@ async fn entries_wait_for_link_capacity() {
         leader_commit: None,
     };
     // At first, other traffic fills the link.
-    *narrow.full.lock().expect("lock") = true;
-    let full = narrow.full.clone();
+    *single_frame.full.lock().expect("lock") = true;
+    let full = single_frame.full.clone();
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(100)).await;
         *full.lock().expect("lock") = false;
     });
     let requests = futures_util::stream::iter((0..5).map(request));
-    let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
-    let answers: Vec<_> = answers.map(|answer| answer.expect("not lost")).collect().await;
-    assert_eq!(answers, (0..5).map(|index| Ok(Some(id(index)))).collect::<Vec<_>>());
-    assert_eq!(behind.reached(|_| true), Some(4));
+    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
+    let responses: Vec<_> = responses.map(|response| response.expect("not lost")).collect().await;
+    assert_eq!(responses, (0..5).map(|index| Ok(Some(id(index)))).collect::<Vec<_>>());
+    assert_eq!(lagging.reached(|_| true), Some(4));
 
     // A follower that needs entries that the log has released is not waited for.
-    behind.release(3);
+    lagging.release(3);
     let requests = futures_util::stream::iter((2..5).map(request));
-    let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
-    let answers: Vec<_> = answers.collect().await;
-    assert!(matches!(answers.as_slice(), [Err(_)]), "{answers:?}");
+    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
+    let responses: Vec<_> = responses.collect().await;
+    assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 
     // A link that stays full counts as unreachable.
-    *narrow.full.lock().expect("lock") = true;
+    *single_frame.full.lock().expect("lock") = true;
     let requests = futures_util::stream::iter([request(0)]);
-    let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
-    let answers: Vec<_> = answers.collect().await;
-    assert!(matches!(answers.as_slice(), [Err(_)]), "{answers:?}");
+    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
+    let responses: Vec<_> = responses.collect().await;
+    assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 }
 
 /// Cause: every request timed out after two election timeouts. Consequence: if multi-megabyte
@@ -494,13 +498,16 @@ async fn entries_wait_for_link_capacity() {
 /// writes. Fix: the timeout includes their transfer time on a slow link.
 #[tokio::test(start_paused = true)]
 async fn timeout_scales_with_entry_size() {
-    let narrow = Arc::new(Narrow { takes: Duration::from_secs(1), ..Narrow::default() });
-    let (peers, _wanted) = Peers::new(narrow, 1);
-    let (_node, log) = a_log().await;
-    let (me, patience) = (member(1).to_u64(), Duration::from_millis(600));
+    let single_frame = Arc::new(SingleFrameTransport {
+        delay: Duration::from_secs(1),
+        ..SingleFrameTransport::default()
+    });
+    let (peers, _wanted) = Peers::new(single_frame, 1);
+    let (_node, log) = open_empty_log().await;
+    let (me, timeout) = (member(1).to_u64(), Duration::from_millis(600));
     let lease = Arc::new(Lease::new(me, Timing::default()));
-    let (behind, votes) = (Arc::default(), Arc::default());
-    let mut network = Network { peers, log, shard: SHARD, patience, lease, behind, votes };
+    let (lagging, votes) = (Arc::default(), Arc::default());
+    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     for (count, bytes, arrives) in [(2, 8 << 20, true), (1, 8, false)] {
         let id = |index| to_log_id(LogId { term: 1, index });
@@ -517,9 +524,9 @@ async fn timeout_scales_with_entry_size() {
         };
         let requests: Vec<_> = (0..count).map(request).collect();
         let requests = futures_util::stream::iter(requests);
-        let sent = link.stream_append(requests, RPCOption::new(patience)).await;
-        let answers: Vec<_> = sent.expect("a stream").collect().await;
-        assert_eq!(answers.iter().all(Result::is_ok), arrives, "{bytes} bytes: {answers:?}");
+        let sent = link.stream_append(requests, RPCOption::new(timeout)).await;
+        let responses: Vec<_> = sent.expect("a stream").collect().await;
+        assert_eq!(responses.iter().all(Result::is_ok), arrives, "{bytes} bytes: {responses:?}");
     }
 }
 
@@ -531,7 +538,7 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
     let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
-    all_have_all(&owner).await;
+    wait_until_replicated(&owner).await;
     let replica = owner.replica(SHARD).expect("runs");
     *cluster.net.full.lock().expect("lock") = true;
     for _ in 0..40 {
@@ -547,15 +554,18 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
 /// after it, when another leader might have been elected. Fix: the time is taken before sending.
 #[tokio::test(start_paused = true)]
 async fn lease_is_measured_from_before_probe_is_sent() {
-    let narrow = Arc::new(Narrow { stops: Duration::from_secs(1), ..Narrow::default() });
-    let (peers, _wanted) = Peers::new(narrow, 1);
-    let (_node, log) = a_log().await;
+    let single_frame = Arc::new(SingleFrameTransport {
+        stall: Duration::from_secs(1),
+        ..SingleFrameTransport::default()
+    });
+    let (peers, _wanted) = Peers::new(single_frame, 1);
+    let (_node, log) = open_empty_log().await;
     let first = LogId { term: 1, index: 0 };
     log.append(vec![Entry { id: first, body: Body::Blank }], Box::new(|_| {}));
-    let (me, patience) = (member(1).to_u64(), Duration::from_secs(10));
+    let (me, timeout) = (member(1).to_u64(), Duration::from_secs(10));
     let lease = Arc::new(Lease::new(me, Timing::default()));
-    let (heard, behind, votes) = (lease.clone(), Arc::default(), Arc::default());
-    let mut network = Network { peers, log, shard: SHARD, patience, lease, behind, votes };
+    let (leader_lease, lagging, votes) = (lease.clone(), Arc::default(), Arc::default());
+    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = AppendEntriesRequest {
         vote: RaftVote::new_committed(2, me),
@@ -565,10 +575,10 @@ async fn lease_is_measured_from_before_probe_is_sent() {
     };
     let began = tokio::time::Instant::now();
     let requests = futures_util::stream::iter([request]);
-    let answers = link.stream_append(requests, RPCOption::new(patience)).await.expect("a stream");
-    let answers: Vec<_> = answers.collect().await;
-    assert!(matches!(answers.as_slice(), [Ok(Ok(Some(_)))]), "{answers:?}");
-    assert_eq!(heard.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
+    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
+    let responses: Vec<_> = responses.collect().await;
+    assert!(matches!(responses.as_slice(), [Ok(Ok(Some(_)))]), "{responses:?}");
+    assert_eq!(leader_lease.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
 }
 
 /// Cause: a checkpoint replaced the whole log, including later entries that the replica had already
@@ -581,18 +591,19 @@ async fn lease_is_measured_from_before_probe_is_sent() {
 async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
     let leader = member(9);
-    let (peers, _wanted) = Peers::new(Arc::new(Port { me: leader, net: cluster.net.clone() }), 1);
-    let patience = Duration::from_secs(1);
+    let (peers, _wanted) =
+        Peers::new(Arc::new(TestTransport { me: leader, net: cluster.net.clone() }), 1);
+    let timeout = Duration::from_secs(1);
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
-    let (_node, log) = a_log().await;
-    let behind = Arc::<Behind>::default();
+    let (_node, log) = open_empty_log().await;
+    let behind = Arc::<LaggingFollowers>::default();
     let mut network = Network {
         peers: peers.clone(),
         log,
         shard: SHARD,
-        patience,
+        timeout,
         lease,
-        behind: behind.clone(),
+        lagging: behind.clone(),
         votes: Arc::default(),
     };
     let vote = RaftVote::new_committed(5, leader.to_u64());
@@ -616,36 +627,36 @@ async fn checkpoint_keeps_later_entries() {
                 leader_commit: applied.map(|index| to_log_id(id(index))),
             };
             // The first request only starts the replica.
-            match link.append_entries(request, RPCOption::new(patience)).await {
+            match link.append_entries(request, RPCOption::new(timeout)).await {
                 Ok(AppendEntriesResponse::Success) => break,
                 other => tracing::debug!(?other, "the replica is not up yet"),
             }
         }
     }
-    let [lagging, ahead] = [0, 1].map(|n| cluster.nodes[n].replica(SHARD).expect("runs"));
+    let [follower, ahead] = [0, 1].map(|n| cluster.nodes[n].replica(SHARD).expect("runs"));
     while ahead.log.state().applied != Some(id(3)) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let content = Content::now(&ahead.log);
+    let content = CheckpointData::now(&ahead.log);
     let (last_log_id, last_membership) = content.meta().expect("well-formed");
     let meta = SnapshotMeta { last_log_id, last_membership };
-    let snapshot = SnapshotOf::<Group, Content> { meta, snapshot: content };
+    let snapshot = SnapshotOf::<Group, CheckpointData> { meta, snapshot: content };
     let sent = checkpoint::send((&peers, &behind), member(1), SHARD, vote, snapshot).await;
     sent.expect("installed");
 
-    let state = lagging.log.state();
+    let state = follower.log.state();
     assert_eq!(state.last, Some(id(5)));
-    let kept = lagging.log.read(4, 6, usize::MAX).await.expect("readable");
+    let kept = follower.log.read(4, 6, usize::MAX).await.expect("readable");
     assert_eq!(kept.iter().map(|entry| entry.id).collect::<Vec<_>>(), [id(4), id(5)]);
     cluster.end().await;
 }
 
 /// Starts a leader with a checkpoint rate limit and large events that its log has released, and a
 /// second node to receive a checkpoint. Also returns the leader's last index.
-async fn with_a_bound(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJournal>, u64) {
+async fn with_rate_limit(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJournal>, u64) {
     let mut cluster = Cluster { net: Arc::default(), nodes: Vec::new(), _dirs: Vec::new() };
     for n in [1, 2] {
-        let port = Port { me: member(n), net: cluster.net.clone() };
+        let port = TestTransport { me: member(n), net: cluster.net.clone() };
         let mut config = config(Path::new("/log"));
         config.copy_bytes_per_s = copy_bytes_per_s;
         let env = env(&CrashDisk::default(), u64::from(n));
@@ -675,7 +686,7 @@ async fn with_a_bound(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJo
 /// sends.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_transfer_is_rate_limited() {
-    let (cluster, owner, last) = with_a_bound(1_000_000, 8).await;
+    let (cluster, owner, last) = with_rate_limit(1_000_000, 8).await;
     let began = tokio::time::Instant::now();
     owner
         .change_members(SHARD, [member(1)].into(), [member(2)].into())
@@ -697,7 +708,7 @@ async fn checkpoint_transfer_is_rate_limited() {
 #[tokio::test(start_paused = true)]
 async fn checkpoint_survives_long_delay_between_chunks() {
     // Each chunk takes 71 seconds.
-    let (cluster, owner, last) = with_a_bound(7_000, 2).await;
+    let (cluster, owner, last) = with_rate_limit(7_000, 2).await;
     owner
         .change_members(SHARD, [member(1)].into(), [member(2)].into())
         .await
@@ -732,12 +743,12 @@ async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     // Simulate a slow follower.
     let slow = |node: &&Arc<LogJournal>| !Arc::ptr_eq(node, &owner);
     let slow = cluster.nodes.iter().find(slow).expect("one").replica(SHARD).expect("runs").me();
-    replica.behind.has(slow.to_u64(), last - 9);
+    replica.lagging.matched(slow.to_u64(), last - 9);
     replica.purge(last, 0).await;
     purged(last - 9).await;
     replica.purge(last, last - 4).await;
     purged(last - 4).await;
-    let has = |at| replica.behind.has(slow.to_u64(), at);
+    let has = |at| replica.lagging.matched(slow.to_u64(), at);
     assert!(!has(last - 5) && has(last - 4));
     cluster.end().await;
 }
@@ -747,12 +758,12 @@ async fn log_is_retained_for_lagging_members_up_to_a_limit() {
 /// Fix: the current leader completes the change.
 #[tokio::test]
 async fn leader_completes_abandoned_voter_change() {
-    let (cluster, owner) = half_way().await;
+    let (cluster, owner) = in_joint_consensus().await;
     assert!(owner.group(SHARD).changing);
     while owner.group(SHARD).changing {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(agreed(&owner).await, membership(&[&[1, 2, 3]], &[]));
+    assert_eq!(committed_membership(&owner).await, membership(&[&[1, 2, 3]], &[]));
     cluster.end().await;
 }
 
@@ -775,22 +786,22 @@ async fn partial_checkpoint_is_removed() {
         let names = disk.list(Path::new("/log")).expect("a readable directory");
         names.iter().filter(|name| name.starts_with("checkpoint-")).count()
     };
-    assert!(matches!(begin(1).await, Answer::Cursor(_)));
+    assert!(matches!(begin(1).await, Response::Cursor(_)));
     assert_eq!(received(), 1);
     node.claim(SHARD).await.expect("an entry");
-    assert!(matches!(begin(0).await, Answer::Installed(_)));
+    assert!(matches!(begin(0).await, Response::Installed(_)));
     assert_eq!(received(), 0, "the entries have arrived");
 
-    assert!(matches!(begin(1000).await, Answer::Cursor(_)));
+    assert!(matches!(begin(1000).await, Response::Cursor(_)));
     assert_eq!(received(), 1);
     // A delayed chunk arrives as a duplicate.
     let LogId { term, index } = replica.log.state().last.expect("entries");
     let image = replica.log.image(LogId { term, index }, Term(1)).await.expect("an image");
     let at = LogId { term, index: index + 1000 };
-    let (_, piece) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a chunk");
-    let piece = piece.expect("the first chunk");
-    let taken = checkpoint_receive::chunk(&replica, member(9), at, piece).await;
-    assert!(matches!(taken, Answer::Cursor(_)), "the chunk is ignored");
+    let (_, data) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a chunk");
+    let data = data.expect("the first chunk");
+    let taken = checkpoint_receive::chunk(&replica, member(9), at, data).await;
+    assert!(matches!(taken, Response::Cursor(_)), "the chunk is ignored");
     assert_eq!(received(), 1, "the received data is kept");
     tokio::time::sleep(Duration::from_secs(61)).await;
     assert_eq!(received(), 0, "the idle checkpoint is removed");
@@ -815,11 +826,11 @@ async fn abandoned_checkpoint_does_not_block_others() {
         let vote = RaftVote::new_committed(9, member(9).to_u64());
         checkpoint_receive::begin(&replica, member(9), vote, cut).await
     };
-    assert!(matches!(begin(0).await, Answer::Cursor(_)));
-    assert!(matches!(begin(1).await, Answer::Refused(_)));
-    assert!(matches!(begin(0).await, Answer::Cursor(_)), "the first checkpoint continues");
+    assert!(matches!(begin(0).await, Response::Cursor(_)));
+    assert!(matches!(begin(1).await, Response::Rejected(_)));
+    assert!(matches!(begin(0).await, Response::Cursor(_)), "the first checkpoint continues");
     tokio::time::sleep(Duration::from_secs(61)).await;
-    assert!(matches!(begin(1).await, Answer::Cursor(_)));
+    assert!(matches!(begin(1).await, Response::Cursor(_)));
     node.shutdown().await;
 }
 
@@ -834,14 +845,14 @@ async fn unproposed_writes_cause_backpressure() {
     let node = LogJournal::open(config, env(&CrashDisk::default(), 1)).await.expect("opens");
     let epoch = node.claim(SHARD).await.expect("claims");
     assert!(node.shortage(SHARD).is_none());
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     for expected in 0..20 {
         let events = vec![NewEvent::new("placed", 1, vec![7_u8; 64 << 10])];
-        under_way.push(node.append(AppendBatch { events, ..batch(epoch, expected, "") }));
+        in_flight.push(node.append(AppendBatch { events, ..batch(epoch, expected, "") }));
     }
     let short = node.shortage(SHARD).expect("the queue is full");
     assert!(matches!(short.error, JournalError::Busy { .. }), "{short:?}");
-    for append in under_way {
+    for append in in_flight {
         append.await.expect("appended");
     }
     assert!(node.shortage(SHARD).is_none());
@@ -855,7 +866,7 @@ async fn unproposed_writes_cause_backpressure() {
 async fn forced_recovery_resets_shard_with_only_a_vote() {
     let disk = CrashDisk::default();
     let config = || config(Path::new("/log"));
-    let (log, _wishes) = NodeLog::open(config(), env(&disk, 1)).await.expect("opens");
+    let (log, _requests) = NodeLog::open(config(), env(&disk, 1)).await.expect("opens");
     let (done, saved) = tokio::sync::oneshot::channel();
     let promise = encode_vote(&RaftVote::new_committed(3, member(2).to_u64()));
     log.group(SHARD).save_vote(promise, Box::new(move |result| drop(done.send(result))));

@@ -19,35 +19,35 @@ use super::{
     journal::LogJournal,
     peers::Peers,
     types::RaftVote,
-    wire::{self, Answer, Call, Kind},
+    wire::{self, Call, Kind, Response},
 };
 use crate::{
     Ack, AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, NewEvent, Ownership,
     ReplayRange, Seq, ShardId, Term, Timestamp,
     disk::crash::CrashDisk,
     log::tests::env,
-    transport::{Channel, Class, Event, Member, Receiver, SendError, Transport},
+    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
 };
 
 /// A network that delivers everything immediately, unless the link is cut.
 #[derive(Default)]
 struct Net {
-    ears: Mutex<BTreeMap<(Member, u8), Arc<dyn Receiver>>>,
+    receivers: Mutex<BTreeMap<(Member, u8), Arc<dyn Receiver>>>,
     cut: Mutex<BTreeSet<Member>>,
     /// All frames in the order in which they were sent.
-    sent: Mutex<Vec<(Class, Bytes)>>,
+    sent: Mutex<Vec<(Priority, Bytes)>>,
     /// Whether the data lane is full.
     full: Mutex<bool>,
     /// Whether append responses are dropped.
-    deaf: Mutex<bool>,
+    drop_append_responses: Mutex<bool>,
 }
 
-struct Port {
+struct TestTransport {
     me: Member,
     net: Arc<Net>,
 }
 
-impl Transport for Port {
+impl Transport for TestTransport {
     fn me(&self) -> Member {
         self.me
     }
@@ -60,10 +60,10 @@ impl Transport for Port {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
-        if class == Class::Data && *self.net.full.lock().expect("lock") {
+        if class == Priority::Data && *self.net.full.lock().expect("lock") {
             return Err(SendError::Full);
         }
         let cut = self.net.cut.lock().expect("lock");
@@ -73,14 +73,16 @@ impl Transport for Port {
         drop(cut);
         self.net.sent.lock().expect("lock").push((class, frame.clone()));
         let (header, _) = wire::parse(frame.clone()).expect("well-formed");
-        if header.kind == Kind::Appended && *self.net.deaf.lock().expect("lock") {
+        if header.kind == Kind::Appended && *self.net.drop_append_responses.lock().expect("lock") {
             return Ok(());
         }
-        let ear = self.net.ears.lock().expect("lock").get(&(to, channel as u8)).cloned();
+        let listener = self.net.receivers.lock().expect("lock").get(&(to, channel as u8)).cloned();
         let from = self.me;
-        match ear {
-            Some(ear) => {
-                tokio::spawn(async move { ear.event(Event::Frame { from, session: 1, frame }) });
+        match listener {
+            Some(listener) => {
+                tokio::spawn(
+                    async move { listener.event(Event::Frame { from, session: 1, frame }) },
+                );
                 Ok(())
             }
             None => Err(SendError::NotConnected),
@@ -88,7 +90,7 @@ impl Transport for Port {
     }
 
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        self.net.ears.lock().expect("lock").insert((self.me, channel as u8), receiver);
+        self.net.receivers.lock().expect("lock").insert((self.me, channel as u8), receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -125,8 +127,8 @@ impl Cluster {
         let mut cluster = Self { net: net.clone(), nodes: Vec::new(), _dirs: Vec::new() };
         for n in 1..=nodes {
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let port = Arc::new(Port { me: member(n), net: net.clone() });
-            let (config, replication) = (config(dir.path()), Replication::new(port));
+            let transport = Arc::new(TestTransport { me: member(n), net: net.clone() });
+            let (config, replication) = (config(dir.path()), Replication::new(transport));
             let journal = LogJournal::open_replicated(config, Env::production(), replication).await;
             cluster.nodes.push(journal.expect("opens"));
             cluster._dirs.push(dir);
@@ -183,8 +185,8 @@ impl Cluster {
 
 /// Opens a node with its own log.
 async fn open(net: &Arc<Net>, n: u32, config: LogConfig, env: Env) -> Arc<LogJournal> {
-    let port = Port { me: member(n), net: net.clone() };
-    let opened = LogJournal::open_replicated(config, env, Replication::new(Arc::new(port)));
+    let transport = TestTransport { me: member(n), net: net.clone() };
+    let opened = LogJournal::open_replicated(config, env, Replication::new(Arc::new(transport)));
     opened.await.expect("opens")
 }
 
@@ -209,8 +211,8 @@ fn batch(epoch: Term, expected: u64, payload: &'static str) -> AppendBatch {
     }
 }
 
-async fn until(node: &LogJournal, look: impl Fn(&GroupStatus) -> bool) {
-    while !look(&node.group(SHARD)) {
+async fn until(node: &LogJournal, condition: impl Fn(&GroupStatus) -> bool) {
+    while !condition(&node.group(SHARD)) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -246,8 +248,11 @@ async fn appends_are_readable_on_all_replicas_after_barrier() {
         assert_eq!(payloads(node).await, ["x", "x", "x"]);
     }
     let other = cluster.nodes.iter().find(|node| !Arc::ptr_eq(node, &owner)).expect("one");
-    let refused = other.append(batch(epoch, 3, "no")).await;
-    assert!(matches!(refused, Err(JournalError::NotLeader { leader: Some(_), .. })), "{refused:?}");
+    let rejected = other.append(batch(epoch, 3, "no")).await;
+    assert!(
+        matches!(rejected, Err(JournalError::NotLeader { leader: Some(_), .. })),
+        "{rejected:?}"
+    );
     cluster.end().await;
 }
 
@@ -326,31 +331,32 @@ async fn restarted_replica_honors_leader_lease() {
     let mut cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
     owner.claim(SHARD).await.expect("claims");
-    let place = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
-    let me = member(place as u32 + 1);
-    cluster.nodes[place].shutdown().await;
+    let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
+    let me = member(index as u32 + 1);
+    cluster.nodes[index].shutdown().await;
 
-    let mut replication = Replication::new(Arc::new(Port { me, net: cluster.net.clone() }));
+    let mut replication =
+        Replication::new(Arc::new(TestTransport { me, net: cluster.net.clone() }));
     replication.timing = Timing { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 2_000 };
-    let config = config(cluster._dirs[place].path());
+    let config = config(cluster._dirs[index].path());
     let again = LogJournal::open_replicated(config, Env::production(), replication).await;
-    cluster.nodes[place] = again.expect("opens");
+    cluster.nodes[index] = again.expect("opens");
 
-    let (asker, _wanted) =
-        Peers::new(Arc::new(Port { me: member(9), net: cluster.net.clone() }), 1);
+    let (requester, _wanted) =
+        Peers::new(Arc::new(TestTransport { me: member(9), net: cluster.net.clone() }), 1);
     let vote = RaftVote::new(99, 9);
     let ask = Call::PreVote(openraft::raft::VoteRequest::new(vote, None));
-    let mut refused = 0;
+    let mut rejected = 0;
     loop {
-        let patience = Duration::from_secs(1);
-        match asker.call(me, SHARD, &ask, patience).await {
-            Ok(Answer::Refused(_)) => refused += 1,
-            Ok(Answer::Vote(_)) => break,
+        let timeout = Duration::from_secs(1);
+        match requester.call(me, SHARD, &ask, timeout).await {
+            Ok(Response::Rejected(_)) => rejected += 1,
+            Ok(Response::Vote(_)) => break,
             other => tracing::debug!(?other, "the replica is not up yet"),
         }
         tokio::task::yield_now().await;
     }
-    assert!(refused > 0, "the replica voted immediately");
+    assert!(rejected > 0, "the replica voted immediately");
     cluster.end().await;
 }
 
@@ -364,13 +370,13 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
-    let place = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
-    let follower = cluster.nodes[place].clone();
+    let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
+    let follower = cluster.nodes[index].clone();
     follower.barrier(SHARD).await.expect("reaches the leader");
     follower.maintain().await.expect("sealed");
     follower.shutdown().await;
 
-    let dir = cluster._dirs[place].path();
+    let dir = cluster._dirs[index].path();
     let files = std::fs::read_dir(dir)
         .expect("a readable directory")
         .map(|file| file.expect("a file").path());
@@ -385,16 +391,17 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     bytes[named] ^= 1;
     std::fs::write(&sealed, bytes).expect("written");
 
-    let port = Arc::new(Port { me: member(place as u32 + 1), net: cluster.net.clone() });
+    let transport =
+        Arc::new(TestTransport { me: member(index as u32 + 1), net: cluster.net.clone() });
     let config = config(dir);
-    let again = LogJournal::open_replicated(config, Env::production(), Replication::new(port));
-    cluster.nodes[place] = again.await.expect("opens");
+    let again = LogJournal::open_replicated(config, Env::production(), Replication::new(transport));
+    cluster.nodes[index] = again.await.expect("opens");
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
-    while cluster.nodes[place].barrier(SHARD).await.is_err() {
+    while cluster.nodes[index].barrier(SHARD).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(payloads(&cluster.nodes[place]).await, ["a", "b"]);
-    cluster.nodes[place].verify().await.expect("no damage remains");
+    assert_eq!(payloads(&cluster.nodes[index]).await, ["a", "b"]);
+    cluster.nodes[index].verify().await.expect("no damage remains");
     cluster.end().await;
 }
 
@@ -408,23 +415,23 @@ async fn follower_with_read_errors_is_repaired() {
     let owner = cluster.owner().await;
     let epoch = owner.claim(SHARD).await.expect("claims");
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
-    let place = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
-    let follower = cluster.nodes[place].clone();
+    let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
+    let follower = cluster.nodes[index].clone();
     follower.barrier(SHARD).await.expect("reaches the leader");
     follower.maintain().await.expect("sealed");
     // After a restart, the follower must read the entity's last event from disk.
     follower.shutdown().await;
-    cluster.nodes[place] = cluster.open(place as u32 + 1, &disks[place], 9).await;
-    disks[place].make_unreadable(".sealed");
+    cluster.nodes[index] = cluster.open(index as u32 + 1, &disks[index], 9).await;
+    disks[index].make_unreadable(".sealed");
 
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
-    until(&cluster.nodes[place], |group| group.problem.is_some()).await;
-    while cluster.nodes[place].barrier(SHARD).await.is_err() {
+    until(&cluster.nodes[index], |group| group.problem.is_some()).await;
+    while cluster.nodes[index].barrier(SHARD).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(cluster.nodes[place].group(SHARD).problem, None);
-    assert_eq!(payloads(&cluster.nodes[place]).await, ["a", "b"]);
-    cluster.nodes[place].verify().await.expect("no damage remains");
+    assert_eq!(cluster.nodes[index].group(SHARD).problem, None);
+    assert_eq!(payloads(&cluster.nodes[index]).await, ["a", "b"]);
+    cluster.nodes[index].verify().await.expect("no damage remains");
     cluster.end().await;
 }
 

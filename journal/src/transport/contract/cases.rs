@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    super::{Channel, Class, Event, Member, SendError},
+    super::{Channel, Event, Member, Priority, SendError},
     Provider,
     kit::{Node, Recorder, frames_of, number_of, numbered, pair},
 };
 
-const CLASSES: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
+const CLASSES: [Priority; 3] = [Priority::Control, Priority::Data, Priority::Bulk];
 
 /// Frames of one class arrive in order, exactly once and unchanged, even when classes are
 /// interleaved and both nodes send at the same time.
@@ -27,7 +27,7 @@ pub async fn frames_come_once_each_in_order(provider: &impl Provider) {
     };
     futures_util::future::join(flood(&one, &two), flood(&two, &one)).await;
     for node in [&one, &two] {
-        let frames = node.heard.frames(3 * EACH as usize).await;
+        let frames = node.received.frames(3 * EACH as usize).await;
         let numbers: Vec<_> = frames.iter().map(number_of).collect();
         for class in 0..3 {
             let of_class: Vec<_> = numbers.iter().copied().filter(|n| n / EACH == class).collect();
@@ -49,7 +49,7 @@ pub async fn channels_are_apart(provider: &impl Provider) {
             one.transport.send(two.me(), channel, class, frame).expect("the frame is accepted");
         }
     }
-    for (heard, channel) in [(&two.heard, Channel::Journal), (&cluster, Channel::Cluster)] {
+    for (heard, channel) in [(&two.received, Channel::Journal), (&cluster, Channel::Cluster)] {
         let frames = heard.frames(3).await;
         assert!(frames.iter().all(|frame| frame[..] == [channel as u8; 5]), "{frames:?}");
     }
@@ -60,28 +60,28 @@ pub async fn up_comes_before_frames_and_down_after(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let third = Node::start(provider, 3).await;
     third.transport.reach(&provider.address(2));
-    third.heard.up(two.me(), 1).await;
-    let session = two.heard.up(one.me(), 1).await;
+    third.received.up(two.me(), 1).await;
+    let session = two.received.up(one.me(), 1).await;
     for number in 0..3000 {
         for class in CLASSES {
             one.send(&two, class, numbered(number, 300)).await;
         }
         if number % 100 == 0 {
-            third.send(&two, Class::Data, numbered(number, 300)).await;
+            third.send(&two, Priority::Data, numbered(number, 300)).await;
         }
     }
     let of_one = |event: &Event| matches!(event, Event::Frame { from, .. } if *from == one.me());
-    two.heard
+    two.received
         .until(|events| (events.iter().filter(|e| of_one(e)).count() > 50).then_some(()))
         .await;
     provider.stop(1).await;
-    two.heard.down(one.me(), session).await;
+    two.received.down(one.me(), session).await;
     // A frame sent by another peer now arrives after any late frame from the first.
-    third.send(&two, Class::Data, numbered(7_000_000, 0)).await;
-    two.heard
+    third.send(&two, Priority::Data, numbered(7_000_000, 0)).await;
+    two.received
         .until(|events| frames_of(events).any(|f| number_of(f) == 7_000_000).then_some(()))
         .await;
-    let events = two.heard.lock();
+    let events = two.received.lock();
     let of_one = |event: &&Event| match event {
         Event::Up { peer, .. } | Event::Down { peer, .. } => *peer == one.me(),
         Event::Frame { from, .. } => *from == one.me(),
@@ -102,24 +102,24 @@ pub async fn up_comes_before_frames_and_down_after(provider: &impl Provider) {
 /// A restarted peer gets a new session, after the old session has ended.
 pub async fn a_restarted_peer_gets_a_new_session(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
-    let first = one.heard.up(two.me(), 1).await;
+    let first = one.received.up(two.me(), 1).await;
     provider.stop(2).await;
-    one.heard.down(two.me(), first).await;
-    let refused =
-        one.transport.send(two.me(), Channel::Journal, Class::Data, Bytes::from_static(b"lost"));
-    if refused.is_err() {
-        assert_eq!(refused, Err(SendError::NotConnected));
+    one.received.down(two.me(), first).await;
+    let send_result =
+        one.transport.send(two.me(), Channel::Journal, Priority::Data, Bytes::from_static(b"lost"));
+    if send_result.is_err() {
+        assert_eq!(send_result, Err(SendError::NotConnected));
     }
     let again = Node::start(provider, 2).await;
-    let second = one.heard.up(two.me(), 2).await;
+    let second = one.received.up(two.me(), 2).await;
     assert_ne!(first, second);
-    again.heard.up(one.me(), 1).await;
-    one.send(&again, Class::Data, numbered(1, 10)).await;
-    again.send(&one, Class::Data, numbered(2, 10)).await;
-    assert_eq!(number_of(&again.heard.frames(1).await[0]), 1);
-    one.heard.frames(1).await;
+    again.received.up(one.me(), 1).await;
+    one.send(&again, Priority::Data, numbered(1, 10)).await;
+    again.send(&one, Priority::Data, numbered(2, 10)).await;
+    assert_eq!(number_of(&again.received.frames(1).await[0]), 1);
+    one.received.frames(1).await;
     let late = Event::Frame { from: two.me(), session: second, frame: numbered(2, 10) };
-    assert!(one.heard.lock().contains(&late), "the frame should belong to the second session");
+    assert!(one.received.lock().contains(&late), "the frame should belong to the second session");
     assert_eq!(one.transport.peers(), [two.me()]);
 }
 
@@ -130,7 +130,9 @@ pub async fn a_peer_that_does_not_read_fills_the_link(provider: &impl Provider) 
     let (one, two) = pair(provider).await;
     provider.hold(2, true);
     let mut sent = 0;
-    for (class, bytes) in [(Class::Bulk, 60_000), (Class::Data, 60_000), (Class::Control, 1000)] {
+    for (class, bytes) in
+        [(Priority::Bulk, 60_000), (Priority::Data, 60_000), (Priority::Control, 1000)]
+    {
         let mut total = 0;
         loop {
             let frame = numbered(sent, bytes);
@@ -145,18 +147,18 @@ pub async fn a_peer_that_does_not_read_fills_the_link(provider: &impl Provider) 
             );
             tokio::task::yield_now().await;
         }
-        let least = if class == Class::Control { 60 << 10 } else { 1 << 20 };
+        let least = if class == Priority::Control { 60 << 10 } else { 1 << 20 };
         assert!(total >= least, "{class:?} was full after {total} bytes");
     }
     provider.hold(2, false);
-    let frames = two.heard.frames(sent as usize).await;
+    let frames = two.received.frames(sent as usize).await;
     let mut numbers: Vec<_> = frames.iter().map(number_of).collect();
     numbers.sort_unstable();
     assert!(numbers == (0..sent).collect::<Vec<_>>(), "some accepted frames are missing");
     for class in CLASSES {
         one.send(&two, class, numbered(sent, 10)).await;
     }
-    two.heard.frames(sent as usize + 3).await;
+    two.received.frames(sent as usize + 3).await;
 }
 
 /// Sending fails if there is no link to the peer, or if it names a different incarnation of the
@@ -178,15 +180,15 @@ pub async fn the_longest_frames_fit_and_no_longer(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let limit = one.transport.max_frame_bytes();
     assert!(limit >= 64 << 20, "{limit}");
-    for class in [Class::Data, Class::Bulk] {
+    for class in [Priority::Data, Priority::Bulk] {
         let frame = Bytes::from(vec![class as u8; limit + 1]);
         let sent = one.transport.send(two.me(), Channel::Journal, class, frame.clone());
         assert_eq!(sent, Err(SendError::TooLarge { bytes: limit + 1, limit }));
         for length in [0, 1, limit, 0] {
             one.send(&two, class, frame.slice(..length)).await;
         }
-        two.heard.frames(4).await;
-        let heard = std::mem::take(&mut *two.heard.lock());
+        two.received.frames(4).await;
+        let heard = std::mem::take(&mut *two.received.lock());
         let lengths: Vec<_> = frames_of(&heard).map(Bytes::len).collect();
         assert_eq!(lengths, [0, 1, limit, 0]);
         let intact = frames_of(&heard).all(|frame| frame.iter().all(|b| *b == class as u8));
@@ -204,15 +206,15 @@ pub async fn bulk_does_not_hold_up_control(provider: &impl Provider) {
     let long = numbered(1000, 60_000);
     for round in 0..ROUNDS {
         // The flow-control credit used by the previous round may not have been returned yet.
-        one.send(&two, Class::Bulk, long.clone()).await;
+        one.send(&two, Priority::Bulk, long.clone()).await;
         let mut bulk = 1;
-        let send = || one.transport.send(two.me(), Channel::Journal, Class::Bulk, long.clone());
+        let send = || one.transport.send(two.me(), Channel::Journal, Priority::Bulk, long.clone());
         while send().is_ok() {
             bulk += 1;
         }
-        one.send(&two, Class::Control, numbered(round, 0)).await;
+        one.send(&two, Priority::Control, numbered(round, 0)).await;
         count += bulk + 1;
-        let frames = two.heard.frames(count).await;
+        let frames = two.received.frames(count).await;
         let last = number_of(&frames[count - 1]);
         overtaken += u64::from(last >= 1000);
     }
@@ -227,9 +229,9 @@ pub async fn bulk_does_not_hold_up_control(provider: &impl Provider) {
 /// gets no further events.
 pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
-    let session = two.heard.up(one.me(), 1).await;
-    one.send(&two, Class::Data, numbered(1, 0)).await;
-    two.heard.frames(1).await;
+    let session = two.received.up(one.me(), 1).await;
+    one.send(&two, Priority::Data, numbered(1, 0)).await;
+    two.received.frames(1).await;
     let newer = Arc::new(Recorder::default());
     two.transport.listen(Channel::Journal, newer.clone());
     assert_eq!(newer.up(one.me(), 1).await, session);
@@ -239,7 +241,7 @@ pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
     newer.frames(3).await;
     assert_eq!(newer.lock()[0], Event::Up { peer: one.me(), session });
     assert_eq!(
-        frames_of(&two.heard.lock()).count(),
+        frames_of(&two.received.lock()).count(),
         1,
         "the old receiver should get no more frames"
     );
@@ -251,18 +253,18 @@ pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
 /// end. The link can be requested again.
 pub async fn forgetting_gives_up_the_link(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
-    let (at_one, at_two) = (one.heard.up(two.me(), 1).await, two.heard.up(one.me(), 1).await);
+    let (at_one, at_two) = (one.received.up(two.me(), 1).await, two.received.up(one.me(), 1).await);
     one.transport.forget(&provider.address(2));
-    one.heard.down(two.me(), at_one).await;
-    two.heard.down(one.me(), at_two).await;
+    one.received.down(two.me(), at_one).await;
+    two.received.down(one.me(), at_two).await;
     assert!(one.transport.peers().is_empty());
-    let sent = one.transport.send(two.me(), Channel::Journal, Class::Control, Bytes::new());
+    let sent = one.transport.send(two.me(), Channel::Journal, Priority::Control, Bytes::new());
     assert_eq!(sent, Err(SendError::NotConnected));
     one.transport.reach(&provider.address(2));
-    assert_ne!(one.heard.up(two.me(), 2).await, at_one);
-    two.heard.up(one.me(), 2).await;
-    one.send(&two, Class::Data, numbered(1, 0)).await;
-    two.heard.frames(1).await;
+    assert_ne!(one.received.up(two.me(), 2).await, at_one);
+    two.received.up(one.me(), 2).await;
+    one.send(&two, Priority::Data, numbered(1, 0)).await;
+    two.received.frames(1).await;
 }
 
 /// Two nodes that connect to each other simultaneously end up with one session.
@@ -271,16 +273,16 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
     one.transport.reach(&provider.address(2));
     two.transport.reach(&provider.address(1));
     for (node, peer) in [(&one, &two), (&two, &one)] {
-        node.heard.up(peer.me(), 1).await;
+        node.received.up(peer.me(), 1).await;
     }
     // Retry while sessions change, until a frame arrives in both directions.
     for number in 0.. {
         let mut through = true;
         for (node, peer) in [(&one, &two), (&two, &one)] {
             let (to, frame) = (peer.me(), numbered(number, 0));
-            through &= node.transport.send(to, Channel::Journal, Class::Control, frame).is_ok();
+            through &= node.transport.send(to, Channel::Journal, Priority::Control, frame).is_ok();
         }
-        let heard = |node: &Node| frames_of(&node.heard.lock()).any(|f| number_of(f) == number);
+        let heard = |node: &Node| frames_of(&node.received.lock()).any(|f| number_of(f) == number);
         for _ in 0..200 {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             if heard(&one) && heard(&two) {
@@ -294,7 +296,7 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
     for (node, peer) in [(&one, &two), (&two, &one)] {
         assert_eq!(node.transport.peers(), [peer.me()]);
         let mut open = Vec::new();
-        for event in node.heard.lock().iter() {
+        for event in node.received.lock().iter() {
             match event {
                 Event::Up { session, .. } => {
                     assert!(
@@ -319,8 +321,8 @@ pub async fn a_peer_is_reached_when_it_comes(provider: &impl Provider) {
     one.transport.reach(&provider.address(2));
     drop(two);
     let two = Node::start(provider, 2).await;
-    one.heard.up(two.me(), 1).await;
-    two.heard.up(one.me(), 1).await;
-    two.send(&one, Class::Data, numbered(1, 0)).await;
-    one.heard.frames(1).await;
+    one.received.up(two.me(), 1).await;
+    two.received.up(one.me(), 1).await;
+    two.send(&one, Priority::Data, numbered(1, 0)).await;
+    one.received.frames(1).await;
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{
-    super::{Channel, Class, Event, Member, Receiver, SendError, Transport},
+    super::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
     Provider,
 };
 use crate::wait::until;
@@ -77,15 +77,15 @@ pub(super) fn frames_of(events: &[Event]) -> impl Iterator<Item = &Bytes> {
 /// A node and the events that it received on [`Channel::Journal`].
 pub(super) struct Node {
     pub(super) transport: Arc<dyn Transport>,
-    pub(super) heard: Arc<Recorder>,
+    pub(super) received: Arc<Recorder>,
 }
 
 impl Node {
     pub(super) async fn start(provider: &impl Provider, node: u32) -> Self {
         let transport = provider.start(node).await;
-        let heard = Arc::new(Recorder::default());
-        transport.listen(Channel::Journal, heard.clone());
-        Self { transport, heard }
+        let received = Arc::new(Recorder::default());
+        transport.listen(Channel::Journal, received.clone());
+        Self { transport, received }
     }
 
     pub(super) fn me(&self) -> Member {
@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// Sends a frame, retrying while the link is full.
-    pub(super) async fn send(&self, to: &Node, class: Class, frame: Bytes) {
+    pub(super) async fn send(&self, to: &Node, class: Priority, frame: Bytes) {
         loop {
             match self.transport.send(to.me(), Channel::Journal, class, frame.clone()) {
                 Ok(()) => return,
@@ -108,8 +108,8 @@ impl Node {
 pub(super) async fn pair(provider: &impl Provider) -> (Node, Node) {
     let (one, two) = (Node::start(provider, 1).await, Node::start(provider, 2).await);
     one.transport.reach(&provider.address(2));
-    one.heard.up(two.me(), 1).await;
-    two.heard.up(one.me(), 1).await;
+    one.received.up(two.me(), 1).await;
+    two.received.up(one.me(), 1).await;
     (one, two)
 }
 

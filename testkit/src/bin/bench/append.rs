@@ -25,7 +25,7 @@ const DEFAULT_ENTITIES: usize = 1000;
 
 pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
     for &writers in &args.writers {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let before = run.probe(args.event_bytes).await?;
         let seconds = Duration::from_secs_f64(args.seconds);
         let what = format!("append, {writers} writers");
@@ -167,12 +167,12 @@ impl Load {
     }
 }
 
-/// Appends to the entities round-robin until `went_on` returns `false`.
+/// Appends to the entities round-robin until `should_continue` returns `false`.
 pub(crate) async fn write(
     log: Log,
     mut entities: Vec<(EntityId, Seq)>,
     events: &Events,
-    went_on: impl Fn(Instant) -> bool,
+    should_continue: impl Fn(Instant) -> bool,
 ) -> Result<(), Failure> {
     loop {
         for (entity, seq) in &mut entities {
@@ -187,7 +187,7 @@ pub(crate) async fn write(
                 }
             };
             *seq = appended.last_seq;
-            if !went_on(began) {
+            if !should_continue(began) {
                 return Ok(());
             }
         }

@@ -59,7 +59,7 @@ impl Load {
 
 pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
     for &callers in &args.callers {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let before = run.probe(0).await?;
         let settings = EntitySettings::default().mailbox(callers.max(1024));
         let node = entity::start(&dir, settings).await?;

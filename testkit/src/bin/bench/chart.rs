@@ -37,28 +37,28 @@ const PICTURES: &[Picture] = &[
         title: "Durable writes per second",
         bench: "append",
         shape: Shape::Lines(WRITERS, ("events_per_s", "events/s")),
-        of: written,
+        of: append_label,
     },
     Picture {
         name: "append-p50",
         title: "Durable writes: median latency",
         bench: "append",
         shape: Shape::Lines(WRITERS, ("p50_us", "µs")),
-        of: written,
+        of: append_label,
     },
     Picture {
         name: "ask",
         title: "Commands per second",
         bench: "ask",
         shape: Shape::Lines(CALLERS, ("asks_per_s", "commands/s")),
-        of: asked,
+        of: ask_label,
     },
     Picture {
         name: "replay",
         title: "Event replay throughput",
         bench: "replay",
         shape: Shape::Bars("events/s", &[("events_per_s", "")]),
-        of: replayed,
+        of: replay_label,
     },
     Picture {
         name: "recover",
@@ -92,7 +92,7 @@ const PICTURES: &[Picture] = &[
     },
 ];
 
-fn written(row: &Value) -> String {
+fn append_label(row: &Value) -> String {
     match (row["nodes"].as_u64(), row["target"].as_str(), row["entities"].as_u64()) {
         (Some(1), Some("entity"), Some(1)) => "1 node, one hot entity".into(),
         (Some(1), Some("entity"), _) => "1 node, entities".into(),
@@ -101,7 +101,7 @@ fn written(row: &Value) -> String {
     }
 }
 
-fn asked(row: &Value) -> String {
+fn ask_label(row: &Value) -> String {
     let place = if row["at"] == "owner" { "at the owner" } else { "from another node" };
     match row["what"].as_str() {
         None => "1 node, read".into(),
@@ -109,7 +109,7 @@ fn asked(row: &Value) -> String {
     }
 }
 
-fn replayed(row: &Value) -> String {
+fn replay_label(row: &Value) -> String {
     let streams = if row["streams"] == "one" { "one stream" } else { "many streams" };
     let cache = row["cache"].as_str().unwrap_or_default();
     let place = row["replica"].as_str().map_or(sorted(row), |_| "at a follower");

@@ -9,7 +9,7 @@ use plotters::prelude::*;
 use crate::run::Failure;
 
 const WIDTH: u32 = 860;
-const GROUND: RGBColor = RGBColor(250, 250, 248);
+const BACKGROUND: RGBColor = RGBColor(250, 250, 248);
 const INK: RGBColor = RGBColor(40, 40, 40);
 const FAINT: RGBColor = RGBColor(215, 215, 212);
 /// The Okabe-Ito palette, which is safe for color-blind readers.
@@ -25,7 +25,7 @@ const COLORS: [RGBColor; 7] = [
 /// Height of a bar including its spacing, in pixels.
 const BAR: u32 = 26;
 /// Width of the labels to the left of the bars, in pixels.
-const NAMES: i32 = 300;
+const LABEL_WIDTH: i32 = 300;
 
 /// The text above and below a chart.
 pub(crate) struct Text<'a> {
@@ -46,7 +46,7 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 fn frame<'a>(svg: &'a mut String, height: u32, text: &Text) -> Result<Area<'a>, Failure> {
     let notes = 16 * text.notes.len() as u32 + 8;
     let all = SVGBackend::with_string(svg, (WIDTH, height + 40 + notes)).into_drawing_area();
-    all.fill(&GROUND)?;
+    all.fill(&BACKGROUND)?;
     all.draw(&plotters::element::Text::new(text.title, (16, 12), font(19)))?;
     for (line, note) in (0..).zip(text.notes) {
         let at = (16, (height + 40) as i32 + 16 * line);
@@ -93,7 +93,7 @@ pub(crate) fn lines(text: &Text, axes: (&str, &str), series: &[Series]) -> Resul
     chart
         .configure_series_labels()
         .position(SeriesLabelPosition::LowerRight)
-        .background_style(GROUND.mix(0.9))
+        .background_style(BACKGROUND.mix(0.9))
         .border_style(FAINT)
         .label_font(font(13))
         .draw()?;
@@ -108,11 +108,12 @@ pub(crate) fn bars(text: &Text, unit: &str, series: &[Series]) -> Result<String,
     let area = frame(&mut svg, BAR * series.len() as u32 + 8, text)?;
     let value = |one: &Series| one.points.first().map_or(0.0, |point| point.1);
     let longest = series.iter().map(value).fold(f64::MIN_POSITIVE, f64::max);
-    let room = f64::from(WIDTH as i32 - NAMES - 150);
+    let max_bar_width = f64::from(WIDTH as i32 - LABEL_WIDTH - 150);
     for (row, one) in (0..).zip(series) {
-        let (top, end) = (row * BAR as i32, NAMES + (value(one) / longest * room) as i32);
+        let (top, end) =
+            (row * BAR as i32, LABEL_WIDTH + (value(one) / longest * max_bar_width) as i32);
         let color = COLORS[one.points.first().map_or(0, |point| point.0 as usize) % COLORS.len()];
-        let bar = [(NAMES, top + 3), (end.max(NAMES + 1), top + BAR as i32 - 3)];
+        let bar = [(LABEL_WIDTH, top + 3), (end.max(LABEL_WIDTH + 1), top + BAR as i32 - 3)];
         area.draw(&Rectangle::new(bar, color.filled()))?;
         let label = format!("{} {unit}", short(value(one)));
         let text =

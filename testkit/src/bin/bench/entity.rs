@@ -108,11 +108,11 @@ pub(crate) async fn ask_each(
     entities: impl Iterator<Item = EntityRef<Notes>>,
     callers: usize,
     expected: u64,
-    answered: impl Fn(),
+    on_reply: impl Fn(),
 ) -> Result<(), Failure> {
     counts(entities, callers)
         .try_for_each(|count| {
-            answered();
+            on_reply();
             let checked = if count == expected {
                 Ok(())
             } else {

@@ -19,7 +19,7 @@ const FILL_BYTES: usize = 16 << 20;
 const SETTLE_TICK: Duration = Duration::from_millis(50);
 const SETTLED_TICKS: u32 = 10;
 /// How long to wait for a leader to accept claims.
-const CLAIMED: Duration = Duration::from_secs(10);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An open log in which this process is the writer of all shards.
 #[derive(Clone)]
@@ -139,7 +139,7 @@ async fn settle(log: &Log) {
 
 /// Claims a shard with retries, because a newly elected leader briefly rejects claims.
 async fn claim(journal: &LogJournal, shard: ShardId) -> Result<Term, JournalError> {
-    let end = Instant::now() + CLAIMED;
+    let end = Instant::now() + CLAIM_TIMEOUT;
     loop {
         match journal.claim(shard).await {
             Err(JournalError::NotLeader { .. }) if Instant::now() < end => {

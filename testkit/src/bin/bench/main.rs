@@ -90,7 +90,7 @@ async fn until_stopped(cli: &Cli, folder: PathBuf) -> Result<ExitCode, Failure> 
     let probe_seconds = if quick { 0.1 } else { cli.common.probe_seconds };
     let run = Run::new(folder, cli.common.json || cli.common.record, probe_seconds);
     if cli.common.record {
-        run.introduce()?;
+        run.print_machine()?;
     }
     let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {

@@ -18,7 +18,7 @@ const BATCH: usize = 100;
 
 pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
     for &events in &args.events {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let entities = load::entities("bench", events.div_ceil(args.stream_events))?;
         let log = Log::open(&dir).await?;
         let batch = Events::new(args.event_bytes, BATCH.min(args.stream_events));
@@ -27,9 +27,9 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
         drop(log);
         for cold in [true, false] {
             let before = run.probe(args.event_bytes).await?;
-            let (folder, whole) = (dir.clone(), args.drop_caches);
+            let (log_dir, whole) = (dir.clone(), args.drop_caches);
             let cold_by = match cold {
-                true => Some(run.blocking(move || system::drop_cache(&folder, whole)).await??),
+                true => Some(run.blocking(move || system::drop_cache(&log_dir, whole)).await??),
                 false => None,
             };
             let bar = run.progress("open", None);
@@ -42,7 +42,7 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
             let row = Row::new("open")
                 .with("events", entities.len() * args.stream_events)
                 .with("event_bytes", args.event_bytes)
-                .with("log_mib", system::folder_bytes(&dir)? >> 20)
+                .with("log_mib", system::dir_bytes(&dir)? >> 20)
                 .with("cache", if cold { "cold" } else { "hot" })
                 .with("cold_by", cold_by)
                 .number("disk_read_mib", disk / f64::from(1 << 20))

@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(crate) async fn run(run: &Run, args: &Recover) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let log_dir = entity::log_dir(&dir);
     let log = Log::open(&log_dir).await?;
     let entities = load::entities("notes", args.entities)?;

@@ -18,7 +18,7 @@ use crate::{
 pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {
     let kinds = args.streams.map_or(vec![Streams::One, Streams::Many], |streams| vec![streams]);
     for streams in kinds {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         measure(run, args, streams, &dir).await?;
         std::fs::remove_dir_all(&dir)?;
     }
@@ -85,13 +85,13 @@ async fn read_once(
 ) -> Result<Read, Failure> {
     let log = Log::open(dir).await?;
     let limit = Duration::from_secs_f64(args.seconds);
-    let folder = dir.to_owned();
+    let log_dir = dir.to_owned();
     let mut cold_by = None;
     if cold {
         let whole = args.drop_caches;
-        cold_by = Some(run.blocking(move || system::drop_cache(&folder, whole)).await??);
+        cold_by = Some(run.blocking(move || system::drop_cache(&log_dir, whole)).await??);
     } else {
-        run.blocking(move || system::fill_cache(&folder)).await??;
+        run.blocking(move || system::fill_cache(&log_dir)).await??;
         read(&log, entities, args.readers, limit).await?;
     }
     let (began, disk) = (Instant::now(), system::disk_read_bytes());

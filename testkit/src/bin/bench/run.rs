@@ -62,7 +62,7 @@ pub(crate) struct Run {
     dir: PathBuf,
     probe_time: Duration,
     report: Mutex<Report>,
-    folders: Mutex<u32>,
+    dir_count: Mutex<u32>,
 }
 
 impl Run {
@@ -72,22 +72,22 @@ impl Run {
             dir,
             probe_time: Duration::from_secs_f64(probe_seconds),
             report: Mutex::new(Report::new(json)),
-            folders: Mutex::new(0),
+            dir_count: Mutex::new(0),
         }
     }
 
     /// Prints the machine description and the command line.
-    pub(crate) fn introduce(&self) -> io::Result<()> {
+    pub(crate) fn print_machine(&self) -> io::Result<()> {
         let command: Vec<_> = std::env::args().skip(1).collect();
         let row = system::machine()?.with("command", command.join(" "));
         self.report.lock().unwrap_or_else(PoisonError::into_inner).print(&row)
     }
 
     /// Creates an empty subdirectory.
-    pub(crate) fn new_folder(&self) -> io::Result<PathBuf> {
-        let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        *folders += 1;
-        let path = self.dir.join(folders.to_string());
+    pub(crate) fn new_dir(&self) -> io::Result<PathBuf> {
+        let mut dir_count = self.dir_count.lock().unwrap_or_else(PoisonError::into_inner);
+        *dir_count += 1;
+        let path = self.dir.join(dir_count.to_string());
         fs::create_dir(&path)?;
         Ok(path)
     }

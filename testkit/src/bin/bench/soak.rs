@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let before = run.probe(args.event_bytes).await?;
     let settings = EntitySettings::default()
         .idle_timeout(Duration::from_millis(args.idle_ms))
@@ -50,7 +50,7 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
         done??;
     }
     let rate = latency.total().count as f64 / began.elapsed().as_secs_f64();
-    let log_mib = system::folder_bytes(&entity::log_dir(&dir))? >> 20;
+    let log_mib = system::dir_bytes(&entity::log_dir(&dir))? >> 20;
     node.shutdown().await;
     let probe = before.and(run.probe(args.event_bytes).await?);
     std::fs::remove_dir_all(&dir)?;
@@ -81,7 +81,7 @@ async fn sample(node: &duractor::Node, end: Instant) -> Result<(Vec<f64>, usize)
         ticks.tick().await;
         samples.push(system::rss_bytes()? as f64 / f64::from(1 << 20));
     }
-    Ok((samples, node.active::<Notes>()?))
+    Ok((samples, node.active_entity_count::<Notes>()?))
 }
 
 /// Summary of the memory samples.

@@ -18,7 +18,7 @@ const WARM: usize = 1000;
 const CALLERS: usize = 256;
 
 pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let before = run.probe(0).await?;
     let bar = run.progress("spawn", None);
     let entities = args.entities.to_string();
@@ -53,7 +53,7 @@ pub(crate) async fn child(dir: &Path, entities: usize) -> Result<(), Failure> {
     let (began, before) = (Instant::now(), system::rss_bytes()?);
     entity::ask_each(some(WARM, WARM + entities), CALLERS, 0, || {}).await?;
     let (seconds, after) = (began.elapsed().as_secs_f64(), system::rss_bytes()?);
-    let active = node.active::<Notes>()?;
+    let active = node.active_entity_count::<Notes>()?;
     if active != WARM + entities {
         return Err(format!("unexpected number of active entities: {active}").into());
     }

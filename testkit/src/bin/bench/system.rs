@@ -76,7 +76,7 @@ pub(crate) fn drop_cache(dir: &Path, whole_machine: bool) -> io::Result<&'static
         let file = File::open(path)?;
         // Dirty pages would not be evicted.
         file.sync_all()?;
-        forget(&file)?;
+        evict(&file)?;
     }
     if whole_machine && fs::write("/proc/sys/vm/drop_caches", "1").is_ok() {
         return Ok("drop_caches");
@@ -86,13 +86,13 @@ pub(crate) fn drop_cache(dir: &Path, whole_machine: bool) -> io::Result<&'static
 
 /// Evicts a file from the page cache.
 #[cfg(target_os = "linux")]
-fn forget(file: &File) -> io::Result<()> {
+fn evict(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 /// Eviction is only supported on Linux.
 #[cfg(not(target_os = "linux"))]
-fn forget(_: &File) -> io::Result<()> {
+fn evict(_: &File) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn fill_cache(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the total size of a directory's files.
-pub(crate) fn folder_bytes(dir: &Path) -> io::Result<u64> {
+pub(crate) fn dir_bytes(dir: &Path) -> io::Result<u64> {
     files(dir)?.iter().map(|path| Ok(fs::metadata(path)?.len())).sum()
 }
 

@@ -30,8 +30,8 @@ impl Commands {
                 Line::Asking { entity, value, events } => {
                     self.entities[entity].insert(value, Command { events, reply: None });
                 }
-                Line::Answered { entity, value, reply } => {
-                    self.answered(entity, value, reply, findings);
+                Line::Replied { entity, value, reply } => {
+                    self.record_reply(entity, value, reply, findings);
                 }
                 _ => findings.other(|| format!("unexpected worker output: {line:?}")),
             }
@@ -39,7 +39,7 @@ impl Commands {
     }
 
     /// Records a first or repeated reply to a command.
-    pub(crate) fn answered(
+    pub(crate) fn record_reply(
         &mut self,
         entity: usize,
         value: u64,
@@ -72,10 +72,10 @@ impl Commands {
             *found.entry(*value).or_default() += 1;
         }
         for (value, Command { events, reply }) in self.of(entity) {
-            let there = found.remove(&value).unwrap_or(0);
-            if there > events {
+            let present = found.remove(&value).unwrap_or(0);
+            if present > events {
                 findings.duplicated(|| {
-                    format!("{entity}: command {value} has {there} events instead of {events}")
+                    format!("{entity}: command {value} has {present} events instead of {events}")
                 });
             }
             // The reply is the position at which the command's events end.
@@ -110,9 +110,9 @@ mod tests {
         Line::Asking { entity: 0, value: 7, events: 1 },
         Line::Asking { entity: 0, value: 8, events: 2 },
     ];
-    const ANSWERED: [Line; 2] = [
-        Line::Answered { entity: 0, value: 7, reply: 1 },
-        Line::Answered { entity: 0, value: 8, reply: 3 },
+    const REPLIED: [Line; 2] = [
+        Line::Replied { entity: 0, value: 7, reply: 1 },
+        Line::Replied { entity: 0, value: 8, reply: 3 },
     ];
 
     /// Returns the counts of acknowledged, lost, duplicated and other findings.
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn command_events_appear_once_at_their_position() {
-        let lines = [SENT, ANSWERED].concat();
+        let lines = [SENT, REPLIED].concat();
         assert_eq!(findings(&lines, &[7, 8, 8]), (3, 0, 0, 0));
         assert_eq!(findings(&lines, &[7]), (3, 2, 0, 0));
         assert_eq!(findings(&lines, &[8, 8, 7]), (3, 2, 0, 0));
@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn repeated_command_gets_the_same_reply() {
-        let again = Line::Answered { entity: 0, value: 7, reply: 2 };
-        let lines = [&SENT[..], &ANSWERED, &[again]].concat();
+        let again = Line::Replied { entity: 0, value: 7, reply: 2 };
+        let lines = [&SENT[..], &REPLIED, &[again]].concat();
         assert_eq!(findings(&lines, &[7, 8, 8]), (3, 0, 0, 1));
     }
 }

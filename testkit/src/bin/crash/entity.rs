@@ -22,11 +22,11 @@ use crate::{
 };
 
 /// Commands in flight per task.
-const UNDER_WAY: usize = 4;
+const IN_FLIGHT: usize = 4;
 /// A planted bug affects one command in this many.
 const PLANT_EVERY: u64 = 20;
 /// Number of already acknowledged commands to resend to each entity.
-const AGAIN: usize = 5;
+const RESENDS: usize = 5;
 
 /// A value was added.
 #[derive(Event)]
@@ -113,7 +113,7 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
     let entities = references(&node)?;
     let mut rng = Rng::new(args.seed);
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for task in 0..(TASKS * UNDER_WAY) as u64 {
+    for task in 0..(TASKS * IN_FLIGHT) as u64 {
         let (entities, mut rng, plant) = (entities.clone(), rng.fork(), args.plant);
         let first = u64::from(args.run) << 32 | task << 24;
         tasks.spawn(async move {
@@ -123,14 +123,14 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
                 let plant = plant.filter(|_| rng.below(PLANT_EVERY) == 0);
                 let entity = &entities[number];
                 if plant == Some(Plant::Lose) {
-                    Line::Answered { entity: number, value, reply: 1_000_000 }.print()?;
+                    Line::Replied { entity: number, value, reply: 1_000_000 }.print()?;
                     continue;
                 }
                 if plant == Some(Plant::Duplicate) {
                     entity.ask(Add { value, events }).await?;
                 }
                 let reply = ask(entity.clone(), Add { value, events }).await?;
-                Line::Answered { entity: number, value, reply }.print()?;
+                Line::Replied { entity: number, value, reply }.print()?;
             }
             Ok(())
         });
@@ -155,7 +155,7 @@ pub(crate) async fn verify(
         let (open, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =
             commands.of(number).partition(|(_, command)| command.reply.is_none());
         let closed: Vec<_> = closed.into_iter().collect();
-        let some = (0..AGAIN).filter_map(|_| rng.pick(&closed).copied());
+        let some = (0..RESENDS).filter_map(|_| rng.pick(&closed).copied());
         let mut again: Vec<_> = open.into_iter().chain(some).collect();
         // Duplicate some retries, so that they also arrive while the first is in flight.
         again.extend(again.clone().iter().filter(|_| rng.chance(0.3)));
@@ -164,7 +164,7 @@ pub(crate) async fn verify(
         });
         let replies = join_all(asks).await;
         for ((value, _), reply) in again.iter().zip(replies) {
-            commands.answered(number, *value, reply?, findings);
+            commands.record_reply(number, *value, reply?, findings);
         }
         commands.compare(number, &entity.ask(Values).await?, findings);
     }

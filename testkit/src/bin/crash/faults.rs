@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::{Failure, transfer_order::Order};
 
 /// Timeout for a replaced node to become a voter in all groups.
-const ADOPTED: Duration = Duration::from_secs(30);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fault injected in one trial.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,13 +89,13 @@ impl Fault {
 
     /// Injects the fault, waits, and reverts it. Returns once all nodes are running and all
     /// connections work.
-    pub(crate) async fn happen(&self, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
+    pub(crate) async fn inject(&self, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
         let part = rng.below(1_000_000) as f64 / 1e6;
-        let while_it_lasts = Duration::from_secs_f64(1.2 * part * part);
+        let duration = Duration::from_secs_f64(1.2 * part * part);
         match self {
             Fault::Kill { nodes, .. } => {
                 cluster.kill(nodes).await?;
-                sleep(while_it_lasts).await;
+                sleep(duration).await;
                 start(cluster, nodes).await?;
                 // Sometimes kill them again while they are still recovering.
                 if rng.chance(0.25) {
@@ -108,20 +108,20 @@ impl Fault {
                 for node in nodes {
                     cluster.running(*node)?.freeze()?;
                 }
-                sleep(while_it_lasts).await;
+                sleep(duration).await;
                 for node in nodes {
                     cluster.running(*node)?.thaw()?;
                 }
             }
             Fault::Replace { node } => {
                 cluster.wipe(*node).await?;
-                cluster.adopt(ADOPTED).await?;
+                cluster.adopt(ADOPT_TIMEOUT).await?;
             }
             Fault::Drain { node } => drain(cluster, *node).await?,
             Fault::Cut { directions, how, .. } => {
                 let proxy = cluster.proxy().ok_or("the cluster has no proxy to cut connections")?;
                 directions.iter().for_each(|(from, to)| proxy.cut(*from, *to, *how));
-                sleep(while_it_lasts).await;
+                sleep(duration).await;
                 Proxy::heal(proxy);
             }
         }
@@ -133,7 +133,7 @@ impl Fault {
 async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
     let other =
         cluster.nodes().find(|other| *other != node).ok_or("the cluster has only one node")?;
-    let end = Instant::now() + ADOPTED;
+    let end = Instant::now() + ADOPT_TIMEOUT;
     // If another replica lags briefly, the node is drained but not yet safe to stop.
     while !at::<bool>(cluster, other, Order::Drain { node }).await? {
         if Instant::now() > end {
@@ -149,9 +149,9 @@ async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
 /// Sends a request to a node, retrying because the cluster may be busy with another change.
 async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T, Failure> {
     let order = serde_json::to_value(super::order::Order::Transfers(order))?;
-    let end = Instant::now() + ADOPTED;
+    let end = Instant::now() + ADOPT_TIMEOUT;
     loop {
-        match cluster.running(node)?.call(&Request::Own(order.clone()), ADOPTED).await {
+        match cluster.running(node)?.call(&Request::Own(order.clone()), ADOPT_TIMEOUT).await {
             Ok(done) => return Ok(done),
             Err(error) if Instant::now() > end => return Err(error.into()),
             Err(_) => sleep(Duration::from_millis(100)).await,

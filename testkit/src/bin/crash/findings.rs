@@ -1,7 +1,7 @@
 //! Counts and descriptions of the violations found.
 
 /// Maximum number of descriptions to keep. Further ones add little.
-const MOST_NOTES: usize = 20;
+const MAX_NOTES: usize = 20;
 
 /// The result of a series of trials.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Findings {
     }
 
     fn note(&mut self, what: impl FnOnce() -> String) {
-        if self.notes.len() < MOST_NOTES {
+        if self.notes.len() < MAX_NOTES {
             self.notes.push(what());
         }
     }

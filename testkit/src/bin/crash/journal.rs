@@ -86,7 +86,7 @@ impl Writer {
         id: &EntityId,
         mut last: Seq,
     ) -> Result<Seq, Failure> {
-        let mut under_way = Vec::new();
+        let mut in_flight = Vec::new();
         for _ in 0..1 + self.rng.index(3) {
             let mut first = self.next_batch();
             let plant = self.plant.filter(|_| self.rng.below(PLANT_EVERY) == 0);
@@ -100,11 +100,11 @@ impl Writer {
                 } else {
                     Some(self.journal.append(self.batch(id, last, first)))
                 };
-                under_way.push((appended, last.next(), first));
+                in_flight.push((appended, last.next(), first));
                 last = last.plus(u64::from(first.count) * u64::from(plant != Some(Plant::Lose)));
             }
         }
-        for (appended, first_seq, first) in under_way {
+        for (appended, first_seq, first) in in_flight {
             if let Some(appended) = appended {
                 appended.await?;
             }

@@ -21,7 +21,7 @@ pub(crate) enum Line {
     /// A command with `events` events is about to be sent.
     Asking { entity: usize, value: u64, events: u64 },
     /// A command got a reply.
-    Answered { entity: usize, value: u64, reply: u64 },
+    Replied { entity: usize, value: u64, reply: u64 },
 }
 
 impl Line {
@@ -44,7 +44,7 @@ impl Line {
             Line::Asking { entity, value, events } => {
                 writeln!(text, "Q {entity} {value} {events}")
             }
-            Line::Answered { entity, value, reply } => {
+            Line::Replied { entity, value, reply } => {
                 writeln!(text, "q {entity} {value} {reply}")
             }
         };
@@ -73,7 +73,7 @@ impl Line {
             ("D", &[to]) => Line::Deleting { entity, to },
             ("d", &[to]) => Line::Deleted { entity, to },
             ("Q", &[value, events]) => Line::Asking { entity, value, events },
-            ("q", &[value, reply]) => Line::Answered { entity, value, reply },
+            ("q", &[value, reply]) => Line::Replied { entity, value, reply },
             _ => return None,
         })
     }
@@ -91,7 +91,7 @@ mod tests {
             Line::Deleting { entity: 6, to: 7 },
             Line::Deleted { entity: 6, to: 7 },
             Line::Asking { entity: 1, value: 8, events: 2 },
-            Line::Answered { entity: 1, value: 8, reply: 9 },
+            Line::Replied { entity: 1, value: 8, reply: 9 },
         ];
         let mut text = String::new();
         lines.iter().for_each(|line| line.write(&mut text));

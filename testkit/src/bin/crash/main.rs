@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     let result = match &args.mode {
         Some(Mode::Worker(worker)) => work(worker),
         Some(Mode::Node { config }) => serve(config),
-        None => attack(&args),
+        None => run_parent(&args),
     };
     result.unwrap_or_else(|failure| {
         eprintln!("crash: {failure}");
@@ -94,21 +94,21 @@ fn serve(config: &str) -> Result<ExitCode, Failure> {
 
 /// Runs the trials. The working directory is removed only after the runtime has shut down, which
 /// also stops the worker and any other writer, even after Ctrl-C.
-fn attack(args: &Args) -> Result<ExitCode, Failure> {
+fn run_parent(args: &Args) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     fs::create_dir_all(&args.dir)?;
-    let folder = tempfile::Builder::new().prefix("crash-").tempdir_in(&args.dir)?;
+    let work_dir = tempfile::Builder::new().prefix("crash-").tempdir_in(&args.dir)?;
     let code = runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate())?;
         tokio::select! {
             biased;
-            result = trials(args, folder.path()) => result,
+            result = trials(args, work_dir.path()) => result,
             _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(130)),
             _ = terminated.recv() => Ok(ExitCode::from(143)),
         }
     });
     runtime.shutdown_timeout(Duration::from_secs(10));
-    let path = folder.keep();
+    let path = work_dir.keep();
     for _ in 0..1000 {
         match fs::remove_dir_all(&path) {
             // A killed worker may not have exited yet.

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A worker that has printed nothing after this time is killed anyway.
-const STARTS_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A data directory that is reused for several trials, and its expected contents.
 pub(crate) struct SingleNode {
@@ -50,7 +50,7 @@ impl Fixture for SingleNode {
         results: &mut Results,
     ) -> Result<(), Failure> {
         let findings = &mut results.findings;
-        let printed = Line::read(&self.killed(args, run, rng).await?)?;
+        let printed = Line::read(&self.run_and_kill(args, run, rng).await?)?;
         match args.target {
             Target::Journal => {
                 self.streams.printed(&printed, findings);
@@ -69,7 +69,7 @@ impl Fixture for SingleNode {
 
 impl SingleNode {
     /// Starts a worker, kills it at a random time, and returns its output.
-    async fn killed(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
+    async fn run_and_kill(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
         let mut worker = Command::new(std::env::current_exe()?);
         worker.arg("worker").arg(&self.dir).args(["--target", args.target.name()]);
         worker.args(["--folder-seed", &self.seed.to_string()]);
@@ -86,7 +86,7 @@ impl SingleNode {
         // One kill in four comes within 15 ms of the start, while the worker is still recovering.
         // The others wait for its first output, however busy the machine is.
         if part >= 0.25 {
-            let _ = timeout(STARTS_WITHIN, pipe.read_buf(&mut printed)).await;
+            let _ = timeout(START_TIMEOUT, pipe.read_buf(&mut printed)).await;
         }
         let reading = pipe.read_to_end(&mut printed);
         let kill = async {

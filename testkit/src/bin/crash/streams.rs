@@ -63,7 +63,7 @@ impl Streams {
                     let stream = &mut self.entities[entity];
                     stream.deleted_to = stream.deleted_to.max(to);
                 }
-                Line::Asking { .. } | Line::Answered { .. } => {
+                Line::Asking { .. } | Line::Replied { .. } => {
                     findings.other(|| format!("unexpected worker output: {line:?}"));
                 }
             }
@@ -113,15 +113,15 @@ impl Stream {
                 format!("{number}: expected events {expected:?}, found {count} events")
             });
         }
-        let there: BTreeMap<u64, Option<Mark>> = read.events.iter().copied().collect();
+        let present: BTreeMap<u64, Option<Mark>> = read.events.iter().copied().collect();
         for (seq, mark) in self.events.range(deleted_to + 1..) {
-            let found = there.get(seq).copied().flatten();
+            let found = present.get(seq).copied().flatten();
             if found != Some(*mark) {
                 findings
                     .lost(1, || format!("{number}: expected {mark:?} at {seq}, found {found:?}"));
             }
         }
-        self.compare_unacknowledged(number, run, &there, findings);
+        self.compare_unacknowledged(number, run, &present, findings);
     }
 
     /// Checks that all unacknowledged events belong to complete batches of the killed trial.
@@ -129,10 +129,10 @@ impl Stream {
         &self,
         number: usize,
         run: u32,
-        there: &BTreeMap<u64, Option<Mark>>,
+        present: &BTreeMap<u64, Option<Mark>>,
         findings: &mut Findings,
     ) {
-        for (seq, mark) in there.iter().filter(|(seq, _)| !self.events.contains_key(seq)) {
+        for (seq, mark) in present.iter().filter(|(seq, _)| !self.events.contains_key(seq)) {
             let Some(mark) = mark else {
                 findings.other(|| format!("{number}: the payload at {seq} was never written"));
                 continue;
@@ -143,10 +143,10 @@ impl Stream {
             });
             let whole = batch.all(|(at, mark)| {
                 // The start of a batch may have been deleted since.
-                at.is_some_and(|at| there.get(&at).is_none_or(|found| *found == Some(mark)))
+                at.is_some_and(|at| present.get(&at).is_none_or(|found| *found == Some(mark)))
             });
             let back = seq + u64::from(mark.count - 1 - mark.index);
-            if mark.run != run || !whole || !there.contains_key(&back) {
+            if mark.run != run || !whole || !present.contains_key(&back) {
                 findings.other(|| format!("{number}: unexpected event {mark:?} at {seq}"));
             }
         }

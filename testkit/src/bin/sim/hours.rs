@@ -17,7 +17,7 @@ use crate::{
     run::note_failures,
     tally::{Tallies, Tally},
     what::What,
-    worker::{self, Worker},
+    worker::Worker,
 };
 
 /// Target duration of a worker process: long enough to amortize its startup, and short enough to
@@ -25,17 +25,17 @@ use crate::{
 const SLICE: Duration = Duration::from_secs(20);
 /// Timeout for a worker process. A scenario's first seeds, whose speed is unknown, finish well
 /// within it, even when run twice in an unoptimized build.
-const LONGEST: Duration = SLICE.saturating_mul(60);
+const WORKER_TIMEOUT: Duration = SLICE.saturating_mul(60);
 /// Number of seeds for a scenario's first process.
 const FIRST_SEEDS: u64 = 50;
 /// Interval between progress lines if there is no terminal.
-const SAY: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of failed worker processes after which a scenario is no longer scheduled.
-const MOST_LOST: u32 = 20;
+const MAX_FAILED_PROCESSES: u32 = 20;
 /// Default file for failing seeds.
 const FAILURES: &str = "sim-failures.txt";
 
-struct Hunt<'a> {
+struct LongRun<'a> {
     args: &'a Args,
     /// The executable that workers run, which is this program.
     program: PathBuf,
@@ -43,7 +43,7 @@ struct Hunt<'a> {
     tallies: Mutex<Tallies>,
     bar: ProgressBar,
     /// When progress was last printed, if there is no terminal.
-    said: Mutex<Instant>,
+    last_printed: Mutex<Instant>,
     /// Set when the user interrupts the run.
     stopped: Arc<AtomicBool>,
 }
@@ -56,22 +56,22 @@ struct Hunt<'a> {
 pub(crate) fn run(args: &Args, hours: f64) -> Result<bool, String> {
     let begun = Instant::now();
     let tally = |what: &What| (*what, Tally { next: args.seed, ..Tally::default() });
-    let hunt = Hunt {
+    let long_run = LongRun {
         args,
         program: std::env::current_exe().map_err(|error| error.to_string())?,
         until: begun + Duration::from_secs_f64(hours * 3_600.0),
         tallies: Mutex::new(args.scenario.0.iter().map(tally).collect()),
         bar: progress(),
-        said: Mutex::new(begun),
+        last_printed: Mutex::new(begun),
         stopped: stopped(),
     };
     let threads = args.threads.unwrap_or_else(crate::run::cores).max(1);
     let results = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(|| hunt.work())).collect();
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(|| long_run.work())).collect();
         workers.into_iter().map(|worker| worker.join()).collect::<Vec<_>>()
     });
-    hunt.bar.finish_and_clear();
-    let tallies = hunt.tallies.into_inner().unwrap_or_else(PoisonError::into_inner);
+    long_run.bar.finish_and_clear();
+    let tallies = long_run.tallies.into_inner().unwrap_or_else(PoisonError::into_inner);
     for (what, tally) in &tallies {
         if args.json {
             println!("{}", tally.json(*what));
@@ -94,11 +94,11 @@ pub(crate) fn run(args: &Args, hours: f64) -> Result<bool, String> {
 #[allow(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
 fn stopped() -> Arc<AtomicBool> {
     let stopped = Arc::new(AtomicBool::new(false));
-    let told = stopped.clone();
+    let flag = stopped.clone();
     std::thread::spawn(move || {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         if runtime.is_ok_and(|runtime| runtime.block_on(tokio::signal::ctrl_c()).is_ok()) {
-            told.store(true, Ordering::Relaxed);
+            flag.store(true, Ordering::Relaxed);
         }
     });
     stopped
@@ -111,12 +111,12 @@ fn progress() -> ProgressBar {
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()))
 }
 
-impl Hunt<'_> {
+impl LongRun<'_> {
     fn work(&self) -> Result<(), String> {
         while Instant::now() < self.until && !self.is_stopped() {
             let Some((at, what, first, seeds)) = self.next() else { break };
             let begun = Instant::now();
-            let worker = Worker { what, first, seeds, threads: 1, longest: LONGEST };
+            let worker = Worker { what, first, seeds, threads: 1, longest: WORKER_TIMEOUT };
             let result = worker.run(&self.program, self.args);
             if result.is_err() && self.is_stopped() {
                 // The worker process received the Ctrl-C too.
@@ -133,7 +133,7 @@ impl Hunt<'_> {
                 }
             }
             let new = tally.violations[before..].to_vec();
-            self.say(report::line(&tallies));
+            self.print_progress(report::line(&tallies));
             drop(tallies);
             // Write failures immediately, because a long run may be stopped.
             let file = self.args.failures.as_deref().unwrap_or(Path::new(FAILURES));
@@ -146,10 +146,10 @@ impl Hunt<'_> {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    fn say(&self, line: String) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.bar.is_hidden() && said.elapsed() >= SAY {
-            *said = Instant::now();
+    fn print_progress(&self, line: String) {
+        let mut last_printed = self.last_printed.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.bar.is_hidden() && last_printed.elapsed() >= PROGRESS_INTERVAL {
+            *last_printed = Instant::now();
             eprintln!("{line}");
         }
         self.bar.set_message(line);
@@ -159,7 +159,8 @@ impl Hunt<'_> {
     /// `None` if every scenario has too many failed processes.
     fn next(&self) -> Option<(usize, What, u64, u64)> {
         let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
-        let useful = tallies.iter().enumerate().filter(|(_, (_, tally))| tally.lost < MOST_LOST);
+        let useful =
+            tallies.iter().enumerate().filter(|(_, (_, tally))| tally.lost < MAX_FAILED_PROCESSES);
         let (at, _) = useful.min_by_key(|(_, (_, tally))| {
             // Deprioritize scenarios that another worker just took, and those with failed
             // processes.
@@ -191,19 +192,19 @@ mod tests {
         let failures = dir.path().join("failures.txt");
         let line = ["sim", "--scenario", "log", "--failures", failures.to_str().expect("a name")];
         let args = Args::parse_from(line);
-        let hunt = Hunt {
+        let long_run = LongRun {
             args: &args,
             program: "false".into(),
             until: Instant::now() + Duration::from_secs(3_600),
             tallies: Mutex::new(vec![(args.scenario.0[0], Tally::default())]),
             bar: ProgressBar::hidden(),
-            said: Mutex::new(Instant::now()),
+            last_printed: Mutex::new(Instant::now()),
             stopped: Arc::default(),
         };
-        hunt.work().expect("the run continues until too many processes have failed");
-        let tallies = hunt.tallies.into_inner().expect("not poisoned");
+        long_run.work().expect("the run continues until too many processes have failed");
+        let tallies = long_run.tallies.into_inner().expect("not poisoned");
         let found = &tallies[0].1.violations;
-        assert_eq!(found.len(), MOST_LOST as usize);
+        assert_eq!(found.len(), MAX_FAILED_PROCESSES as usize);
         assert_eq!((found[0].0, found[1].0), (0, FIRST_SEEDS));
         assert!(found[0].1.starts_with("seeds 0 to 49: their process"), "{found:?}");
         let noted = std::fs::read_to_string(failures).expect("a file");

@@ -161,7 +161,7 @@ fn main() -> ExitCode {
             }
         };
     }
-    let Wanted { runs: wanted, skipped } = wanted(&args, Bug::available);
+    let Selection { runs: wanted, skipped } = wanted(&args, Bug::available);
     if wanted.is_empty() && skipped.is_empty() {
         eprintln!("sim: none of the selected scenarios can find this bug");
         return ExitCode::FAILURE;
@@ -170,7 +170,7 @@ fn main() -> ExitCode {
     let mut runs = Vec::new();
     for (what, bug) in wanted {
         let run = run(&args, what, bug);
-        good &= run.is_good();
+        good &= run.passed();
         if args.json {
             println!("{}", run.json());
         } else {
@@ -178,7 +178,7 @@ fn main() -> ExitCode {
             run.hashes().for_each(|line| println!("{line}"));
         }
         if bug.is_none() {
-            run.tell();
+            run.print_violations();
         }
         if let Some(Err(error)) = args.failures.as_deref().map(|file| run.note(file)) {
             eprintln!("sim: {error}");
@@ -187,14 +187,14 @@ fn main() -> ExitCode {
         runs.push(run);
     }
     if args.planted.is_some() && args.json {
-        println!("{}", catalogue(&runs, &skipped));
+        println!("{}", planted_summary(&runs, &skipped));
     }
-    tell_skipped(&args, &skipped);
+    report_skipped(&args, &skipped);
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Returns the summary of all planted bugs, which is printed as the last line.
-fn catalogue(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
+fn planted_summary(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
     let name = |run: &Run| format!("{}/{}", run.scenario(), run.planted().unwrap_or_default());
     let missed: Vec<_> = runs.iter().filter(|run| run.median().is_none()).map(name).collect();
     let medians = runs.iter().map(|run| (name(run), run.median()));
@@ -209,7 +209,7 @@ fn catalogue(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
 }
 
 /// Reports the bugs that were skipped, and how to build a binary that can plant them.
-fn tell_skipped(args: &Args, skipped: &[(What, Bug)]) {
+fn report_skipped(args: &Args, skipped: &[(What, Bug)]) {
     if skipped.is_empty() {
         return;
     }
@@ -227,21 +227,27 @@ fn tell_skipped(args: &Args, skipped: &[(What, Bug)]) {
 }
 
 /// The runs to perform. Each planted bug is paired with the scenarios that can find it.
-struct Wanted {
+struct Selection {
     runs: Vec<(What, Option<Bug>)>,
     /// Bugs that this build cannot plant.
     skipped: Vec<(What, Bug)>,
 }
 
-fn wanted(args: &Args, available: impl Fn(Bug) -> bool) -> Wanted {
+fn wanted(args: &Args, available: impl Fn(Bug) -> bool) -> Selection {
     let scenarios = args.scenario.0.iter().copied();
     let Some(name) = &args.planted else {
-        return Wanted { runs: scenarios.map(|what| (what, None)).collect(), skipped: Vec::new() };
+        return Selection {
+            runs: scenarios.map(|what| (what, None)).collect(),
+            skipped: Vec::new(),
+        };
     };
     let bugs = scenarios.flat_map(|what| what.bugs().into_iter().map(move |bug| (what, bug)));
     let named = bugs.filter(|(_, bug)| name == "all" || bug.name() == name);
-    let (there, skipped): (Vec<_>, Vec<_>) = named.partition(|(_, bug)| available(*bug));
-    Wanted { runs: there.into_iter().map(|(what, bug)| (what, Some(bug))).collect(), skipped }
+    let (plantable, skipped): (Vec<_>, Vec<_>) = named.partition(|(_, bug)| available(*bug));
+    Selection {
+        runs: plantable.into_iter().map(|(what, bug)| (what, Some(bug))).collect(),
+        skipped,
+    }
 }
 
 #[cfg(test)]
@@ -254,9 +260,9 @@ mod tests {
     #[test]
     fn unavailable_bugs_are_reported_as_skipped() {
         let args = Args::parse_from(["sim", "--scenario", "log", "--planted", "all"]);
-        let Wanted { runs, skipped } = wanted(&args, |bug| bug.name() == "no-rewrite");
+        let Selection { runs, skipped } = wanted(&args, |bug| bug.name() == "no-rewrite");
         assert_eq!(runs.len(), 1);
-        let all = catalogue(&[], &skipped);
+        let all = planted_summary(&[], &skipped);
         let names = ["log/ack-before-fsync", "log/leftover-tail", "log/no-dir-sync"];
         assert_eq!(all["skipped"], serde_json::json!(names));
     }

@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
     let is_long = args.seeds > args.per_process && bug.is_none() && !args.trace;
     match std::env::current_exe() {
         Ok(program) if is_long => in_processes(args, (&program, threads), &mut run, &bar),
-        _ => here(args, threads, &mut run, &bar),
+        _ => in_this_process(args, threads, &mut run, &bar),
     }
     bar.finish_and_clear();
     run.violations.sort();
@@ -79,7 +79,7 @@ fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, 
         // No timeout is needed, because the watchdog exits a process whose seed hangs.
         let worker = Worker { what: run.what, first, seeds, threads, longest: Duration::MAX };
         match worker.run(program, args) {
-            Ok(result) => run.take_printed(&result),
+            Ok(result) => run.merge_worker_output(&result),
             Err(how) => run.violations.push((first, how)),
         }
         done += seeds;
@@ -89,7 +89,7 @@ fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, 
 }
 
 /// Runs the seeds in this process.
-fn here(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
+fn in_this_process(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
     let (what, bug) = (run.what, run.bug);
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let result = Mutex::new(run);
@@ -193,7 +193,7 @@ impl Run {
     }
 
     /// Merges the [`json`](Self::json) output of a worker process.
-    fn take_printed(&mut self, result: &Value) {
+    fn merge_worker_output(&mut self, result: &Value) {
         let number = |name: &str| result[name].as_u64().unwrap_or(0);
         let hash = |hex: &Value| u64::from_str_radix(hex.as_str()?, 16).ok();
         self.seeds += number("seeds");
@@ -228,7 +228,7 @@ impl Run {
     }
 
     /// Returns whether the run passed: no violation, or at least one if a bug was planted.
-    pub(crate) fn is_good(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.violations.is_empty() != self.bug.is_some()
     }
 
@@ -315,7 +315,7 @@ impl Run {
     }
 
     /// Prints the violations and how to reproduce them.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn print_violations(&self) {
         for (seed, what) in self.violations.iter().take(SHOWN) {
             let name = self.what.name();
             eprintln!("violation: seed {seed}: {what}");

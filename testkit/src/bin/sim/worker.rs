@@ -34,10 +34,10 @@ impl Worker {
         command.args(args.twice.then_some("--twice")).args(args.hashes.then_some("--hashes"));
         let result = output(&mut command, longest).and_then(|output| {
             serde_json::from_slice(&output.stdout).map_err(|error| {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let said: Vec<_> = said.lines().collect();
-                let said = said[said.len().saturating_sub(20)..].join("\n");
-                format!("exited with {} ({error}):\n{said}", output.status)
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let stderr: Vec<_> = stderr.lines().collect();
+                let stderr = stderr[stderr.len().saturating_sub(20)..].join("\n");
+                format!("exited with {} ({error}):\n{stderr}", output.status)
             })
         });
         let last = first + seeds - 1;

@@ -35,19 +35,19 @@ fn first_difference_is_reported_with_its_path() {
         "{total: -1, lines: [[1, None], [2, Some(0.5)]], by_name: {\"a\": Plain, \"b\": \
          Deep({depth: 3})}}"
     );
-    let told = |text: &str| Some(text.to_owned());
-    assert_eq!(differ(|s| s.total = 4), told("`.total`: live -1, replayed 4"));
+    let message = |text: &str| Some(text.to_owned());
+    assert_eq!(differ(|s| s.total = 4), message("`.total`: live -1, replayed 4"));
     assert_eq!(
         differ(|s| s.lines[1].1 = Some(-0.0)),
-        told("`.lines[1][1]`: live 0.5, replayed -0.0")
+        message("`.lines[1][1]`: live 0.5, replayed -0.0")
     );
     assert_eq!(
         differ(|s| s.by_name.extend([("b".into(), Kind::Deep { depth: 4 })])),
-        told("`.by_name[\"b\"].depth`: live 3, replayed 4")
+        message("`.by_name[\"b\"].depth`: live 3, replayed 4")
     );
     assert_eq!(
         differ(|s| s.lines.truncate(1)),
-        told("`.lines`: live [[1, None], [2, Some(0.5)]], replayed [[1, None]]")
+        message("`.lines`: live [[1, None], [2, Some(0.5)]], replayed [[1, None]]")
     );
     let swapped = differ(|s| s.lines.swap(0, 1)).expect("the order differs");
     assert!(swapped.contains("Is it a `HashSet`"), "{swapped}");

@@ -5,7 +5,7 @@ use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Ha
 use serde::{Deserialize, Serialize};
 
 /// A purse's initial balance.
-const BEGIN: i64 = 40;
+const INITIAL_BALANCE: i64 = 40;
 
 /// A transfer changed the purse's balance.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
@@ -71,7 +71,7 @@ impl Handle<Shift> for Purse {
     fn handle(&self, state: &Shifts, shift: Shift, _: &Context) -> Effect<Self, Result<i64, i64>> {
         let Shift { transfer, by } = shift;
         let change = state.change();
-        if BEGIN + change + by < 0 {
+        if INITIAL_BALANCE + change + by < 0 {
             return Effect::veto(Err(change));
         }
         Self::persist(Shifted { transfer, by }).reply(|state| Ok(state.change()))

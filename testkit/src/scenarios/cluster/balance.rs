@@ -44,9 +44,9 @@ async fn moves(journal: &dyn Journal) -> Result<u64, String> {
         for event in events.map_err(|error| format!("S: {error}"))? {
             if let ClusterEvent::LeaderPreferred { pinned: false, .. } = &event {
                 moves += 1;
-                if let Some(why) = state.held_back() {
+                if let Some(reason) = state.held_back() {
                     return Err(format!(
-                        "leadership moved for load while balancing was paused ({why}): {event:?}"
+                        "leadership moved for load while balancing was paused ({reason}): {event:?}"
                     ));
                 }
             }

@@ -20,27 +20,27 @@ use crate::simulator::{
 
 const NAME: &str = "gate";
 /// Grace period beyond a party's own timeout.
-const LATER: Duration = Duration::from_secs(6);
+const GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// Invariant V: time limit for all parties to pass again. It includes detecting parties that died
 /// earlier.
 const WORKS_WITHIN: Duration = Duration::from_secs(20);
 
 /// A client that arrives at the barrier repeatedly.
-pub(crate) struct Comer {
+pub(crate) struct BarrierWorkload {
     world: Arc<World>,
     rng: Rng,
 }
 
-impl Comer {
+impl BarrierWorkload {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         Self { rng: world.extra_rng(), world: world.clone() }
     }
 
     pub(crate) async fn run(mut self) {
         while !self.world.is_ending() {
-            let patience = Duration::from_millis(100 + self.rng.below(1_500));
+            let time_limit = Duration::from_millis(100 + self.rng.below(1_500));
             let own = self.rng.chance(0.3);
-            come(&self.world, self.world.any_node(&mut self.rng), own, patience).await;
+            arrive(&self.world, self.world.any_node(&mut self.rng), own, time_limit).await;
             let ms = self.rng.below(2 * self.world.plan.pause_ms + 1);
             sleep(Duration::from_millis(ms)).await;
         }
@@ -49,18 +49,24 @@ impl Comer {
 
 /// Waits at the barrier once, in its own session or the node's. Returns `None` if the outcome is
 /// unknown.
-async fn come(world: &World, node: NodeId, own: bool, patience: Duration) -> Option<(u64, bool)> {
+async fn arrive(
+    world: &World,
+    node: NodeId,
+    own: bool,
+    time_limit: Duration,
+) -> Option<(u64, bool)> {
     let (process, host) = world.process(node)?;
-    let party = world.barriers.come(world.tick());
-    let answer = world.call(&process, patience + LATER, wait(world, &host, own, patience)).await;
+    let party = world.barriers.arrive(world.tick());
+    let answer =
+        world.call(&process, time_limit + GRACE_PERIOD, wait(world, &host, own, time_limit)).await;
     world.say(67 ^ (party as u64) << 8, || {
         format!("party {party} of the barrier at node {node}: {answer:?}")
     });
-    let heard = match answer {
+    let outcome = match answer {
         Some(Ok(generation)) => (generation, true),
         Some(Err(CoordinationError::Broken { generation, .. })) => (generation, false),
         Some(Err(error)) => {
-            refused(world, &process, &error);
+            check_error(world, &process, &error);
             return None;
         }
         None if process.is_dead() => return None,
@@ -71,23 +77,23 @@ async fn come(world: &World, node: NodeId, own: bool, patience: Duration) -> Opt
             return None;
         }
     };
-    world.count(if heard.1 { "barriers_passed" } else { "barriers_broken" });
-    world.barriers.heard(party, world.tick(), heard.0, heard.1);
-    Some(heard)
+    world.count(if outcome.1 { "barriers_passed" } else { "barriers_broken" });
+    world.barriers.outcome(party, world.tick(), outcome.0, outcome.1);
+    Some(outcome)
 }
 
 fn wait(
     world: &World,
     host: &Node,
     own: bool,
-    patience: Duration,
+    time_limit: Duration,
 ) -> impl Future<Output = Result<u64, CoordinationError>> + Send + use<> {
     let session = if own { host.open_session(options(world)) } else { host.session().clone() };
     let parties = world.plan.extra.parties;
-    async move { session.barrier(NAME, parties)?.wait(patience).await }
+    async move { session.barrier(NAME, parties)?.wait(time_limit).await }
 }
 
-fn refused(world: &World, process: &Process, error: &CoordinationError) {
+fn check_error(world: &World, process: &Process, error: &CoordinationError) {
     use CoordinationError as E;
     match error {
         E::Ask(error) => failed(world, process, error),
@@ -108,24 +114,25 @@ pub(crate) async fn work(world: &Arc<World>) {
     }
     let nodes: Vec<_> = world.machines.nodes.keys().copied().collect();
     if parties > 2 {
-        let gives_up = come(world, nodes[1], true, Duration::from_millis(500));
-        let waits = come(world, nodes[0], false, WORKS_WITHIN);
+        let gives_up = arrive(world, nodes[1], true, Duration::from_millis(500));
+        let waits = arrive(world, nodes[0], false, WORKS_WITHIN);
         // The party meant to time out may instead pass together with earlier arrivals.
-        let (gave_up, heard) = tokio::join!(gives_up, waits);
-        if heard.is_none() && gave_up.is_none_or(|(_, passed)| !passed) {
+        let (gave_up, outcome) = tokio::join!(gives_up, waits);
+        if outcome.is_none() && gave_up.is_none_or(|(_, passed)| !passed) {
             return world.violated("V: a broken barrier was not reported to its waiter");
         }
     }
     let until = Instant::now() + WORKS_WITHIN;
     loop {
         let places = nodes.iter().cycle().take(parties);
-        let all = places.map(move |node| come(world, *node, false, WORKS_WITHIN / 4));
-        let heard = join_all(all).await;
-        if heard.iter().all(|heard| matches!(heard, Some((_, true)))) {
+        let all = places.map(move |node| arrive(world, *node, false, WORKS_WITHIN / 4));
+        let outcome = join_all(all).await;
+        if outcome.iter().all(|outcome| matches!(outcome, Some((_, true)))) {
             break;
         }
         if Instant::now() > until {
-            return world.violated(format!("V: parties can no longer pass the barrier: {heard:?}"));
+            return world
+                .violated(format!("V: parties can no longer pass the barrier: {outcome:?}"));
         }
     }
     if let Err(violation) = check(&world.barriers.lock(), parties) {

@@ -7,8 +7,8 @@ use std::{
 };
 
 use duractor::{
-    AskError, Client, ClientRef, RequestId, TookEffect,
-    cluster::{ClientParts, ClusterError, connect::Connect, discovery::Fixed},
+    AskError, Client, ClientRef, CommitStatus, RequestId,
+    cluster::{ClientComponents, ClusterError, connect::Connect, discovery::Fixed},
     config::Loader,
 };
 use duractor_journal::{Member, Transport};
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     account::{Account, Apply, Look},
-    history::Seen,
+    history::ObservedRead,
     world::World,
 };
 use crate::simulator::{
@@ -27,15 +27,15 @@ use crate::simulator::{
 };
 
 /// Grace period beyond an ask's own timeout.
-const LATER: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The client's links.
-struct Plug {
+struct ClientLinks {
     net: Arc<SimNetwork>,
     me: Mutex<Option<Member>>,
 }
 
-impl Connect for Plug {
+impl Connect for ClientLinks {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
         *self.me.lock().unwrap_or_else(PoisonError::into_inner) = Some(me);
         Box::pin(std::future::ready(Ok(self.net.start(me))))
@@ -76,10 +76,10 @@ pub(crate) async fn run(world: Arc<World>) {
 async fn connect(world: &World, seed: u64) -> Result<Client, ClusterError> {
     let seeds: Vec<_> = world.machines.nodes.keys().map(|id| SimNetwork::address(*id)).collect();
     let config = Loader::new().set("cluster.name", "simulated").load()?;
-    let connect = Arc::new(Plug { net: world.machines.net.clone(), me: Mutex::default() });
+    let connect = Arc::new(ClientLinks { net: world.machines.net.clone(), me: Mutex::default() });
     let discovery = vec![Arc::new(Fixed(seeds)) as _];
     let env = SimEnv::new(seed).env();
-    Client::connect_with(ClientParts { config, env, connect, discovery }).await
+    Client::connect_with(ClientComponents { config, env, connect, discovery }).await
 }
 
 /// Retries one operation until it is acknowledged. It must take effect only once.
@@ -93,9 +93,9 @@ async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, a
                 world.say(61 ^ op << 8, || format!("op {op} from the external client: {count}"));
                 world.count("asks_from_outside");
                 world.notes().history.acked(op, count);
-                return world.heard();
+                return world.on_ack();
             }
-            Some(Err(error)) if error.effect() == TookEffect::None => {}
+            Some(Err(error)) if error.commit_status() == CommitStatus::None => {}
             Some(Err(_)) | None => world.notes().history.ops[op as usize].unknown = true,
         }
         if world.is_ending() {
@@ -111,7 +111,7 @@ async fn look(world: &World, entity: &ClientRef<Account>, account: usize) {
     if let Some(Ok((count, digest))) = answer(world, ask.into_future()).await {
         let history = &mut world.notes().history;
         let ended = history.tick();
-        history.seen.push(Seen { account, begun, ended, count, digest });
+        history.seen.push(ObservedRead { account, begun, ended, count, digest });
     }
 }
 
@@ -119,14 +119,14 @@ async fn answer<T>(
     world: &World,
     asked: BoxFuture<'static, Result<T, AskError>>,
 ) -> Option<Result<T, AskError>> {
-    let patience = world.plan.settings.ask_timeout + LATER;
-    let Ok(answer) = timeout(patience, asked).await else {
+    let time_limit = world.plan.settings.ask_timeout + GRACE_PERIOD;
+    let Ok(answer) = timeout(time_limit, asked).await else {
         world.violated("the external client's ask got no reply within its timeout plus 2 s");
         return None;
     };
     if let Err(error) = &answer {
         world.say(62, || format!("external client: {error}"));
-        if !world.excuses(error) {
+        if !world.is_expected_error(error) {
             world.violated(format!("S: the external client got an unexpected error: {error}"));
         }
     }

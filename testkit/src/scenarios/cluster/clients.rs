@@ -3,12 +3,12 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{AskError, EntityRef, Node, RequestId, TookEffect};
+use duractor::{AskError, CommitStatus, EntityRef, Node, RequestId};
 use tokio::time::sleep;
 
 use super::{
     account::{Account, Apply, Look},
-    history::Seen,
+    history::ObservedRead,
     world::World,
 };
 use crate::simulator::{
@@ -17,13 +17,13 @@ use crate::simulator::{
 };
 
 /// Maximum number of attempts per operation.
-const TRIES: usize = 40;
+const MAX_ATTEMPTS: usize = 40;
 /// Grace period beyond a command's own timeout.
-const LATER: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The outcome of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tried {
+enum AttemptOutcome {
     Done,
     Nothing,
     Unknown,
@@ -71,12 +71,12 @@ impl Client {
     /// Retries an operation until its outcome is known. It must take effect only once.
     async fn apply(mut self, account: usize) {
         let command = self.command(account);
-        for tries in 0..TRIES {
+        for tries in 0..MAX_ATTEMPTS {
             let id = RequestId::new(&format!("op-{}", command.op)).ok();
             match self.try_once(account, &command, id).await {
-                Tried::Done => return,
-                Tried::Nothing => {}
-                Tried::Unknown => self.unknown(command.op),
+                AttemptOutcome::Done => return,
+                AttemptOutcome::Nothing => {}
+                AttemptOutcome::Unknown => self.unknown(command.op),
             }
             if self.world.is_ending() {
                 return;
@@ -88,7 +88,7 @@ impl Client {
     /// Attempts an operation once, without a request id.
     async fn apply_once(&mut self, account: usize) {
         let command = self.command(account);
-        if self.try_once(account, &command, None).await == Tried::Unknown {
+        if self.try_once(account, &command, None).await == AttemptOutcome::Unknown {
             self.unknown(command.op);
         }
     }
@@ -97,28 +97,35 @@ impl Client {
         self.world.notes().history.ops[op as usize].unknown = true;
     }
 
-    async fn try_once(&mut self, account: usize, command: &Apply, id: Option<RequestId>) -> Tried {
-        let Some((process, host)) = self.any() else { return Tried::Nothing };
-        let Some(entity) = find(&self.world, &host, account) else { return Tried::Nothing };
+    async fn try_once(
+        &mut self,
+        account: usize,
+        command: &Apply,
+        id: Option<RequestId>,
+    ) -> AttemptOutcome {
+        let Some((process, host)) = self.any() else { return AttemptOutcome::Nothing };
+        let Some(entity) = find(&self.world, &host, account) else {
+            return AttemptOutcome::Nothing;
+        };
         let mut ask = entity.ask(command.clone());
         if let Some(id) = id {
             ask = ask.request_id(id);
         }
-        let patience = self.world.plan.settings.ask_timeout + LATER;
+        let time_limit = self.world.plan.settings.ask_timeout + GRACE_PERIOD;
         let (op, node) = (command.op, process.node);
-        match self.world.call(&process, patience, ask.into_future()).await {
+        match self.world.call(&process, time_limit, ask.into_future()).await {
             Some(Ok(count)) => {
                 self.world.say(30 ^ op << 8, || format!("op {op} at node {node}: {count}"));
                 self.world.notes().history.acked(op, count);
-                self.world.heard();
-                Tried::Done
+                self.world.on_ack();
+                AttemptOutcome::Done
             }
             Some(Err(error)) => {
                 self.world.say(31 ^ op << 8, || format!("op {op} at node {node}: {error}"));
                 failed(&self.world, &process, &error);
-                match error.effect() {
-                    TookEffect::None => Tried::Nothing,
-                    TookEffect::Unknown => Tried::Unknown,
+                match error.commit_status() {
+                    CommitStatus::None => AttemptOutcome::Nothing,
+                    CommitStatus::Unknown => AttemptOutcome::Unknown,
                 }
             }
             None => {
@@ -127,7 +134,7 @@ impl Client {
                         "a command at node {node} got no reply within its timeout plus 2 s"
                     ));
                 }
-                Tried::Unknown
+                AttemptOutcome::Unknown
             }
         }
     }
@@ -136,8 +143,8 @@ impl Client {
         let Some((process, host)) = self.any() else { return };
         let Some(entity) = find(&self.world, &host, account) else { return };
         let begun = self.world.tick();
-        let patience = self.world.plan.settings.ask_timeout + LATER;
-        let looked = self.world.call(&process, patience, entity.ask(Look).into_future()).await;
+        let time_limit = self.world.plan.settings.ask_timeout + GRACE_PERIOD;
+        let looked = self.world.call(&process, time_limit, entity.ask(Look).into_future()).await;
         match looked {
             Some(Ok((count, digest))) => {
                 let node = process.node;
@@ -146,7 +153,7 @@ impl Client {
                 });
                 let history = &mut self.world.notes().history;
                 let ended = history.tick();
-                history.seen.push(Seen { account, begun, ended, count, digest });
+                history.seen.push(ObservedRead { account, begun, ended, count, digest });
             }
             Some(Err(error)) => failed(&self.world, &process, &error),
             None => {}
@@ -167,7 +174,7 @@ pub(crate) fn find(world: &World, host: &Node, account: usize) -> Option<EntityR
 
 /// Records a violation if a live process returned an unexpected error.
 pub(crate) fn failed(world: &World, process: &Process, error: &AskError) {
-    if !process.is_dead() && !world.excuses(error) {
+    if !process.is_dead() && !world.is_expected_error(error) {
         world.violated(format!("S: node {} returned an unexpected error: {error}", process.node));
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct Extra {
     pub(crate) seed: u64,
     pub(crate) schedules: usize,
     /// Whether half of the processes define the schedules with a different cron expression.
-    pub(crate) reworded: bool,
+    pub(crate) mixed_expressions: bool,
     /// Number of workers. If nonzero, there are per-shard workers too.
     pub(crate) workers: usize,
     /// Number of clients that call the leader.
@@ -43,7 +43,7 @@ impl Extra {
         let balanced = has(0.1, Planted::PauseForgotten);
         Self {
             schedules: if scheduled { 1 + rng.index(2) } else { 0 },
-            reworded: scheduled && rng.chance(0.2),
+            mixed_expressions: scheduled && rng.chance(0.2),
             workers: if worked { 1 + rng.index(4) } else { 0 },
             callers: if led { 1 + rng.index(2) } else { 0 },
             parties: if gathered { 2 + rng.below(2) as u32 } else { 0 },

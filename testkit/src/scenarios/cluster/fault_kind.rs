@@ -2,7 +2,7 @@
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Trouble {
+pub(crate) enum Fault {
     /// One node loses power.
     Crash,
     /// One process is killed.
@@ -53,65 +53,60 @@ pub(crate) enum Trouble {
     Damage,
 }
 
-impl Trouble {
-    pub(super) const USUAL: [Trouble; 19] = [
-        Trouble::Crash,
-        Trouble::Kill,
-        Trouble::CrashMany,
-        Trouble::Restart,
-        Trouble::LeaderAlone,
-        Trouble::Cut,
-        Trouble::Slow,
-        Trouble::Break,
-        Trouble::Freeze,
-        Trouble::Skew,
-        Trouble::Stall,
-        Trouble::Transfer,
-        Trouble::Replace,
-        Trouble::Leave,
-        Trouble::Maintain,
-        Trouble::Decommission,
-        Trouble::Rolling,
-        Trouble::Pause,
-        Trouble::Away,
+impl Fault {
+    pub(super) const USUAL: [Fault; 19] = [
+        Fault::Crash,
+        Fault::Kill,
+        Fault::CrashMany,
+        Fault::Restart,
+        Fault::LeaderAlone,
+        Fault::Cut,
+        Fault::Slow,
+        Fault::Break,
+        Fault::Freeze,
+        Fault::Skew,
+        Fault::Stall,
+        Fault::Transfer,
+        Fault::Replace,
+        Fault::Leave,
+        Fault::Maintain,
+        Fault::Decommission,
+        Fault::Rolling,
+        Fault::Pause,
+        Fault::Away,
     ];
 
     /// Additional faults drawn by [`Plan::harden`].
-    pub(super) const HARD: [Trouble; 5] = [
-        Trouble::CrashAtAck,
-        Trouble::CrashLoop,
-        Trouble::TwoVotes,
-        Trouble::FailSync,
-        Trouble::Damage,
-    ];
+    pub(super) const HARD: [Fault; 5] =
+        [Fault::CrashAtAck, Fault::CrashLoop, Fault::TwoVotes, Fault::FailSync, Fault::Damage];
 
     /// Returns the name shown in the summary.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Trouble::Crash => "crash",
-            Trouble::Kill => "kill",
-            Trouble::CrashMany => "crash_many",
-            Trouble::Restart => "restart",
-            Trouble::LeaderAlone => "leader_alone",
-            Trouble::Cut => "cut",
-            Trouble::Slow => "slow",
-            Trouble::Break => "break",
-            Trouble::Freeze => "freeze",
-            Trouble::Skew => "skew",
-            Trouble::Stall => "stall",
-            Trouble::Transfer => "transfer",
-            Trouble::Replace => "disk_replaced",
-            Trouble::Leave => "leave",
-            Trouble::Maintain => "maintain",
-            Trouble::Decommission => "decommission",
-            Trouble::Rolling => "rolling",
-            Trouble::Pause => "pause",
-            Trouble::Away => "away",
-            Trouble::CrashAtAck => "crash_at_ack",
-            Trouble::CrashLoop => "crash_loop",
-            Trouble::TwoVotes => "two_votes",
-            Trouble::FailSync => "fail_sync",
-            Trouble::Damage => "disk_damaged",
+            Fault::Crash => "crash",
+            Fault::Kill => "kill",
+            Fault::CrashMany => "crash_many",
+            Fault::Restart => "restart",
+            Fault::LeaderAlone => "leader_alone",
+            Fault::Cut => "cut",
+            Fault::Slow => "slow",
+            Fault::Break => "break",
+            Fault::Freeze => "freeze",
+            Fault::Skew => "skew",
+            Fault::Stall => "stall",
+            Fault::Transfer => "transfer",
+            Fault::Replace => "disk_replaced",
+            Fault::Leave => "leave",
+            Fault::Maintain => "maintain",
+            Fault::Decommission => "decommission",
+            Fault::Rolling => "rolling",
+            Fault::Pause => "pause",
+            Fault::Away => "away",
+            Fault::CrashAtAck => "crash_at_ack",
+            Fault::CrashLoop => "crash_loop",
+            Fault::TwoVotes => "two_votes",
+            Fault::FailSync => "fail_sync",
+            Fault::Damage => "disk_damaged",
         }
     }
 }

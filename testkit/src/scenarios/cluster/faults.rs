@@ -12,14 +12,14 @@ use tokio::{sync::Mutex, time::sleep};
 
 use super::{
     Planted,
-    fault_kind::Trouble,
-    health::{ready, soon_whole},
-    operator_actions::{self, Job},
-    world::{ROTTED, World},
+    fault_kind::Fault,
+    health::{ready, soon_replicated},
+    operator_actions::{self, OperatorAction},
+    world::{LOGS_CORRUPTED, World},
 };
 use crate::simulator::{
     env::SimEnv,
-    faults::{self, Size, away_ms, down, leader, two},
+    faults::{self, Size, down, downtime_ms, leader, two},
     machines::{Process, Site},
     network::{SimNetwork, Stop},
     rng::Rng,
@@ -70,16 +70,16 @@ impl faults::Nodes for World {
 }
 
 /// Injects faults until the load phase ends.
-pub(crate) async fn make(world: Arc<World>) {
+pub(crate) async fn inject_faults(world: Arc<World>) {
     let mut rng = world.fork_rng();
     // Allow one membership change at a time, because more could cost a group its quorum.
     let members = Arc::new(Mutex::new(()));
     while !world.is_ending() {
-        sleep(ms(1 + rng.below(2 * world.plan.trouble_ms))).await;
-        nothing_is_forgotten(&world);
-        let Some(trouble) = rng.pick(&world.plan.troubles).copied() else { return };
+        sleep(ms(1 + rng.below(2 * world.plan.fault_interval_ms))).await;
+        check_no_lost_entries(&world);
+        let Some(fault) = rng.pick(&world.plan.faults).copied() else { return };
         if !world.is_ending() {
-            one(&world, trouble, &mut rng, &members).await;
+            inject_one(&world, fault, &mut rng, &members).await;
         }
     }
     // Wait for the membership change in progress.
@@ -88,12 +88,12 @@ pub(crate) async fn make(world: Arc<World>) {
 
 /// Invariant A: a disk keeps what it acknowledged unless it is corrupted. The leader detects and
 /// repairs such a loss, so no other check may reveal it.
-fn nothing_is_forgotten(world: &World) {
+fn check_no_lost_entries(world: &World) {
     let clusters: Vec<_> =
         world.processes().iter().filter_map(|process| process.up().cluster).collect();
     let is_sound = |member: &Member| {
         clusters.iter().any(|cluster| cluster.me() == *member)
-            && !world.place(member.node).sim().disk().has_rotted()
+            && !world.place(member.node).sim().disk().has_flipped_bits()
     };
     for cluster in &clusters {
         for shard in (0..world.plan.shards).map(ShardId) {
@@ -105,29 +105,29 @@ fn nothing_is_forgotten(world: &World) {
     }
 }
 
-async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng, members: &Arc<Mutex<()>>) {
+async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &Arc<Mutex<()>>) {
     let node = world.any_node(rng);
-    world.fault(trouble.name());
-    world.say(50 ^ (trouble as u64) << 8, || format!("fault: {}", trouble.name()));
-    match trouble {
-        Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
-        Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
-        Trouble::CrashMany => faults::crash_many(world, node, rng),
-        Trouble::CrashAtAck => world.crash_at_ack.store(true, Ordering::Relaxed),
-        Trouble::CrashLoop => faults::crash_loop(world, node, rng.fork()),
-        Trouble::TwoVotes => faults::two_votes(world, rng).await,
-        Trouble::Restart => restart(world, node, away_ms(rng)),
-        Trouble::LeaderAlone => faults::leader_alone(world, rng),
-        Trouble::Cut => faults::cut(world, rng),
-        Trouble::Slow => {
+    world.fault(fault.name());
+    world.say(50 ^ (fault as u64) << 8, || format!("fault: {}", fault.name()));
+    match fault {
+        Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
+        Fault::Kill => down(world, node, Stop::Killed, downtime_ms(rng)),
+        Fault::CrashMany => faults::crash_many(world, node, rng),
+        Fault::CrashAtAck => world.crash_at_ack.store(true, Ordering::Relaxed),
+        Fault::CrashLoop => faults::crash_loop(world, node, rng.fork()),
+        Fault::TwoVotes => faults::two_votes(world, rng).await,
+        Fault::Restart => restart(world, node, downtime_ms(rng)),
+        Fault::LeaderAlone => faults::leader_alone(world, rng),
+        Fault::Cut => faults::cut(world, rng),
+        Fault::Slow => {
             let (from, to) = two(world, rng);
             world.machines.net.slow(from, to, ms(rng.below(80)), rng.below(20_000));
         }
-        Trouble::Break => {
+        Fault::Break => {
             let (from, to) = two(world, rng);
             world.machines.net.break_session(from, to);
         }
-        Trouble::Freeze => {
+        Fault::Freeze => {
             let node = if rng.chance(0.5) { leader(world, rng) } else { node };
             let ms = 30 + rng.below(1_200);
             // Do not extend a freeze in progress.
@@ -135,25 +135,29 @@ async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng, members: &Arc<
                 world.freeze(node, ms);
             }
         }
-        Trouble::Skew => {
+        Fault::Skew => {
             let hour = 3_600_000;
             let skew = rng.below(2 * hour) as i64 - hour as i64;
             world.schedules.skewed(skew);
             world.place(node).sim().set_skew_ms(skew);
         }
-        Trouble::Stall => faults::stall(world, node, rng.fork()),
-        Trouble::FailSync => faults::fail_sync(world, node, rng),
-        Trouble::Damage => damage(world, node, rng.fork(), members),
-        Trouble::Transfer => transfer(world, node, rng),
-        Trouble::Replace => replace(world, node, members),
-        Trouble::Leave => leave(world, node, members),
-        Trouble::Maintain => operator_actions::begin(world, Job::Maintenance, node, rng, members),
-        Trouble::Decommission => {
-            operator_actions::begin(world, Job::Decommission, node, rng, members)
+        Fault::Stall => faults::stall(world, node, rng.fork()),
+        Fault::FailSync => faults::fail_sync(world, node, rng),
+        Fault::Damage => damage(world, node, rng.fork(), members),
+        Fault::Transfer => transfer(world, node, rng),
+        Fault::Replace => replace(world, node, members),
+        Fault::Leave => leave(world, node, members),
+        Fault::Maintain => {
+            operator_actions::begin(world, OperatorAction::Maintenance, node, rng, members)
         }
-        Trouble::Rolling => operator_actions::begin(world, Job::Rolling, node, rng, members),
-        Trouble::Pause => operator_actions::begin(world, Job::Pause, node, rng, members),
-        Trouble::Away => operator_actions::begin(world, Job::Away, node, rng, members),
+        Fault::Decommission => {
+            operator_actions::begin(world, OperatorAction::Decommission, node, rng, members)
+        }
+        Fault::Rolling => {
+            operator_actions::begin(world, OperatorAction::Rolling, node, rng, members)
+        }
+        Fault::Pause => operator_actions::begin(world, OperatorAction::Pause, node, rng, members),
+        Fault::Away => operator_actions::begin(world, OperatorAction::Away, node, rng, members),
     }
 }
 
@@ -201,8 +205,8 @@ async fn transfer_unstopped(groups: Arc<dyn Groups>, shards: u16, to: NodeId) {
 fn replace(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
-        let _alone = members.lock().await;
-        if soon_whole(&world).await {
+        let _guard = members.lock().await;
+        if soon_replicated(&world).await {
             replace_now(&world, node).await;
         }
     });
@@ -222,12 +226,12 @@ async fn replace_now(world: &Arc<World>, node: NodeId) {
 fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
-        let _alone = members.lock().await;
-        if !soon_whole(&world).await {
+        let _guard = members.lock().await;
+        if !soon_replicated(&world).await {
             return;
         }
-        if faults::rot(&world, node, &mut rng).await {
-            world.count(ROTTED);
+        if faults::corrupt_log(&world, node, &mut rng).await {
+            world.count(LOGS_CORRUPTED);
             ready(&world, node, "a node with a corrupted log has not come back").await;
             replace_now(&world, node).await;
         }
@@ -238,8 +242,8 @@ fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()
 fn leave(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
     let (world, members) = (world.clone(), members.clone());
     tokio::spawn(async move {
-        let _alone = members.lock().await;
-        if !soon_whole(&world).await {
+        let _guard = members.lock().await;
+        if !soon_replicated(&world).await {
             return;
         }
         while !has_left(&world, node).await {

@@ -20,12 +20,12 @@ use crate::simulator::machines::{self, Site};
 /// Invariant V: time limit for an entity to become available again.
 pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(10);
 /// Time limit for every group to have all of its replicas in place.
-pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const REPLICATED_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for a node to rejoin after losing its disk, or to leave.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
 
 /// Waits until every account replies through every node and every singleton is running.
-pub(crate) async fn all_serve(world: &Arc<World>) {
+pub(crate) async fn await_available(world: &Arc<World>) {
     let until = Instant::now() + SERVES_WITHIN;
     let accounts = (0..world.plan.accounts).map(|account| serves(world, account, until));
     tokio::join!(join_all(accounts), all_free(world));
@@ -74,9 +74,9 @@ async fn look(world: &World, id: NodeId, account: usize) -> Option<Result<(u64, 
 }
 
 /// Waits until all replicas are in place.
-pub(crate) async fn whole(world: &Arc<World>) {
-    let until = Instant::now() + WHOLE_WITHIN;
-    while !all_whole(world) {
+pub(crate) async fn await_replicated(world: &Arc<World>) {
+    let until = Instant::now() + REPLICATED_WITHIN;
+    while !is_fully_replicated(world) {
         if Instant::now() > until {
             let status = world.processes().into_iter().filter_map(|process| process.up().cluster);
             let status: Vec<_> = status.map(|cluster| cluster.status().problems).collect();
@@ -88,16 +88,16 @@ pub(crate) async fn whole(world: &Arc<World>) {
 }
 
 /// Returns whether every node is up and every group has all of its replicas.
-pub(crate) fn all_whole(world: &World) -> bool {
-    machines::all_whole(world, world.plan.shards)
+pub(crate) fn is_fully_replicated(world: &World) -> bool {
+    machines::is_fully_replicated(world, world.plan.shards)
 }
 
 /// Returns whether every group becomes fully replicated within a second, during the load phase. No
 /// disk may be lost before that.
-pub(crate) async fn soon_whole(world: &World) -> bool {
+pub(crate) async fn soon_replicated(world: &World) -> bool {
     let until = Instant::now() + Duration::from_secs(1);
     while !world.is_ending() && Instant::now() < until {
-        if all_whole(world) {
+        if is_fully_replicated(world) {
             return true;
         }
         sleep(Duration::from_millis(50)).await;
@@ -106,7 +106,7 @@ pub(crate) async fn soon_whole(world: &World) -> bool {
 }
 
 /// Waits until a node is ready or the load phase ends.
-pub(crate) async fn ready(world: &Arc<World>, node: NodeId, else_: &str) {
+pub(crate) async fn ready(world: &Arc<World>, node: NodeId, failure: &str) {
     let is_ready = || {
         let cluster = world.process(node).and_then(|(process, _)| process.up().cluster);
         cluster.is_some_and(|cluster| cluster.status().ready)
@@ -115,7 +115,7 @@ pub(crate) async fn ready(world: &Arc<World>, node: NodeId, else_: &str) {
     while !is_ready() {
         if !world.is_ending() && Instant::now() > until {
             // Faults are still being injected, so only the end of the run can judge this.
-            return world.say(56, || format!("{else_}, so far"));
+            return world.say(56, || format!("{failure}, so far"));
         }
         sleep(Duration::from_millis(50)).await;
         if world.is_ending() {

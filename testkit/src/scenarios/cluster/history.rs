@@ -18,7 +18,7 @@ pub(crate) struct Op {
 
 /// A read of an account.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedRead {
     pub(crate) account: usize,
     pub(crate) begun: Moment,
     pub(crate) ended: Moment,
@@ -31,7 +31,7 @@ pub(crate) struct Seen {
 pub(crate) struct History {
     now: Moment,
     pub(crate) ops: Vec<Op>,
-    pub(crate) seen: Vec<Seen>,
+    pub(crate) seen: Vec<ObservedRead>,
 }
 
 impl History {
@@ -181,7 +181,7 @@ mod tests {
         let mut all = history(&[Some(1), None, Some(2), None]);
         let begun = all.tick();
         let ended = all.tick();
-        all.seen.push(Seen { account: 0, begun, ended, count: 2, digest: digest(&[0, 2]) });
+        all.seen.push(ObservedRead { account: 0, begun, ended, count: 2, digest: digest(&[0, 2]) });
         assert_eq!(all.check(0, &[0, 2, 3]), Ok(4));
     }
 
@@ -197,15 +197,21 @@ mod tests {
             let error = two().check(0, found).expect_err("a violation");
             assert!(error.starts_with(begins), "{error}");
         }
-        let mut refused = history(&[None]);
-        refused.ops[0].unknown = false;
-        assert!(refused.check(0, &[0]).expect_err("refused").contains("was rejected"));
+        let mut rejected = history(&[None]);
+        rejected.ops[0].unknown = false;
+        assert!(rejected.check(0, &[0]).expect_err("refused").contains("was rejected"));
         let mut stale = two();
         let (begun, ended) = (stale.tick(), stale.tick());
-        stale.seen.push(Seen { account: 0, begun, ended, count: 1, digest: digest(&[0]) });
+        stale.seen.push(ObservedRead { account: 0, begun, ended, count: 1, digest: digest(&[0]) });
         assert!(stale.check(0, &[0, 1]).expect_err("stale").starts_with("L: a call"));
         let mut other = two();
-        other.seen.push(Seen { account: 0, begun: 0, ended: 9, count: 1, digest: digest(&[1]) });
+        other.seen.push(ObservedRead {
+            account: 0,
+            begun: 0,
+            ended: 9,
+            count: 1,
+            digest: digest(&[1]),
+        });
         assert!(other.check(0, &[0, 1]).expect_err("other").starts_with("A: the first 1"));
     }
 }

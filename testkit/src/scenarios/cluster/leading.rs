@@ -18,9 +18,9 @@ use crate::simulator::{
 /// The name under which the leader uses the shared resource.
 const LEADER: &str = "the leader";
 /// Grace period beyond a call's own timeout.
-const LATER: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Invariant V: time limit for the leader to reply after all faults are healed.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const REPLIES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Makes the leader perform multi-step work. Replies with the leader's token.
 #[derive(Debug, Clone, Command)]
@@ -72,12 +72,12 @@ async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) 
 }
 
 /// A client that calls the leader.
-pub(crate) struct Caller {
+pub(crate) struct LeaderWorkload {
     world: Arc<World>,
     rng: Rng,
 }
 
-impl Caller {
+impl LeaderWorkload {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         Self { rng: world.extra_rng(), world: world.clone() }
     }
@@ -88,7 +88,7 @@ impl Caller {
             if let Some((process, host)) = self.world.process(id) {
                 self.once(&process, &host).await;
             }
-            alone(&self.world);
+            check_single_leader(&self.world);
             let ms = self.rng.below(4 * self.world.plan.pause_ms + 1);
             sleep(Duration::from_millis(ms)).await;
         }
@@ -98,27 +98,27 @@ impl Caller {
         let (world, leader) = (self.world.clone(), host.leader());
         let most = if self.rng.chance(0.3) { 30 } else { 3 };
         let work = Work { call: world.calls.new_call(), steps: self.rng.below(most) as u32 };
-        let patience = Duration::from_millis(100 + self.rng.below(2_000));
+        let time_limit = Duration::from_millis(100 + self.rng.below(2_000));
         let answer = match self.rng.below(10) {
             0..6 => {
-                let forwarded = leader.forward(work.clone(), patience);
-                world.call(process, patience + LATER, forwarded).await
+                let forwarded = leader.forward(work.clone(), time_limit);
+                world.call(process, time_limit + GRACE_PERIOD, forwarded).await
             }
-            6..8 => world.call(process, LATER, leader.call(work.clone())).await,
+            6..8 => world.call(process, GRACE_PERIOD, leader.call(work.clone())).await,
             _ => {
                 let (run, world) = (work.clone(), &world);
                 let here = leader.run_if_leader(move |leadership| {
                     self::work(world, leadership, run, process.boot)
                 });
-                world.call(process, LATER, here).await
+                world.call(process, GRACE_PERIOD, here).await
             }
         };
-        heard(&world, process, work.call, answer.as_ref());
+        check_result(&world, process, work.call, answer.as_ref());
     }
 }
 
 /// Checks a call's result and returns whether it succeeded.
-fn heard(
+fn check_result(
     world: &World,
     process: &Process,
     call: u64,
@@ -133,7 +133,7 @@ fn heard(
         }
         return false;
     };
-    let effect = answer.as_ref().err().map(LeaderError::effect);
+    let effect = answer.as_ref().err().map(LeaderError::commit_status);
     if let Err(violation) = world.calls.answer(call, effect) {
         world.violated(violation);
     }
@@ -154,7 +154,7 @@ fn heard(
 }
 
 /// Checks that at most one node currently considers itself the leader.
-fn alone(world: &World) {
+fn check_single_leader(world: &World) {
     let hosts = world.processes().into_iter().filter_map(|process| {
         Some(process.node).zip(process.up().host.filter(|host| host.leader().is_leader()))
     });
@@ -165,19 +165,19 @@ fn alone(world: &World) {
 }
 
 /// Checks that every node gets a reply from the leader.
-pub(crate) async fn answers(world: &Arc<World>) {
+pub(crate) async fn check_reachable(world: &Arc<World>) {
     if world.plan.extra.callers == 0 {
         return;
     }
     for id in world.machines.nodes.keys().copied() {
-        let until = Instant::now() + ANSWERS_WITHIN;
+        let until = Instant::now() + REPLIES_WITHIN;
         loop {
             if let Some((process, host)) = world.process(id) {
                 let call = world.calls.new_call();
                 let work = Work { call, steps: 1 };
-                let forwarded = host.leader().forward(work, ANSWERS_WITHIN);
-                let answer = world.call(&process, ANSWERS_WITHIN + LATER, forwarded).await;
-                if heard(world, &process, call, answer.as_ref()) {
+                let forwarded = host.leader().forward(work, REPLIES_WITHIN);
+                let answer = world.call(&process, REPLIES_WITHIN + GRACE_PERIOD, forwarded).await;
+                if check_result(world, &process, call, answer.as_ref()) {
                     break;
                 }
             }

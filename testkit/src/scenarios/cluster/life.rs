@@ -8,7 +8,7 @@ use duractor_journal::JournalError;
 use tokio::time::sleep;
 
 use super::{
-    account::Account, deliveries, fault_kind::Trouble, leading, locks::options, schedules,
+    account::Account, deliveries, fault_kind::Fault, leading, locks::options, schedules,
     world::World,
 };
 use crate::{
@@ -23,22 +23,25 @@ use crate::{
 const WORKERS: &str = "crew";
 const SHARD_WORKERS: &str = "tender";
 /// How long a singleton keeps working after it is asked to finish.
-const FINISHES: Duration = Duration::from_millis(20);
+const FINISH_DELAY: Duration = Duration::from_millis(20);
 
 /// Restarts a process whose log stops permanently, as an operator's supervisor would.
 fn watch_log(world: &Arc<World>, process: &Process) {
     // Only if the plan can fail a log, because an extra task would change the behavior of other
     // seeds.
-    let fails = world.plan.troubles.contains(&Trouble::FailSync);
+    let fails = world.plan.faults.contains(&Fault::FailSync);
     let Some(cluster) = process.up().cluster.filter(|_| fails) else { return };
     let (world, boot, stopped) = (Arc::downgrade(world), process.boot, cluster.journal().stopped());
     tokio::spawn(async move {
-        let why = stopped.await;
+        let reason = stopped.await;
         let Some(world) = world.upgrade() else { return };
         let process = world.processes().into_iter().find(|process| process.boot == boot);
         // A graceful shutdown also closes the log.
-        if let Some(process) = process.filter(|_| !matches!(why, JournalError::Closed)) {
-            world.unfit(&process, format!("S: the log of node {} stopped: {why}", process.node));
+        if let Some(process) = process.filter(|_| !matches!(reason, JournalError::Closed)) {
+            world.disk_unusable(
+                &process,
+                format!("S: the log of node {} stopped: {reason}", process.node),
+            );
         }
     });
 }
@@ -111,7 +114,7 @@ async fn work(
             biased;
             () = singleton.ending() => {
                 // Finishing takes a while, during which no other instance may work.
-                sleep(FINISHES).await;
+                sleep(FINISH_DELAY).await;
                 run.work();
                 return Ok(());
             }

@@ -18,28 +18,28 @@ use duractor_journal::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{clients::failed, history::Moment, records::locks::Thing, world::World};
+use super::{clients::failed, history::Moment, records::locks::LockId, world::World};
 use crate::simulator::{
     machines::{Process, Site},
     rng::Rng,
 };
 
 /// Grace period beyond a call's own timeout.
-const LATER: Duration = Duration::from_secs(6);
+const GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// Timeout for acquiring a second lock. It exceeds the time that clients get to finish after the
 /// load phase.
-const NESTED: Duration = Duration::from_secs(60);
+const NESTED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Invariant V: time limit for everything to become acquirable again. It is longer than for
 /// entities because earlier leases restart once freshly started nodes begin serving.
 const FREE_WITHIN: Duration = Duration::from_secs(20);
 
 /// A lock client that runs until the load phase ends.
-pub(crate) struct Locker {
+pub(crate) struct LockWorkload {
     world: Arc<World>,
     rng: Rng,
 }
 
-impl Locker {
+impl LockWorkload {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         Self { rng: world.fork_rng(), world: world.clone() }
     }
@@ -56,27 +56,27 @@ impl Locker {
     }
 
     async fn once(&mut self, process: &Process, host: &Node) {
-        let thing = Thing::draw(self.world.plan.locks, &mut self.rng);
+        let target = LockId::draw(self.world.plan.locks, &mut self.rng);
         let own = self.rng.chance(0.6).then(|| host.open_session(options(&self.world)));
         let session = own.clone().unwrap_or_else(|| host.session().clone());
         let wait = Duration::from_millis(self.rng.below(2_500));
-        let permits = 1 + self.rng.below(u64::from(thing.permits)) as u32;
+        let permits = 1 + self.rng.below(u64::from(target.permits)) as u32;
         // Some clients cancel before their stated timeout. Anything acquired for them must be
         // released.
         let gives_up = self.rng.chance(0.2);
-        let patience = if gives_up { wait / 2 } else { wait + LATER };
+        let time_limit = if gives_up { wait / 2 } else { wait + GRACE_PERIOD };
         let begun = self.world.tick();
-        let taking = timeout(patience, thing.take(session, permits, wait));
-        match self.world.call(process, patience + LATER, taking).await {
+        let taking = timeout(time_limit, target.take(session, permits, wait));
+        match self.world.call(process, time_limit + GRACE_PERIOD, taking).await {
             Some(Ok(Ok(guard))) => {
-                let own = own.filter(|_| thing.permits == 1 && self.rng.chance(0.7));
-                self.hold(process, (thing, own), Arc::new(guard), begun).await;
+                let own = own.filter(|_| target.permits == 1 && self.rng.chance(0.7));
+                self.hold(process, (target, own), Arc::new(guard), begun).await;
             }
-            Some(Ok(Err(error))) => self.refused(process, thing, &error),
+            Some(Ok(Err(error))) => self.check_error(process, target, &error),
             Some(Err(_)) if gives_up => self.world.count("locks_given_up"),
             Some(Err(_)) | None => {
                 if !process.is_dead() {
-                    let name = thing.name();
+                    let name = target.name();
                     self.world.violated(format!(
                         "V: acquiring {name} did not complete within its timeout"
                     ));
@@ -87,28 +87,33 @@ impl Locker {
 
     /// Acquires a second lock while holding one. If other clients do the same, this can deadlock,
     /// which must be reported. Nothing else ends the wait before the run is over.
-    async fn another(&mut self, process: &Process, (thing, token): (Thing, u64), session: Session) {
+    async fn acquire_nested(
+        &mut self,
+        process: &Process,
+        (target, token): (LockId, u64),
+        session: Session,
+    ) {
         let world = self.world.clone();
-        let number = (thing.number + 1) % world.plan.locks;
-        if number == thing.number {
+        let number = (target.number + 1) % world.plan.locks;
+        if number == target.number {
             return;
         }
-        let (held, other) = ((thing.number, token), Thing { number, permits: 1 });
+        let (held, other) = ((target.number, token), LockId { number, permits: 1 });
         world.locks.nested().insert(held, number);
         let text = || {
             format!("{} at node {} is requested while holding {held:?}", other.name(), process.node)
         };
         world.say(64, text);
-        let taking = other.take(session, 1, NESTED);
-        let taken = world.call(process, NESTED + LATER, taking).await;
+        let taking = other.take(session, 1, NESTED_TIMEOUT);
+        let taken = world.call(process, NESTED_TIMEOUT + GRACE_PERIOD, taking).await;
         if let Some(Err(CoordinationError::Deadlock { cycle })) = &taken {
             world.count("deadlocks");
             world.say(63, || format!("{} at node {}: {cycle:?}", other.name(), process.node));
-            if !world.locks.is_circle(held) {
+            if !world.locks.is_cycle(held) {
                 world.violated(format!("S: a deadlock was reported, but there is none: {cycle:?}"));
             }
         } else if let Some(Err(error)) = &taken {
-            self.refused(process, other, error);
+            self.check_error(process, other, error);
         }
         world.say(65, || format!("{held:?} stopped waiting: {taken:?}"));
         world.locks.waited(held, taken.as_ref());
@@ -117,25 +122,29 @@ impl Locker {
     async fn hold(
         &mut self,
         process: &Process,
-        (thing, own): (Thing, Option<Session>),
+        (target, own): (LockId, Option<Session>),
         guard: Arc<Guard>,
         begun: Moment,
     ) {
         let (world, token, node) = (self.world.clone(), guard.token(), process.node);
         world.count("locks_taken");
-        let text = || format!("{} at node {node}: token {token}", thing.name());
+        let text = || format!("{} at node {node}: token {token}", target.name());
         world.say(60 ^ token << 8, text);
-        let heard = (begun, world.tick());
-        self.check(world.locks.given(thing, &guard, process.boot, heard));
+        let granted_at = (begun, world.tick());
+        self.check(world.locks.granted(target, &guard, process.boot, granted_at));
         if let Some(session) = own {
-            self.another(process, (thing, token), session).await;
+            self.acquire_nested(process, (target, token), session).await;
         }
         for _ in 0..self.rng.below(6) {
             let look = guard.is_held();
             let most = 1 << self.rng.below(10);
             let ms = 1 + self.rng.below(most);
             // The client is paused while its process is frozen.
-            if world.call(process, LATER * 4, sleep(Duration::from_millis(ms))).await.is_none() {
+            if world
+                .call(process, GRACE_PERIOD * 4, sleep(Duration::from_millis(ms)))
+                .await
+                .is_none()
+            {
                 break;
             }
             // Some clients check the lock again before writing; others rely on the check made
@@ -144,16 +153,16 @@ impl Locker {
                 world.count("locks_lost");
                 break;
             }
-            match world.locks.write(thing, &guard) {
+            match world.locks.write(target, &guard) {
                 Ok(true) => world.count("fenced_writes"),
                 Ok(false) => world.count("fenced_off"),
                 Err(violation) => world.violated(violation),
             }
         }
-        world.locks.gone(thing, token);
+        world.locks.remove_holder(target, token);
         let Ok(guard) = Arc::try_unwrap(guard) else { return };
         if self.rng.chance(0.6) && !process.is_dead() {
-            let released = world.call(process, LATER * 2, guard.release()).await;
+            let released = world.call(process, GRACE_PERIOD * 2, guard.release()).await;
             world.say(61 ^ token << 8, || {
                 format!("{token} at node {node} is released: {released:?}")
             });
@@ -166,9 +175,9 @@ impl Locker {
         }
     }
 
-    fn refused(&self, process: &Process, thing: Thing, error: &CoordinationError) {
+    fn check_error(&self, process: &Process, target: LockId, error: &CoordinationError) {
         use CoordinationError as E;
-        let (name, node) = (thing.name(), process.node);
+        let (name, node) = (target.name(), process.node);
         self.world.say(62, || format!("{name} at node {node}: {error}"));
         match error {
             E::Ask(error) => failed(&self.world, process, error),
@@ -192,22 +201,22 @@ pub(crate) fn options(world: &World) -> SessionOptions {
 pub(crate) async fn all_free(world: &Arc<World>) {
     let until = Instant::now() + FREE_WITHIN;
     let numbers = 0..world.plan.locks;
-    let things = numbers.flat_map(|number| [1, 3].map(|permits| Thing { number, permits }));
-    let taking = things.map(|thing| async move {
+    let targets = numbers.flat_map(|number| [1, 3].map(|permits| LockId { number, permits }));
+    let taking = targets.map(|target| async move {
         for id in world.machines.nodes.keys().copied() {
-            free(world, id, thing, until).await;
+            free(world, id, target, until).await;
         }
     });
     join_all(taking).await;
 }
 
-async fn free(world: &Arc<World>, id: NodeId, thing: Thing, until: Instant) {
+async fn free(world: &Arc<World>, id: NodeId, target: LockId, until: Instant) {
     let mut last = "the node is not up".to_owned();
     while Instant::now() < until {
         if let Some((process, host)) = world.process(id) {
             let wait = until.saturating_duration_since(Instant::now());
-            let taking = thing.take(host.session().clone(), thing.permits, wait);
-            match world.call(&process, wait + LATER, taking).await {
+            let taking = target.take(host.session().clone(), target.permits, wait);
+            match world.call(&process, wait + GRACE_PERIOD, taking).await {
                 Some(Ok(guard)) => {
                     // Released in the background or by lease expiry, within the same time limit.
                     drop(guard);
@@ -219,5 +228,5 @@ async fn free(world: &Arc<World>, id: NodeId, thing: Thing, until: Instant) {
         }
         sleep(Duration::from_millis(20)).await;
     }
-    world.violated(format!("V: {} cannot be acquired at node {id}: {last}", thing.name()));
+    world.violated(format!("V: {} cannot be acquired at node {id}: {last}", target.name()));
 }

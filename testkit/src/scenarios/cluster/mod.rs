@@ -61,8 +61,9 @@ use duractor_journal::NodeId;
 use tokio::{task::JoinSet, time::timeout};
 
 use self::{
-    barriers::Comer, clients::Client, deliveries::Errander, extra::Extra, leading::Caller,
-    locks::Locker, plan::Plan, transfers::Teller, world::World,
+    barriers::BarrierWorkload, clients::Client, deliveries::DeliveryWorkload, extra::Extra,
+    leading::LeaderWorkload, locks::LockWorkload, plan::Plan, transfers::TransferWorkload,
+    world::World,
 };
 use crate::{
     scenarios::{
@@ -110,7 +111,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         runtime.block_on(async {
             let world = World::new(plan, planted, rng, trace, life::set_up);
             let checked = all(&world).await;
-            let written = write_up(&world, report, checked);
+            let written = fill_report(&world, report, checked);
             world.close().await;
             written
         })
@@ -125,33 +126,33 @@ async fn all(world: &Arc<World>) -> u64 {
     for id in world.machines.nodes.keys().copied() {
         world.start(id, id == NodeId(1));
     }
-    health::whole(world).await;
-    health::all_serve(world).await;
-    let mut crowd = Crowd::default();
+    health::await_replicated(world).await;
+    health::await_available(world).await;
+    let mut workloads = Workloads::default();
     for n in 0..world.plan.clients {
-        crowd.add(format!("client {n}"), Client::new(world).run());
+        workloads.add(format!("client {n}"), Client::new(world).run());
     }
-    for n in 0..world.plan.lockers {
-        crowd.add(format!("lock client {n}"), Locker::new(world).run());
+    for n in 0..world.plan.lock_clients {
+        workloads.add(format!("lock client {n}"), LockWorkload::new(world).run());
     }
-    for n in 0..world.plan.tellers {
-        crowd.add(format!("transfer client {n}"), Teller::new(world).run());
+    for n in 0..world.plan.transfer_clients {
+        workloads.add(format!("transfer client {n}"), TransferWorkload::new(world).run());
     }
     for n in 0..world.plan.errands {
-        crowd.add(format!("delivery client {n}"), Errander::new(world).run());
+        workloads.add(format!("delivery client {n}"), DeliveryWorkload::new(world).run());
     }
     for n in 0..world.plan.extra.callers {
-        crowd.add(format!("leader client {n}"), Caller::new(world).run());
+        workloads.add(format!("leader client {n}"), LeaderWorkload::new(world).run());
     }
     if world.plan.extra.parties > 0 {
         for n in 0..world.plan.extra.parties + world.plan.extra.more {
-            crowd.add(format!("barrier client {n}"), Comer::new(world).run());
+            workloads.add(format!("barrier client {n}"), BarrierWorkload::new(world).run());
         }
     }
     if world.plan.guest {
-        crowd.add("external client".to_owned(), client_node::run(world.clone()));
+        workloads.add("external client".to_owned(), client_node::run(world.clone()));
     }
-    crowd.add("fault injector".to_owned(), faults::make(world.clone()));
+    workloads.add("fault injector".to_owned(), faults::inject_faults(world.clone()));
     let load = Duration::from_millis(world.plan.load_ms);
     let over = async { world.over.notified().await };
     if timeout(load, over).await.is_ok() {
@@ -160,8 +161,8 @@ async fn all(world: &Arc<World>) -> u64 {
     world.end();
     world.heal();
     let healed = world.clock_ms();
-    if timeout(Duration::from_secs(30), crowd.ended()).await.is_err() {
-        let left = crowd.left.values().map(String::as_str).collect::<Vec<_>>().join(", ");
+    if timeout(Duration::from_secs(30), workloads.ended()).await.is_err() {
+        let left = workloads.left.values().map(String::as_str).collect::<Vec<_>>().join(", ");
         world.violated(format!("V: workload tasks never finished: {left}"));
     }
     for step in 0..9 {
@@ -170,11 +171,11 @@ async fn all(world: &Arc<World>) -> u64 {
         }
         match step {
             0 => settle::serve_again(world).await,
-            1 => health::whole(world).await,
+            1 => health::await_replicated(world).await,
             2 => deliveries::settled(world).await,
             3 if world.plan.rehearsal => operator_actions::rehearse(world).await,
             3 => operator_actions::balanced(world).await,
-            4 => leading::answers(world).await,
+            4 => leading::check_reachable(world).await,
             5 => barriers::work(world).await,
             6 => schedules::settled(world, healed).await,
             7 => balance::check(world).await,
@@ -189,13 +190,13 @@ async fn all(world: &Arc<World>) -> u64 {
 
 /// The concurrent tasks that act on a cluster.
 #[derive(Default)]
-struct Crowd {
+struct Workloads {
     tasks: JoinSet<()>,
     /// Names of the tasks that have not finished.
     left: BTreeMap<tokio::task::Id, String>,
 }
 
-impl Crowd {
+impl Workloads {
     fn add(&mut self, name: String, task: impl Future<Output = ()> + Send + 'static) {
         let id = self.tasks.spawn(task).id();
         self.left.insert(id, name);
@@ -209,7 +210,7 @@ impl Crowd {
     }
 }
 
-fn write_up(world: &World, report: &mut Report, checked: u64) -> Checked {
+fn fill_report(world: &World, report: &mut Report, checked: u64) -> Checked {
     let disks: Vec<_> = world.machines.nodes.values().map(|place| place.sim()).collect();
     let mut notes = world.notes();
     let history = &notes.history;

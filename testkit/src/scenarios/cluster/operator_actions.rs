@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor::cluster::{Cluster, ClusterError, DrainMode, DrainStatus, Refusal};
+use duractor::cluster::{Cluster, ClusterError, DrainMode, DrainStatus, RejectReason};
 use duractor_journal::{NodeId, Role, ShardId};
 use tokio::{
     sync::Mutex,
@@ -12,19 +12,19 @@ use tokio::{
 };
 
 use super::{
-    health::{SERVES_WITHIN, WHOLE_WITHIN, all_serve, ready, soon_whole},
+    health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available, ready, soon_replicated},
     world::World,
 };
 use crate::simulator::{machines::Site, network::Stop, rng::Rng};
 
 /// Timeout of one operator call.
-const CALL: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process's messages may still arrive after it ends. No session outlives it by more.
-const HEARD: Duration = Duration::from_secs(2);
+const MESSAGE_LIFETIME: Duration = Duration::from_secs(2);
 
 /// An operator action.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Job {
+pub(crate) enum OperatorAction {
     /// A node is drained, stopped for a while, and resumed.
     Maintenance,
     /// A node is decommissioned and then resumed.
@@ -40,21 +40,21 @@ pub(crate) enum Job {
 /// Starts an action once no other membership change is in progress.
 pub(crate) fn begin(
     world: &Arc<World>,
-    job: Job,
+    action: OperatorAction,
     node: NodeId,
     rng: &mut Rng,
     members: &Arc<Mutex<()>>,
 ) {
     let (world, members, mut rng) = (world.clone(), members.clone(), rng.fork());
     tokio::spawn(async move {
-        let _alone = members.lock().await;
-        if !soon_whole(&world).await {
+        let _guard = members.lock().await;
+        if !soon_replicated(&world).await {
             return;
         }
-        match job {
-            Job::Maintenance => maintain(&world, node, &mut rng).await,
-            Job::Decommission => decommission(&world, node, &mut rng).await,
-            Job::Rolling => {
+        match action {
+            OperatorAction::Maintenance => maintain(&world, node, &mut rng).await,
+            OperatorAction::Decommission => decommission(&world, node, &mut rng).await,
+            OperatorAction::Rolling => {
                 for node in world.machines.nodes.keys().copied().collect::<Vec<_>>() {
                     if world.is_ending() {
                         return;
@@ -62,8 +62,8 @@ pub(crate) fn begin(
                     maintain(&world, node, &mut rng).await;
                 }
             }
-            Job::Pause => pause(&world, &mut rng).await,
-            Job::Away => away(&world, node).await,
+            OperatorAction::Pause => pause(&world, &mut rng).await,
+            OperatorAction::Away => away(&world, node).await,
         }
     });
 }
@@ -79,10 +79,10 @@ async fn ask<T: Send, F: Future<Output = T> + Send>(
         let cluster = process.up().cluster?;
         Some((process, cluster))
     })?;
-    let answer = world.call(&process, CALL, call(cluster)).await;
+    let answer = world.call(&process, CALL_TIMEOUT, call(cluster)).await;
     if answer.is_none() && process.is_dead() {
         // This request must not take effect after the operator's next one.
-        sleep(HEARD).await;
+        sleep(MESSAGE_LIFETIME).await;
     }
     answer
 }
@@ -95,22 +95,22 @@ async fn drain(world: &World, node: NodeId, mode: DrainMode) -> Option<DrainStat
     match drained? {
         Ok(status) => Some(status),
         Err(error) => {
-            expected(world, &error);
+            check_error(world, &error);
             None
         }
     }
 }
 
 /// Checks that an operator call may return this error while faults are being injected.
-fn expected(world: &World, error: &ClusterError) {
+fn check_error(world: &World, error: &ClusterError) {
     match error {
         ClusterError::TimedOut { .. }
         | ClusterError::Closed
         | ClusterError::Refused(
-            Refusal::WouldBreakQuorum { .. }
-            | Refusal::NobodyTakesOver { .. }
-            | Refusal::NotNow { .. }
-            | Refusal::Unfinished { .. },
+            RejectReason::WouldBreakQuorum { .. }
+            | RejectReason::NobodyTakesOver { .. }
+            | RejectReason::NotNow { .. }
+            | RejectReason::Unfinished { .. },
         ) => {}
         _ => world.violated(format!("S: an operator call failed unexpectedly: {error}")),
     }
@@ -124,7 +124,7 @@ async fn resume(world: &World, node: NodeId) {
         world.say(61, || format!("node {node} is resumed: {resumed:?}"));
         match resumed {
             Some(Ok(())) => return,
-            Some(Err(error)) => expected(world, &error),
+            Some(Err(error)) => check_error(world, &error),
             None => {}
         }
         sleep(Duration::from_millis(100)).await;
@@ -189,7 +189,7 @@ async fn away(world: &Arc<World>, node: NodeId) {
 
 /// Waits until all replicas and leaders are in place and no moves are planned.
 pub(crate) async fn balanced(world: &Arc<World>) {
-    let until = Instant::now() + WHOLE_WITHIN;
+    let until = Instant::now() + REPLICATED_WITHIN;
     loop {
         let last = match ask(world, |cluster| async move { cluster.plan().await }).await {
             Some(Ok(plan)) if plan.moves.is_empty() && plan.unknown.is_empty() => return,
@@ -255,7 +255,7 @@ pub(crate) async fn rehearse(world: &Arc<World>) {
         ));
     }
     world.start(node, false);
-    all_serve(world).await;
+    await_available(world).await;
     sleep(Duration::from_secs(1)).await;
     let led_again = led(world, node);
     if !led_again.is_empty() {
@@ -275,7 +275,7 @@ async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
         let mut leads =
             clusters.filter(|cluster| cluster.groups().group(shard).role == Role::Leader);
         let Some(leader) = leads.next().filter(|leader| leader.me().node != node) else { continue };
-        let moved = tokio::time::timeout(CALL, leader.hand_over(shard, node)).await;
+        let moved = tokio::time::timeout(CALL_TIMEOUT, leader.hand_over(shard, node)).await;
         world.say(63, || format!("{shard} to node {node}: {moved:?}"));
     }
 }

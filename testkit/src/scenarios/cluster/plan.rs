@@ -5,7 +5,7 @@ use std::time::Duration;
 use duractor::EntitySettings;
 use duractor_journal::transport::Channel;
 
-use super::{Planted, extra::Extra, fault_kind::Trouble};
+use super::{Planted, extra::Extra, fault_kind::Fault};
 use crate::simulator::{disk::DiskFaults, network::NetConfig, rng::Rng};
 
 /// The parameters of a seed.
@@ -18,9 +18,9 @@ pub(crate) struct Plan {
     pub(crate) timing_ms: (u64, u64, u64),
     pub(crate) net: NetConfig,
     pub(crate) disk: DiskFaults,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) faults: Vec<Fault>,
     /// Mean time between faults.
-    pub(crate) trouble_ms: u64,
+    pub(crate) fault_interval_ms: u64,
     /// Duration of the load phase.
     pub(crate) load_ms: u64,
     pub(crate) accounts: usize,
@@ -29,13 +29,13 @@ pub(crate) struct Plan {
     /// Number of locks, and also of semaphores.
     pub(crate) locks: usize,
     /// Number of lock clients.
-    pub(crate) lockers: usize,
+    pub(crate) lock_clients: usize,
     /// Lease duration of a session.
     pub(crate) lease_ms: u64,
     /// Number of purses used by transfers.
     pub(crate) purses: usize,
     /// Number of transfer clients.
-    pub(crate) tellers: usize,
+    pub(crate) transfer_clients: usize,
     /// Number of clients for deliveries, reminders and remembered entities.
     pub(crate) errands: usize,
     /// Maximum reminder delay.
@@ -65,11 +65,10 @@ impl Plan {
         let wanted = planted.map_or(&[][..], Planted::needs);
         // With a planted bug, inject the exposing faults more often.
         let (part, rest_ms) = if wanted.is_empty() { (0.3, 400) } else { (0.1, 150) };
-        let mut troubles: Vec<_> =
-            Trouble::USUAL.into_iter().filter(|_| rng.chance(part)).collect();
-        troubles.extend(wanted);
-        if troubles.is_empty() {
-            troubles.push(Trouble::Cut);
+        let mut faults: Vec<_> = Fault::USUAL.into_iter().filter(|_| rng.chance(part)).collect();
+        faults.extend(wanted);
+        if faults.is_empty() {
+            faults.push(Fault::Cut);
         }
         let nodes = [3, 3, 3, 4][rng.index(4)];
         Self {
@@ -79,19 +78,23 @@ impl Plan {
             timing_ms: timing(rng),
             net: net(rng),
             disk: DiskFaults::default(),
-            troubles,
-            trouble_ms: 50 + rng.below(rest_ms),
+            faults,
+            fault_interval_ms: 50 + rng.below(rest_ms),
             load_ms: 1_000 + rng.below(2_500),
             accounts: 1 + rng.index(4),
             clients: 1 + rng.index(4),
             singletons: 1 + rng.index(3),
             purses: 2 + rng.index(4),
-            tellers: if planted.is_some_and(Planted::is_transfer) { 2 } else { rng.index(3) },
+            transfer_clients: if planted.is_some_and(Planted::is_transfer) {
+                2
+            } else {
+                rng.index(3)
+            },
             pause_ms: 10 + rng.below(40),
             padding: if rng.chance(0.3) { 1_500 } else { 30 },
             settings: settings(rng),
             locks: 1 + rng.index(3),
-            lockers: if wanted.is_empty() { rng.index(6) } else { 2 + rng.index(3) },
+            lock_clients: if wanted.is_empty() { rng.index(6) } else { 2 + rng.index(3) },
             lease_ms: 300 + rng.below(1_700),
             errands: if wanted.is_empty() { rng.index(3) } else { 1 + rng.index(2) },
             remind_ms: 200 + rng.below(3_000),
@@ -111,14 +114,14 @@ impl Plan {
             return;
         }
         let mut rng = Rng::new(!seed);
-        self.troubles.extend(Trouble::HARD.into_iter().filter(|_| rng.chance(0.4)));
+        self.faults.extend(Fault::HARD.into_iter().filter(|_| rng.chance(0.4)));
         self.disk = DiskFaults::draw_kind(&mut rng);
         if rng.chance(0.4) {
             // The rest of a node relies on the transport's guarantees: no frame is duplicated, and
             // a lost response is reported as a link failure.
             self.net.channel = Some(Channel::Journal);
-            self.net.loss = NetConfig::draw_part(&mut rng);
-            self.net.duplicate = NetConfig::draw_part(&mut rng);
+            self.net.loss = NetConfig::draw_rate(&mut rng);
+            self.net.duplicate = NetConfig::draw_rate(&mut rng);
         }
     }
 }
@@ -187,8 +190,8 @@ mod tests {
 
     #[test]
     fn every_fault_is_drawn() {
-        let drawn: BTreeSet<_> = (0..200).flat_map(|seed| plans(seed).1.troubles).collect();
-        let all: BTreeSet<_> = Trouble::USUAL.into_iter().chain(Trouble::HARD).collect();
+        let drawn: BTreeSet<_> = (0..200).flat_map(|seed| plans(seed).1.faults).collect();
+        let all: BTreeSet<_> = Fault::USUAL.into_iter().chain(Fault::HARD).collect();
         assert_eq!(drawn, all);
     }
 

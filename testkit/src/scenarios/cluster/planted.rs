@@ -1,6 +1,6 @@
 //! Planted bugs that the cluster simulation must detect.
 
-use super::fault_kind::Trouble;
+use super::fault_kind::Fault;
 
 /// A bug that can be planted in a cluster's nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,8 +125,8 @@ impl Planted {
     }
 
     /// Returns the faults that expose the bug. Other random faults are injected as well.
-    pub(super) fn needs(self) -> &'static [Trouble] {
-        use Trouble::{
+    pub(super) fn needs(self) -> &'static [Fault] {
+        use Fault::{
             Break, Crash, CrashMany, Cut, Freeze, Kill, LeaderAlone, Maintain, Pause, Skew,
             Transfer,
         };

@@ -10,12 +10,12 @@ use crate::simulator::machines::Boot;
 /// The shared resource.
 #[derive(Default)]
 pub(crate) struct Resource {
-    inner: Mutex<BTreeMap<String, One>>,
+    inner: Mutex<BTreeMap<String, SingletonState>>,
 }
 
 /// Recorded state of one singleton.
 #[derive(Default)]
-struct One {
+struct SingletonState {
     /// The highest fencing token and the process that held it.
     highest: Option<(u64, Boot)>,
     /// Runs in progress.
@@ -25,7 +25,7 @@ struct One {
 }
 
 impl Resource {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, One>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, SingletonState>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -40,17 +40,18 @@ impl Resource {
         self.enter(name, token, boot, false)
     }
 
-    fn enter(self: &Arc<Self>, name: &str, token: u64, boot: Boot, alone: bool) -> Run {
+    fn enter(self: &Arc<Self>, name: &str, token: u64, boot: Boot, exclusive: bool) -> Run {
         let mut all = self.lock();
         let one = all.entry(name.to_owned()).or_default();
         one.runs += 1;
         let number = one.runs;
-        if let Some(other) = one.running.values().find(|other| alone || **other != boot) {
+        if let Some(other) = one.running.values().find(|other| exclusive || **other != boot) {
             one.violation.get_or_insert(format!(
                 "W: singleton {name:?} starts in process {boot} while it runs in process {other}"
             ));
         }
-        if let Some((highest, other)) = one.highest.filter(|(seen, _)| alone && *seen >= token) {
+        if let Some((highest, other)) = one.highest.filter(|(seen, _)| exclusive && *seen >= token)
+        {
             one.violation.get_or_insert(format!(
                 "W: singleton {name:?} starts in process {boot} with token {token}, after \
                  process {other} with token {highest}"

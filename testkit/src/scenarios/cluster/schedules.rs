@@ -34,7 +34,7 @@ fn name(n: usize) -> String {
 pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     let extra = &world.plan.extra;
     let add = |builder: NodeBuilder, n| {
-        let reworded = extra.reworded && boot.is_multiple_of(2);
+        let reworded = extra.mixed_expressions && boot.is_multiple_of(2);
         let seconds = if reworded { "0-59" } else { "*" };
         let mut schedule = Schedule::cron(format!("{seconds} * * * * *"));
         if n == 1 {
@@ -90,11 +90,11 @@ async fn run(
             () = sleep(Duration::from_millis(1 + rng.below(most))) => run.work(),
         }
     }
-    let well = world.is_ending() || rng.chance(0.85);
+    let succeeded = world.is_ending() || rng.chance(0.85);
     if world.place_of(boot).is_some() {
-        world.schedules.end(name, at, well);
+        world.schedules.end(name, at, succeeded);
     }
-    if well { Ok(()) } else { Err("simulated random failure".into()) }
+    if succeeded { Ok(()) } else { Err("simulated random failure".into()) }
 }
 
 /// Returns whether the schedule's entity has this event for an occurrence, according to the
@@ -110,7 +110,7 @@ async fn is_recorded(process: &Process, event: &str, name: &str, at: u64) -> boo
 
 /// Returns whether the last occurrence failed and was abandoned, because a fast clock made the next
 /// one due.
-async fn is_given_up(world: &World, name: &str) -> bool {
+async fn is_abandoned(world: &World, name: &str) -> bool {
     let Some(at) = world.schedules.failed(name) else { return false };
     for process in world.processes() {
         if is_recorded(&process, "given-up", name, at).await {
@@ -128,7 +128,7 @@ pub(crate) async fn settled(world: &Arc<World>, healed: u64) {
     let ahead = world.schedules.ahead_ms.load(Ordering::Relaxed) > 0;
     for n in 0..world.plan.extra.schedules {
         while let Some(open) = world.schedules.open(&name(n), (!ahead).then_some(healed)) {
-            if ahead && is_given_up(world, &name(n)).await {
+            if ahead && is_abandoned(world, &name(n)).await {
                 break;
             }
             if Instant::now() > until {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     account::All,
     clients::find,
-    health::{SERVES_WITHIN, WHOLE_WITHIN, all_serve},
+    health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available},
     transfers,
     world::World,
 };
@@ -21,14 +21,14 @@ use crate::simulator::{machines::Site, network::Stop};
 /// before.
 pub(crate) async fn serve_again(world: &Arc<World>) {
     if world.fork_rng().chance(0.5) {
-        all_serve(world).await;
+        await_available(world).await;
     }
     let mut rng = world.fork_rng();
     let ends = world.machines.nodes.keys().map(|id| (*id, rng.below(3))).collect::<Vec<_>>();
     // Graceful shutdowns go first and run concurrently: without a quorum, each takes its full
     // timeout.
-    let orderly = ends.iter().filter(|(_, how)| *how == 2).map(|(id, _)| world.shut_down(*id));
-    if timeout(WHOLE_WITHIN, join_all(orderly)).await.is_err() {
+    let graceful = ends.iter().filter(|(_, how)| *how == 2).map(|(id, _)| world.shut_down(*id));
+    if timeout(REPLICATED_WITHIN, join_all(graceful)).await.is_err() {
         world.violated("V: a node never finished shutting down".to_owned());
     }
     for (id, how) in ends {
@@ -41,7 +41,7 @@ pub(crate) async fn serve_again(world: &Arc<World>) {
     for id in world.machines.nodes.keys().copied() {
         world.start(id, false);
     }
-    all_serve(world).await;
+    await_available(world).await;
 }
 
 /// Reads all data through every node and compares it with what clients observed. Returns the number
@@ -83,7 +83,7 @@ fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
 async fn read(world: &World, id: NodeId, account: usize) -> Result<(Vec<u64>, Vec<u64>), String> {
     let until = Instant::now() + SERVES_WITHIN;
     loop {
-        let why = match world.process(id) {
+        let reason = match world.process(id) {
             None => "the node is not up".to_owned(),
             Some((_, host)) => {
                 let Some(entity) = find(world, &host, account) else {
@@ -104,7 +104,7 @@ async fn read(world: &World, id: NodeId, account: usize) -> Result<(Vec<u64>, Ve
             }
         };
         if Instant::now() > until {
-            return Err(format!("V: account {account} cannot be read at node {id}: {why}"));
+            return Err(format!("V: account {account} cannot be read at node {id}: {reason}"));
         }
         sleep(Duration::from_millis(20)).await;
     }

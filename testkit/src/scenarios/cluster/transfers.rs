@@ -6,7 +6,7 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{EntityRef, Node, RequestId, TookEffect, TransactionError};
+use duractor::{CommitStatus, EntityRef, Node, RequestId, TransactionError};
 use tokio::time::{Instant, sleep};
 
 use super::{clients::failed, world::World};
@@ -19,19 +19,19 @@ use crate::{
 };
 
 /// Maximum number of attempts per transfer.
-const TRIES: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 /// Grace period beyond a transaction's own timeout.
-const LATER: Duration = Duration::from_secs(4);
+const GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// Invariant V: time limit for a purse to be unlocked after all faults are healed.
 const FREE_WITHIN: Duration = Duration::from_secs(15);
 
 /// A client that makes transfers and reads until the load phase ends.
-pub(crate) struct Teller {
+pub(crate) struct TransferWorkload {
     world: Arc<World>,
     rng: Rng,
 }
 
-impl Teller {
+impl TransferWorkload {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         Self { rng: world.fork_rng(), world: world.clone() }
     }
@@ -61,7 +61,7 @@ impl Teller {
     /// Makes a transfer. With a request id, it is retried until its outcome is known.
     async fn transfer(&mut self, named: bool) {
         let (number, parts) = self.begin();
-        for _ in 0..if named { TRIES } else { 1 } {
+        for _ in 0..if named { MAX_ATTEMPTS } else { 1 } {
             let id = RequestId::new(&format!("transfer-{number}")).ok().filter(|_| named);
             if self.try_once(number, &parts, id).await || self.world.is_ending() {
                 return;
@@ -78,8 +78,8 @@ impl Teller {
         id: Option<RequestId>,
     ) -> bool {
         let Some((process, host)) = self.any() else { return false };
-        let patience = Duration::from_millis(200 + self.rng.below(2_000));
-        let mut transaction = host.transaction().timeout(patience);
+        let time_limit = Duration::from_millis(200 + self.rng.below(2_000));
+        let mut transaction = host.transaction().timeout(time_limit);
         if let Some(id) = id {
             transaction = transaction.request_id(id);
         }
@@ -88,20 +88,20 @@ impl Teller {
             transaction.ask(&purse, Shift { transfer: number, by: *by });
         }
         let node = process.node;
-        let ran = self.world.call(&process, patience + LATER, transaction.run()).await;
+        let ran = self.world.call(&process, time_limit + GRACE_PERIOD, transaction.run()).await;
         let world = self.world.clone();
         match ran {
             Some(Ok(_)) => {
                 world.say(60 ^ number << 8, || format!("transfer {number} at node {node}"));
                 world.book.acked(number);
-                world.heard();
+                world.on_ack();
                 true
             }
             Some(Err(error)) => {
                 world
                     .say(61 ^ number << 8, || format!("transfer {number} at node {node}: {error}"));
                 self.failed(&process, &error);
-                if error.effect() == TookEffect::Unknown {
+                if error.commit_status() == CommitStatus::Unknown {
                     world.book.unknown(number);
                 }
                 matches!(error, TransactionError::Vetoed(_))
@@ -130,14 +130,14 @@ impl Teller {
     /// Reads all purses in one transaction.
     async fn look(&mut self) {
         let Some((process, host)) = self.any() else { return };
-        let patience = Duration::from_millis(200 + self.rng.below(1_000));
-        let mut looks = host.transaction().timeout(patience);
+        let time_limit = Duration::from_millis(200 + self.rng.below(1_000));
+        let mut looks = host.transaction().timeout(time_limit);
         let mut tickets = Vec::new();
         for purse in 0..self.world.plan.purses {
             let Some(purse) = find(&self.world, &host, purse) else { return };
             tickets.push(looks.ask(&purse, Weigh));
         }
-        match self.world.call(&process, patience + LATER, looks.run()).await {
+        match self.world.call(&process, time_limit + GRACE_PERIOD, looks.run()).await {
             Some(Ok(done)) => {
                 let changes: Result<Vec<i64>, _> =
                     tickets.iter().map(|ticket| done.reply(ticket)).collect();
@@ -179,7 +179,7 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
                 && let Some(entity) = find(world, &host, purse)
             {
                 let ask = entity.ask(Listing).timeout(Duration::from_secs(2)).into_future();
-                match world.call(&process, LATER, ask).await {
+                match world.call(&process, GRACE_PERIOD, ask).await {
                     Some(Ok(found)) => break found,
                     Some(Err(error)) => last = error.to_string(),
                     None => {}

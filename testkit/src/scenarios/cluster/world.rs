@@ -17,7 +17,8 @@ use super::{
     history::{History, Moment},
     plan::Plan,
     records::{
-        barriers::Barriers, calls::Calls, deliveries::Errands, locks::Locks, schedules::Schedules,
+        barriers::Barriers, calls::Calls, deliveries::BackgroundWork, locks::Locks,
+        schedules::Schedules,
     },
     resource::Resource,
 };
@@ -34,7 +35,7 @@ use crate::{
 };
 
 /// Name of the counter of corrupted logs.
-pub(super) const ROTTED: &str = "logs_rotted";
+pub(super) const LOGS_CORRUPTED: &str = "logs_rotted";
 
 /// The state of one run.
 pub(crate) struct World {
@@ -45,11 +46,11 @@ pub(crate) struct World {
     pub(crate) resource: Arc<Resource>,
     pub(crate) locks: Locks,
     pub(crate) book: Book,
-    pub(crate) errands: Errands,
+    pub(crate) errands: BackgroundWork,
     pub(crate) schedules: Schedules,
     pub(crate) calls: Calls,
     pub(crate) barriers: Barriers,
-    notes: Mutex<Notes>,
+    notes: Mutex<Observations>,
     /// Whether all nodes lose power at the next acknowledgement.
     pub(super) crash_at_ack: AtomicBool,
     /// Whether workloads and fault injection should stop.
@@ -60,7 +61,7 @@ pub(crate) struct World {
 }
 
 /// The recorded observations of a run.
-pub(crate) struct Notes {
+pub(crate) struct Observations {
     pub(crate) history: History,
     pub(crate) trace: Trace,
     rng: Rng,
@@ -80,7 +81,7 @@ impl World {
         set_up: SetUp,
     ) -> Arc<Self> {
         let machines = Machines::new(plan.nodes, plan.net.clone(), &plan.disk, &mut rng);
-        let notes = Notes {
+        let notes = Observations {
             history: History::default(),
             trace: Trace::new(print),
             rng: rng.fork(),
@@ -97,7 +98,7 @@ impl World {
             resource: Arc::default(),
             locks: Locks::default(),
             book: Book::default(),
-            errands: Errands::default(),
+            errands: BackgroundWork::default(),
             schedules: Schedules::default(),
             calls: Calls::default(),
             barriers: Barriers::default(),
@@ -111,7 +112,7 @@ impl World {
 
     // ----- recording
 
-    pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
+    pub(crate) fn notes(&self) -> MutexGuard<'_, Observations> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -182,7 +183,7 @@ impl World {
     // ----- injected faults
 
     /// Records an acknowledgement, which triggers a pending power loss of all nodes.
-    pub(super) fn heard(self: &Arc<Self>) {
+    pub(super) fn on_ack(self: &Arc<Self>) {
         if self.crash_at_ack.swap(false, Ordering::Relaxed) && !self.is_ending() {
             faults::crash_at_ack(self, self.fork_rng());
         }
@@ -191,18 +192,22 @@ impl World {
     /// Returns whether an error is transient or explained by a disk fault. A node whose log has
     /// stopped is restarted shortly, and corruption may still be reported after the disk was
     /// replaced.
-    pub(super) fn excuses(&self, error: &AskError) -> bool {
+    pub(super) fn is_expected_error(&self, error: &AskError) -> bool {
         match error {
             AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)) => {
-                self.notes().counts.contains_key(ROTTED)
-                    || self.machines.nodes.values().any(|place| place.sim().disk().has_rotted())
+                self.notes().counts.contains_key(LOGS_CORRUPTED)
+                    || self
+                        .machines
+                        .nodes
+                        .values()
+                        .any(|place| place.sim().disk().has_flipped_bits())
             }
             AskError::NodeFailed { .. } | AskError::Journal(_) => {
                 self.machines.nodes.values().any(|place| place.sim().disk().has_failed())
             }
             // Any of the above, as text.
             AskError::Remote { .. } => true,
-            error => error.may_pass(),
+            error => error.is_transient(),
         }
     }
 
@@ -226,17 +231,17 @@ impl Site for World {
         World::violated(self, what);
     }
 
-    fn not_up(&self) {
+    fn start_failed(&self) {
         self.count("starts_failed");
     }
 
     /// Restarts the process if a disk fault explains the failure, as often as necessary.
-    fn unfit(self: &Arc<Self>, process: &Process, what: String) {
+    fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
         if process.is_dead() {
             return;
         }
         let sim = self.place(process.node).sim();
-        if !sim.disk().has_failed() && !sim.disk().has_rotted() {
+        if !sim.disk().has_failed() && !sim.disk().has_flipped_bits() {
             return World::violated(self, what);
         }
         World::say(self, 10, || what);
@@ -272,7 +277,7 @@ impl Site for World {
         // positive.
         let files = sim.disk().files();
         let aside = files.iter().any(|(path, _)| path.starts_with("/data.damaged-1"));
-        if aside && !sim.disk().has_rotted() {
+        if aside && !sim.disk().has_flipped_bits() {
             World::violated(self, format!("S: node {} set an intact log aside", process.node));
         }
         (self.set_up)(self, builder, process)

@@ -4,14 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    Ack, Effect, JournalError, NodeId, Position, ReplayRange, Seq, ShardId, Term,
+    Ack, CommitStatus, JournalError, NodeId, Position, ReplayRange, Seq, ShardId, Term,
 };
 use futures_util::StreamExt;
 use tokio::time::sleep;
 
 use super::{
     history::{Deletion, Moment, Outcome, Read, Request},
-    owner::{self, Tried},
+    owner::{self, AttemptOutcome},
     world::{Process, World},
 };
 use crate::simulator::rng::Rng;
@@ -23,7 +23,7 @@ pub(crate) struct Client {
 }
 
 /// Number of attempts after which a client abandons a request.
-const TRIES: usize = 60;
+const MAX_ATTEMPTS: usize = 60;
 
 impl Client {
     pub(crate) fn new(world: &Arc<World>) -> Self {
@@ -95,8 +95,8 @@ impl Client {
                     futures_util::future::join_all(tries).await;
                 }
                 88..94 => self.delete(entity).await,
-                94..97 => self.stale(entity).await,
-                _ => self.wrong(entity).await,
+                94..97 => self.write_stale_epoch(entity).await,
+                _ => self.write_wrong_seq(entity).await,
             }
             self.pause().await;
         }
@@ -105,9 +105,9 @@ impl Client {
     /// Retries a request until its outcome is known.
     pub(crate) async fn append(mut self, number: usize, ack: Ack) {
         let shard = self.shard_of_request(number);
-        for tries in 0..TRIES {
+        for tries in 0..MAX_ATTEMPTS {
             if let Some(process) = self.leader(shard, tries)
-                && let Tried::Done(seq, position) =
+                && let AttemptOutcome::Done(seq, position) =
                     owner::append(&self.world, &process, number, ack).await
             {
                 return self.acked(number, seq, position);
@@ -153,7 +153,7 @@ impl Client {
                 history.deletions[number].acked = Some(end);
             }
             Some(Err(error)) => {
-                let refused = error.effect() == Effect::None;
+                let refused = error.commit_status() == CommitStatus::None;
                 self.world.notes().history.deletions[number].refused = refused;
                 self.world.failed(&process, &error);
             }
@@ -164,7 +164,7 @@ impl Client {
     // ----- writes that must be rejected
 
     /// Writes with an old epoch. This must fail, because a newer epoch has been granted.
-    async fn stale(&mut self, entity: usize) {
+    async fn write_stale_epoch(&mut self, entity: usize) {
         let shard = self.shard_of(entity);
         let old = {
             let notes = self.world.notes();
@@ -175,21 +175,27 @@ impl Client {
             self.rng.pick(&terms).copied()
         };
         let (Some(epoch), Some(process)) = (old, self.leader(shard, 0)) else { return };
-        self.alone(&process, entity, epoch, 0).await;
+        self.submit_directly(&process, entity, epoch, 0).await;
     }
 
     /// Writes with a wrong expected sequence number.
-    async fn wrong(&mut self, entity: usize) {
+    async fn write_wrong_seq(&mut self, entity: usize) {
         let shard = self.shard_of(entity);
         if let Some((process, epoch)) = self.epoch(shard, 0).await {
             let off = [-1, 1, 2][self.rng.index(3)];
-            self.alone(&process, entity, epoch, off).await;
+            self.submit_directly(&process, entity, epoch, off).await;
         }
     }
 
     /// Submits a batch directly, bypassing the owner, with an expected sequence number `off` away
     /// from the entity's head.
-    async fn alone(&mut self, process: &Arc<Process>, entity: usize, epoch: Term, off: i64) {
+    async fn submit_directly(
+        &mut self,
+        process: &Arc<Process>,
+        entity: usize,
+        epoch: Term,
+        off: i64,
+    ) {
         let id = self.world.notes().history.entities[entity].clone();
         let head = self.world.call(process, process.subject.journal().head(&id)).await;
         let Some(Ok(head)) = head else { return };
@@ -206,7 +212,7 @@ impl Client {
 
     /// Writes to an entity as its only writer. The client tracks the head itself and retries each
     /// batch unchanged at the current leader, so the journal must return the original outcome.
-    pub(crate) async fn write_alone(mut self, entity: usize) {
+    pub(crate) async fn write_as_sole_writer(mut self, entity: usize) {
         let mut head = Seq::ZERO;
         while !self.world.is_ending() {
             let number = self.request(entity, false);
@@ -254,7 +260,7 @@ impl Client {
             let number = self.request(entity, true);
             let shard = self.shard_of(entity);
             if let Some(process) = self.leader(shard, 0)
-                && let Tried::Done(seq, position) =
+                && let AttemptOutcome::Done(seq, position) =
                     owner::append(&self.world, &process, number, Ack::Leader).await
             {
                 self.acked(number, seq, position);

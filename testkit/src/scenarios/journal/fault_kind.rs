@@ -2,7 +2,7 @@
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Trouble {
+pub(crate) enum Fault {
     /// One node loses power.
     Crash,
     /// One process is killed.
@@ -12,7 +12,7 @@ pub(crate) enum Trouble {
     /// All nodes lose power right after an acknowledgement.
     CrashAtAck,
     /// A node is down for long enough that the others' logs move on without it.
-    LongAway,
+    LongDowntime,
     /// A node repeatedly restarts and loses power soon after.
     CrashLoop,
     /// A voter loses power right after granting its vote, and is then asked by another candidate.
@@ -45,58 +45,58 @@ pub(crate) enum Trouble {
     Damage,
 }
 
-impl Trouble {
-    pub(crate) const ALL: [Trouble; 20] = [
-        Trouble::Crash,
-        Trouble::Kill,
-        Trouble::CrashMany,
-        Trouble::CrashAtAck,
-        Trouble::LongAway,
-        Trouble::CrashLoop,
-        Trouble::TwoVotes,
-        Trouble::LeaderAlone,
-        Trouble::Cut,
-        Trouble::Slow,
-        Trouble::Break,
-        Trouble::Freeze,
-        Trouble::Skew,
-        Trouble::Stall,
-        Trouble::FailSync,
-        Trouble::Maintain,
-        Trouble::Transfer,
-        Trouble::Move,
-        Trouble::Replace,
-        Trouble::Damage,
+impl Fault {
+    pub(crate) const ALL: [Fault; 20] = [
+        Fault::Crash,
+        Fault::Kill,
+        Fault::CrashMany,
+        Fault::CrashAtAck,
+        Fault::LongDowntime,
+        Fault::CrashLoop,
+        Fault::TwoVotes,
+        Fault::LeaderAlone,
+        Fault::Cut,
+        Fault::Slow,
+        Fault::Break,
+        Fault::Freeze,
+        Fault::Skew,
+        Fault::Stall,
+        Fault::FailSync,
+        Fault::Maintain,
+        Fault::Transfer,
+        Fault::Move,
+        Fault::Replace,
+        Fault::Damage,
     ];
 
     /// Returns the name used in the summary.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Trouble::Crash => "crash",
-            Trouble::Kill => "kill",
-            Trouble::CrashMany => "crash_many",
-            Trouble::CrashAtAck => "crash_at_ack",
-            Trouble::LongAway => "long_away",
-            Trouble::CrashLoop => "crash_loop",
-            Trouble::TwoVotes => "two_votes",
-            Trouble::LeaderAlone => "leader_alone",
-            Trouble::Cut => "cut",
-            Trouble::Slow => "slow",
-            Trouble::Break => "break",
-            Trouble::Freeze => "freeze",
-            Trouble::Skew => "skew",
-            Trouble::Stall => "stall",
-            Trouble::FailSync => "fail_sync",
-            Trouble::Maintain => "maintain",
-            Trouble::Transfer => "transfer",
-            Trouble::Move => "move",
-            Trouble::Replace => "disk_replaced",
-            Trouble::Damage => "disk_damaged",
+            Fault::Crash => "crash",
+            Fault::Kill => "kill",
+            Fault::CrashMany => "crash_many",
+            Fault::CrashAtAck => "crash_at_ack",
+            Fault::LongDowntime => "long_away",
+            Fault::CrashLoop => "crash_loop",
+            Fault::TwoVotes => "two_votes",
+            Fault::LeaderAlone => "leader_alone",
+            Fault::Cut => "cut",
+            Fault::Slow => "slow",
+            Fault::Break => "break",
+            Fault::Freeze => "freeze",
+            Fault::Skew => "skew",
+            Fault::Stall => "stall",
+            Fault::FailSync => "fail_sync",
+            Fault::Maintain => "maintain",
+            Fault::Transfer => "transfer",
+            Fault::Move => "move",
+            Fault::Replace => "disk_replaced",
+            Fault::Damage => "disk_damaged",
         }
     }
 
     /// Returns whether the membership task injects this fault. Such faults run one at a time.
-    pub(crate) fn of_members(self) -> bool {
-        matches!(self, Trouble::Transfer | Trouble::Move | Trouble::Replace | Trouble::Damage)
+    pub(crate) fn is_membership_fault(self) -> bool {
+        matches!(self, Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage)
     }
 }

@@ -7,12 +7,12 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{
-    fault_kind::Trouble,
+    fault_kind::Fault,
     world::{Process, World},
 };
 use crate::simulator::{
     env::SimEnv,
-    faults::{self, Size, away_ms, down, leader, two},
+    faults::{self, Size, down, downtime_ms, leader, two},
     network::{SimNetwork, Stop},
     rng::Rng,
 };
@@ -59,53 +59,53 @@ impl faults::Nodes for World {
 }
 
 /// Injects faults until the load phase ends.
-pub(crate) async fn make(world: Arc<World>) {
+pub(crate) async fn inject_faults(world: Arc<World>) {
     let mut rng = world.fork_rng();
-    let of = |trouble: &Trouble| !trouble.of_members();
-    let troubles: Vec<_> = world.plan.troubles.iter().copied().filter(of).collect();
+    let of = |kind: &Fault| !kind.is_membership_fault();
+    let faults: Vec<_> = world.plan.faults.iter().copied().filter(of).collect();
     while !world.is_ending() {
-        sleep(ms(1 + rng.below(2 * world.plan.trouble_ms))).await;
+        sleep(ms(1 + rng.below(2 * world.plan.fault_interval_ms))).await;
         nothing_is_forgotten(&world);
-        let Some(trouble) = rng.pick(&troubles).copied() else { return };
+        let Some(kind) = rng.pick(&faults).copied() else { return };
         if world.is_ending() {
             return;
         }
-        one(&world, trouble, &mut rng).await;
+        inject(&world, kind, &mut rng).await;
     }
 }
 
 /// Checks invariant A: a disk keeps what it has acknowledged, unless it is corrupted. The leader
 /// detects and repairs such a loss, so no other check might notice it.
 fn nothing_is_forgotten(world: &World) {
-    let is_sound = |member: &Member| {
+    let is_intact = |member: &Member| {
         let node = world.node(member.node);
-        node.member() == *member && !node.sim().disk().has_rotted()
+        node.member() == *member && !node.sim().disk().has_flipped_bits()
     };
     for process in world.processes() {
         for shard in world.shards() {
             let forgetful = process.subject.group(shard).forgetful;
-            if let Some(member) = forgetful.into_iter().find(&is_sound) {
+            if let Some(member) = forgetful.into_iter().find(&is_intact) {
                 world.violated(format!("A: {member} has forgotten entries of {shard}"));
             }
         }
     }
 }
 
-async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng) {
+async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
     let node = faults::any(world, rng);
-    world.fault(trouble.name());
-    world.say(50 ^ (trouble as u64) << 8, || format!("fault: {}", trouble.name()));
-    match trouble {
-        Trouble::Crash => down(world, node, Stop::Crashed, away_ms(rng)),
-        Trouble::Kill => down(world, node, Stop::Killed, away_ms(rng)),
-        Trouble::CrashMany => faults::crash_many(world, node, rng),
-        Trouble::CrashAtAck => world.notes().crash_at_ack = true,
-        Trouble::LongAway => down(world, node, Stop::Crashed, 600 + rng.below(1_500)),
-        Trouble::CrashLoop => faults::crash_loop(world, node, rng.fork()),
-        Trouble::TwoVotes => faults::two_votes(world, rng).await,
-        Trouble::LeaderAlone => faults::leader_alone(world, rng),
-        Trouble::Cut => faults::cut(world, rng),
-        Trouble::Slow => {
+    world.fault(kind.name());
+    world.say(50 ^ (kind as u64) << 8, || format!("fault: {}", kind.name()));
+    match kind {
+        Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
+        Fault::Kill => down(world, node, Stop::Killed, downtime_ms(rng)),
+        Fault::CrashMany => faults::crash_many(world, node, rng),
+        Fault::CrashAtAck => world.notes().crash_at_ack = true,
+        Fault::LongDowntime => down(world, node, Stop::Crashed, 600 + rng.below(1_500)),
+        Fault::CrashLoop => faults::crash_loop(world, node, rng.fork()),
+        Fault::TwoVotes => faults::two_votes(world, rng).await,
+        Fault::LeaderAlone => faults::leader_alone(world, rng),
+        Fault::Cut => faults::cut(world, rng),
+        Fault::Slow => {
             let (from, to) = two(world, rng);
             let (delay, ns_per_byte) = (ms(rng.below(80)), rng.below(20_000));
             world.say(51, || {
@@ -113,22 +113,22 @@ async fn one(world: &Arc<World>, trouble: Trouble, rng: &mut Rng) {
             });
             world.net.slow(from, to, delay, ns_per_byte);
         }
-        Trouble::Break => {
+        Fault::Break => {
             let (from, to) = two(world, rng);
             world.net.break_session(from, to);
         }
-        Trouble::Freeze => {
+        Fault::Freeze => {
             let node = if rng.chance(0.5) { leader(world, rng) } else { node };
             world.freeze(node, 30 + rng.below(1_200));
         }
-        Trouble::Skew => {
+        Fault::Skew => {
             let skew = rng.below(600_000) as i64 - 300_000;
             world.node(node).sim().set_skew_ms(skew);
         }
-        Trouble::Stall => faults::stall(world, node, rng.fork()),
-        Trouble::FailSync => faults::fail_sync(world, node, rng),
-        Trouble::Maintain => maintain(world, node),
-        Trouble::Transfer | Trouble::Move | Trouble::Replace | Trouble::Damage => {}
+        Fault::Stall => faults::stall(world, node, rng.fork()),
+        Fault::FailSync => faults::fail_sync(world, node, rng),
+        Fault::Maintain => maintain(world, node),
+        Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage => {}
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{
     Planted,
-    fault_kind::Trouble,
+    fault_kind::Fault,
     world::{Process, World},
 };
 use crate::simulator::{faults, network::Stop, rng::Rng};
@@ -53,24 +53,24 @@ pub(crate) async fn initialize(world: &Arc<World>) -> Members {
 /// Makes membership changes until the load phase ends, then completes the current one.
 pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
     let mut rng = world.fork_rng();
-    let of = |trouble: &Trouble| trouble.of_members();
-    let troubles: Vec<_> = world.plan.troubles.iter().copied().filter(of).collect();
+    let of = |fault: &Fault| fault.is_membership_fault();
+    let faults: Vec<_> = world.plan.faults.iter().copied().filter(of).collect();
     while !world.is_ending() {
-        sleep(Duration::from_millis(50 + rng.below(4 * world.plan.trouble_ms))).await;
-        let Some(trouble) = rng.pick(&troubles).copied() else { break };
+        sleep(Duration::from_millis(50 + rng.below(4 * world.plan.fault_interval_ms))).await;
+        let Some(fault) = rng.pick(&faults).copied() else { break };
         if world.is_ending() {
             break;
         }
-        world.fault(trouble.name());
-        world.say(60 ^ (trouble as u64) << 8, || format!("members: {}", trouble.name()));
-        match trouble {
-            Trouble::Transfer => transfer(&world, &members, &mut rng).await,
-            Trouble::Move => move_shard(&world, &mut members, &mut rng).await,
-            Trouble::Replace => {
+        world.fault(fault.name());
+        world.say(60 ^ (fault as u64) << 8, || format!("members: {}", fault.name()));
+        match fault {
+            Fault::Transfer => transfer(&world, &members, &mut rng).await,
+            Fault::Move => move_shard(&world, &mut members, &mut rng).await,
+            Fault::Replace => {
                 let node = NodeId(1 + rng.below(u64::from(world.plan.nodes)) as u32);
                 replace(&world, &mut members, node).await;
             }
-            Trouble::Damage => {
+            Fault::Damage => {
                 let node = NodeId(1 + rng.below(u64::from(world.plan.nodes)) as u32);
                 damage(&world, &mut members, node, &mut rng).await;
             }
@@ -106,7 +106,7 @@ async fn move_shard(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
 }
 
 /// If any shard would not survive the loss of `node`, makes every node a voter of every shard.
-async fn spare(world: &Arc<World>, members: &mut Members, node: NodeId) {
+async fn make_expendable(world: &Arc<World>, members: &mut Members, node: NodeId) {
     let alone =
         |voters: &BTreeSet<Member>| voters.len() < 3 && voters.iter().any(|m| m.node == node);
     if members.voters.values().any(alone) {
@@ -120,7 +120,7 @@ async fn spare(world: &Arc<World>, members: &mut Members, node: NodeId) {
 /// Wipes a node's disk and replaces the node with its next incarnation.
 pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: NodeId) {
     // Losing a sole voter would lose its shard's events.
-    spare(world, members, node).await;
+    make_expendable(world, members, node).await;
     let old = world.node(node).member();
     world.stop(node, Stop::Crashed);
     world.replace_disk(node);
@@ -144,8 +144,8 @@ pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: Nod
 /// Corrupts a node's log and then replaces its disk.
 async fn damage(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &mut Rng) {
     // The node's log may fail to open afterwards, so no shard may depend on it.
-    spare(world, members, node).await;
-    if faults::rot(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
+    make_expendable(world, members, node).await;
+    if faults::corrupt_log(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
         replace(world, members, node).await;
     }
 }

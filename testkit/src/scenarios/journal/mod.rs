@@ -81,7 +81,7 @@ fn run_with(open: &Open, seed: u64, planted: Option<Planted>, trace: bool) -> Re
             let world =
                 World::new(plan, planted, open.clone(), (rng, trace), history, owner::start);
             let checked = all(&world).await;
-            write_up(&world, report, checked)
+            fill_report(&world, report, checked)
         };
         runtime.block_on(local)
     });
@@ -164,16 +164,16 @@ fn load(world: &Arc<World>, tasks: &mut JoinSet<()>) {
         tasks.spawn(Client::new(world).write());
     }
     for entity in shared..shared + single {
-        tasks.spawn(Client::new(world).write_alone(entity));
+        tasks.spawn(Client::new(world).write_as_sole_writer(entity));
     }
     for _ in 0..world.plan.readers {
         tasks.spawn(Client::new(world).read());
     }
     tasks.spawn(Client::new(world).write_lossy(shared + single));
-    tasks.spawn(faults::make(world.clone()));
+    tasks.spawn(faults::inject_faults(world.clone()));
 }
 
-fn write_up(world: &World, report: &mut Report, checked: u64) -> Checked {
+fn fill_report(world: &World, report: &mut Report, checked: u64) -> Checked {
     let disks: Vec<_> = world.nodes.values().map(|node| node.sim()).collect();
     let mut notes = world.notes();
     report.acked = notes.history.acked();

@@ -13,15 +13,15 @@ use std::{
 };
 
 use duractor_journal::{
-    Ack, AppendBatch, Appended, Effect, JournalError, NewEvent, Ownership, Position, ReplayRange,
-    RequestId, Seq, ShardId, Term, Timestamp, record,
+    Ack, AppendBatch, Appended, CommitStatus, JournalError, NewEvent, Ownership, Position,
+    ReplayRange, RequestId, Seq, ShardId, Term, Timestamp, record,
 };
 use futures_util::StreamExt;
 use tokio::{sync::oneshot, time::sleep};
 
 use super::{
     history::{Attempt, Claim, Outcome},
-    owners::{Hot, Owner},
+    owners::{LoadedEntity, Owner},
     world::{Process, World},
 };
 
@@ -31,9 +31,9 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
     let stopped = process.subject.journal().stopped();
     let (to, of) = (Arc::downgrade(world), Arc::downgrade(process));
     tokio::spawn(async move {
-        let why = stopped.await;
+        let reason = stopped.await;
         if let (Some(world), Some(process)) = (to.upgrade(), of.upgrade()) {
-            world.failed(&process, &why);
+            world.failed(&process, &reason);
         }
     });
     let mut ownerships = process.subject.journal().ownerships();
@@ -97,7 +97,7 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
 
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tried {
+pub(crate) enum AttemptOutcome {
     Done(Seq, Position),
     /// The attempt had no effect and can be retried elsewhere or later.
     Refused,
@@ -110,12 +110,17 @@ pub(crate) async fn append(
     process: &Arc<Process>,
     number: usize,
     ack: Ack,
-) -> Tried {
+) -> AttemptOutcome {
     let answer = world.call(process, try_append(world, process, number, ack)).await;
-    answer.unwrap_or(Tried::Unknown)
+    answer.unwrap_or(AttemptOutcome::Unknown)
 }
 
-async fn try_append(world: &Arc<World>, process: &Arc<Process>, number: usize, ack: Ack) -> Tried {
+async fn try_append(
+    world: &Arc<World>,
+    process: &Arc<Process>,
+    number: usize,
+    ack: Ack,
+) -> AttemptOutcome {
     let (entity, shard, events) = {
         let notes = world.notes();
         let request = &notes.history.requests[number];
@@ -123,26 +128,26 @@ async fn try_append(world: &Arc<World>, process: &Arc<Process>, number: usize, a
     };
     let slot = process.owners.slot(shard);
     let mut owner = slot.owner.lock().await;
-    let Some(epoch) = owner.epoch else { return Tried::Refused };
-    let hot = match owner.entities.entry(entity) {
-        Entry::Occupied(hot) => hot.into_mut(),
+    let Some(epoch) = owner.epoch else { return AttemptOutcome::Refused };
+    let loaded = match owner.entities.entry(entity) {
+        Entry::Occupied(loaded) => loaded.into_mut(),
         Entry::Vacant(slot) => match load(world, process, entity).await {
-            Ok(hot) => slot.insert(hot),
+            Ok(loaded) => slot.insert(loaded),
             Err(error) => {
                 world.failed(process, &error);
-                return Tried::Refused;
+                return AttemptOutcome::Refused;
             }
         },
     };
-    if let Some((seq, position)) = hot.done.get(&number) {
-        return Tried::Done(*seq, *position);
+    if let Some((seq, position)) = loaded.done.get(&number) {
+        return AttemptOutcome::Done(*seq, *position);
     }
-    if !hot.flying.insert(number) {
-        return Tried::Unknown;
+    if !loaded.in_flight.insert(number) {
+        return AttemptOutcome::Unknown;
     }
-    let expected = hot.head;
-    hot.head = expected.plus(events);
-    let generation = hot.generation;
+    let expected = loaded.head;
+    loaded.head = expected.plus(events);
+    let generation = loaded.generation;
     let submitted = submit(world, process, number, (epoch, expected), ack);
     drop(owner);
     // Use a separate task, because the caller may time out before the result arrives.
@@ -152,7 +157,7 @@ async fn try_append(world: &Arc<World>, process: &Arc<Process>, number: usize, a
         let result = submitted.await;
         finish(&world, &process, number, place, result).await
     });
-    finished.await.unwrap_or(Tried::Unknown)
+    finished.await.unwrap_or(AttemptOutcome::Unknown)
 }
 
 /// Records the outcome of a batch.
@@ -162,32 +167,40 @@ async fn finish(
     number: usize,
     (shard, entity, epoch, generation): (ShardId, usize, Term, u64),
     result: Result<Appended, JournalError>,
-) -> Tried {
+) -> AttemptOutcome {
     let slot = process.owners.slot(shard);
     let mut owner = slot.owner.lock().await;
-    if let Some(hot) = owner.entities.get_mut(&entity).filter(|hot| hot.generation == generation) {
-        hot.flying.remove(&number);
+    if let Some(loaded) =
+        owner.entities.get_mut(&entity).filter(|loaded| loaded.generation == generation)
+    {
+        loaded.in_flight.remove(&number);
         match &result {
-            Ok(appended) => drop(hot.done.insert(number, (appended.last_seq, appended.position))),
+            Ok(appended) => {
+                drop(loaded.done.insert(number, (appended.last_seq, appended.position)))
+            }
             Err(_) => drop(owner.entities.remove(&entity)),
         }
     }
     match result {
-        Ok(appended) => Tried::Done(appended.last_seq, appended.position),
-        Err(error) if error.effect() == Effect::None => Tried::Refused,
+        Ok(appended) => AttemptOutcome::Done(appended.last_seq, appended.position),
+        Err(error) if error.commit_status() == CommitStatus::None => AttemptOutcome::Refused,
         Err(_) => {
             if owner.epoch == Some(epoch) {
                 *owner = Owner::default();
                 let change = slot.changes.load(Ordering::Relaxed);
                 tokio::spawn(claim(world.clone(), process.clone(), shard, change));
             }
-            Tried::Unknown
+            AttemptOutcome::Unknown
         }
     }
 }
 
 /// Loads an entity as a new owner does.
-async fn load(world: &World, process: &Process, entity: usize) -> Result<Hot, JournalError> {
+async fn load(
+    world: &World,
+    process: &Process,
+    entity: usize,
+) -> Result<LoadedEntity, JournalError> {
     let id = world.notes().history.entities[entity].clone();
     let journal = process.subject.journal();
     let head = journal.head(&id).await?;
@@ -208,7 +221,7 @@ async fn load(world: &World, process: &Process, entity: usize) -> Result<Hot, Jo
     drop(notes);
     world.check(observed.map_err(|what| format!("A: node {}: {what}", process.node)));
     let last = records.last().map_or(Seq::ZERO, |record| record.seq);
-    Ok(Hot { head: head.last_seq.max(last), done, flying: BTreeSet::new(), generation })
+    Ok(LoadedEntity { head: head.last_seq.max(last), done, in_flight: BTreeSet::new(), generation })
 }
 
 /// Submits a batch immediately, and records the attempt and its outcome.
@@ -236,18 +249,18 @@ pub(crate) fn submit(
     let (tx, rx) = oneshot::channel();
     let (noted, at) = (world.clone(), process.clone());
     let done = move |result: Result<Appended, JournalError>| {
-        answered(&noted, &at, (number, attempt), &result);
+        record_response(&noted, &at, (number, attempt), &result);
         drop(tx.send(result));
     };
     process.subject.journal().submit_with(batch, ack, Box::new(done));
-    let gone =
+    let dropped =
         || JournalError::FailedUnderWay { cause: "the journal dropped a batch's callback".into() };
-    async move { rx.await.unwrap_or_else(|_| Err(gone())) }
+    async move { rx.await.unwrap_or_else(|_| Err(dropped())) }
 }
 
 /// Records a response, from within the journal's callback. Ignores dead processes, and may cut
 /// power to all nodes.
-fn answered(
+fn record_response(
     world: &Arc<World>,
     process: &Arc<Process>,
     (number, attempt): (usize, usize),
@@ -258,7 +271,7 @@ fn answered(
     }
     let outcome = match result {
         Ok(appended) => Outcome::Acked(appended.last_seq, appended.position),
-        Err(error) if error.effect() == Effect::None => Outcome::Refused,
+        Err(error) if error.commit_status() == CommitStatus::None => Outcome::Refused,
         Err(_) => Outcome::Unknown,
     };
     world.say(21 ^ (number as u64) << 8, || match result {

@@ -10,10 +10,10 @@ use tokio::sync::Mutex;
 
 /// The owners of all shards in one process.
 pub(crate) struct Owners {
-    pub(crate) shards: Vec<Slot>,
+    pub(crate) shards: Vec<ShardState>,
 }
 
-pub(crate) struct Slot {
+pub(crate) struct ShardState {
     /// Incremented on every ownership change.
     pub(crate) changes: AtomicU64,
     pub(crate) owner: Mutex<Owner>,
@@ -22,27 +22,27 @@ pub(crate) struct Slot {
 #[derive(Default)]
 pub(crate) struct Owner {
     pub(crate) epoch: Option<Term>,
-    pub(crate) entities: BTreeMap<usize, Hot>,
+    pub(crate) entities: BTreeMap<usize, LoadedEntity>,
 }
 
 /// An entity that the owner is writing to.
-pub(crate) struct Hot {
+pub(crate) struct LoadedEntity {
     /// Its last sequence number, including submitted events.
     pub(crate) head: Seq,
     /// Requests that took effect.
     pub(crate) done: BTreeMap<usize, (Seq, Position)>,
-    pub(crate) flying: BTreeSet<usize>,
+    pub(crate) in_flight: BTreeSet<usize>,
     /// Distinguishes this load of the entity from later ones.
     pub(crate) generation: u64,
 }
 
 impl Owners {
     pub(crate) fn new(shards: u16) -> Self {
-        let slot = || Slot { changes: AtomicU64::new(0), owner: Mutex::default() };
+        let slot = || ShardState { changes: AtomicU64::new(0), owner: Mutex::default() };
         Self { shards: (0..shards).map(|_| slot()).collect() }
     }
 
-    pub(crate) fn slot(&self, shard: ShardId) -> &Slot {
+    pub(crate) fn slot(&self, shard: ShardId) -> &ShardState {
         &self.shards[usize::from(shard.0)]
     }
 

@@ -4,7 +4,7 @@
 
 use duractor_journal::{LogConfig, Timing};
 
-use super::{Planted, fault_kind::Trouble};
+use super::{Planted, fault_kind::Fault};
 use crate::simulator::{disk::DiskFaults, faults::LOG, network::NetConfig, rng::Rng};
 
 /// A seed's configuration.
@@ -17,9 +17,9 @@ pub(crate) struct Plan {
     pub(crate) timing: Timing,
     pub(crate) net: NetConfig,
     pub(crate) disk: DiskFaults,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) faults: Vec<Fault>,
     /// Mean time between faults.
-    pub(crate) trouble_ms: u64,
+    pub(crate) fault_interval_ms: u64,
     /// Duration of the load phase.
     pub(crate) load_ms: u64,
     /// Number of entities that all clients write to. `single_entities` have one writer each.
@@ -37,16 +37,16 @@ impl Plan {
     /// Generates a seed's plan. With a planted bug, includes the faults that expose it.
     pub(crate) fn draw(rng: &mut Rng, planted: Option<Planted>) -> Self {
         let nodes = [3, 3, 3, 3, 4, 5][rng.index(6)];
-        let mut troubles: Vec<_> = Trouble::ALL.into_iter().filter(|_| rng.chance(0.3)).collect();
+        let mut faults: Vec<_> = Fault::ALL.into_iter().filter(|_| rng.chance(0.3)).collect();
         let wanted = planted.map_or(&[][..], Planted::needs);
-        troubles.retain(|trouble| wanted.is_empty() || !trouble.of_members());
-        troubles.extend(wanted);
-        troubles.sort_unstable();
+        faults.retain(|fault| wanted.is_empty() || !fault.is_membership_fault());
+        faults.extend(wanted);
+        faults.sort_unstable();
         if wanted.is_empty() {
-            troubles.dedup();
+            faults.dedup();
         }
-        if troubles.is_empty() {
-            troubles.push(Trouble::Cut);
+        if faults.is_empty() {
+            faults.push(Fault::Cut);
         }
         let eager = planted.is_some_and(Planted::needs_reads);
         let heavy = rng.chance(0.4) || planted.is_some_and(Planted::needs_bytes);
@@ -57,8 +57,8 @@ impl Plan {
             timing: timing(rng),
             net: net(rng),
             disk: DiskFaults::draw_kind(rng),
-            troubles,
-            trouble_ms: 30 + rng.below(250),
+            faults,
+            fault_interval_ms: 30 + rng.below(250),
             load_ms: 1_200 + rng.below(1_800),
             shared_entities: 1 + rng.index(4),
             single_entities: 1 + rng.index(3),
@@ -93,7 +93,7 @@ fn timing(rng: &mut Rng) -> Timing {
 fn net(rng: &mut Rng) -> NetConfig {
     let most = [0, 500, 2_000, 8_000][rng.index(4)];
     let raw = rng.chance(0.25);
-    let part = |rng: &mut Rng| if raw { NetConfig::draw_part(rng) } else { 0.0 };
+    let part = |rng: &mut Rng| if raw { NetConfig::draw_rate(rng) } else { 0.0 };
     NetConfig {
         delay_us: (0, most),
         jitter_us: [0, 300, 5_000][rng.index(3)],

@@ -1,7 +1,7 @@
 //! Planted bugs that the simulation must find. Some are in the simulation's handling of disks and
 //! members; the others are inside the journal, behind its `planted` feature.
 
-use super::fault_kind::Trouble;
+use super::fault_kind::Fault;
 
 /// A bug in a replicated journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,9 +83,9 @@ impl Planted {
     }
 
     /// Returns the faults that expose the bug. Other random faults are injected as well.
-    pub(super) fn needs(self) -> &'static [Trouble] {
-        use Trouble::{
-            Crash, CrashAtAck, CrashLoop, Cut, Damage, Freeze, Kill, LeaderAlone, LongAway,
+    pub(super) fn needs(self) -> &'static [Fault] {
+        use Fault::{
+            Crash, CrashAtAck, CrashLoop, Cut, Damage, Freeze, Kill, LeaderAlone, LongDowntime,
             Maintain, Replace, Stall, Transfer, TwoVotes,
         };
         match self {
@@ -97,7 +97,7 @@ impl Planted {
             Planted::WipedDisk => &[Replace, Replace, Crash, Crash],
             Planted::CutAtDamage => &[Damage, Damage, Crash, Kill],
             Planted::LeaderRestore => &[CrashAtAck, Crash, Kill, Stall, Stall],
-            Planted::HalfCheckpoint => &[LongAway, CrashLoop, Maintain, Maintain],
+            Planted::HalfCheckpoint => &[LongDowntime, CrashLoop, Maintain, Maintain],
             Planted::ForgetRequests => &[Cut, Kill, Transfer],
             Planted::PurgeRetained => &[Maintain, Maintain],
         }

@@ -14,13 +14,13 @@ use super::{
     clients::Client,
     history::Replica,
     members::{self, Members},
-    owner::{self, Tried},
+    owner::{self, AttemptOutcome},
     world::{Process, World},
 };
 use crate::simulator::network::Stop;
 
 /// Invariant V: the time within which a shard must be available again.
-const SERVES_WITHIN: Duration = Duration::from_secs(10);
+const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Heals all faults.
 pub(crate) fn heal(world: &World) {
@@ -44,7 +44,7 @@ pub(crate) async fn serve_again(world: &Arc<World>) {
         all_serve(world).await;
     }
     for id in world.nodes.keys().copied() {
-        if !world.node(id).is_ruined() {
+        if !world.node(id).is_corrupted() {
             let crash = world.notes().rng.chance(0.5);
             world.stop(id, if crash { Stop::Crashed } else { Stop::Killed });
         }
@@ -57,7 +57,7 @@ pub(crate) async fn serve_again(world: &Arc<World>) {
 
 pub(crate) async fn all_serve(world: &Arc<World>) {
     for shard in world.shards() {
-        if timeout(SERVES_WITHIN, serves(world, shard)).await.is_err() {
+        if timeout(AVAILABILITY_TIMEOUT, serves(world, shard)).await.is_err() {
             let states: Vec<_> =
                 world.processes().iter().map(|p| format!("{:?}", p.subject.group(shard))).collect();
             world.violated(format!("V: {shard} is unavailable: {}", states.join("; ")));
@@ -69,7 +69,7 @@ pub(crate) async fn all_serve(world: &Arc<World>) {
 /// progress.
 pub(crate) async fn repair(world: &Arc<World>, members: &mut Members) {
     for id in world.nodes.keys().copied() {
-        if world.node(id).is_ruined() {
+        if world.node(id).is_corrupted() {
             members::replace(world, members, id).await;
         }
     }
@@ -83,7 +83,7 @@ async fn serves(world: &Arc<World>, shard: ShardId) {
     loop {
         for process in world.processes() {
             // Only the leader accepts the write; the other nodes reject it immediately.
-            if let Tried::Done(seq, position) =
+            if let AttemptOutcome::Done(seq, position) =
                 owner::append(world, &process, number, Ack::Quorum).await
             {
                 let history = &mut world.notes().history;
@@ -107,7 +107,7 @@ pub(crate) async fn compare(world: &Arc<World>, members: &Members) -> u64 {
         for member in of {
             match replica(world, member, shard, upto).await {
                 Ok(replica) => replicas.push(replica),
-                Err(what) => return drop_with(world, what, checked),
+                Err(what) => return fail_with(world, what, checked),
             }
         }
         checked += replicas.iter().map(|replica| replica.records.len() as u64).sum::<u64>();
@@ -117,14 +117,14 @@ pub(crate) async fn compare(world: &Arc<World>, members: &Members) -> u64 {
     checked
 }
 
-fn drop_with(world: &World, what: String, checked: u64) -> u64 {
+fn fail_with(world: &World, what: String, checked: u64) -> u64 {
     world.violated(what);
     checked
 }
 
 /// Returns the position that every replica must reach: the leader's, obtained with a barrier.
 async fn barrier(world: &Arc<World>, shard: ShardId) -> Option<Position> {
-    let until = Instant::now() + SERVES_WITHIN;
+    let until = Instant::now() + AVAILABILITY_TIMEOUT;
     while Instant::now() < until {
         let leader = world.notes().leaders[usize::from(shard.0)];
         let leader = world.process(leader).into_iter();
@@ -147,7 +147,7 @@ async fn replica(
     upto: Position,
 ) -> Result<Replica, String> {
     let name = |process: &Process| format!("{} ({shard})", process.member);
-    let until = Instant::now() + SERVES_WITHIN;
+    let until = Instant::now() + AVAILABILITY_TIMEOUT;
     let process = loop {
         let process = world.process(member.node).filter(|p| p.member == member);
         match process {

@@ -9,14 +9,14 @@ use duractor_journal::{
 use futures_util::future::BoxFuture;
 
 /// The future returned by a call.
-pub(crate) type Called<T = ()> = BoxFuture<'static, Result<T, JournalError>>;
+pub(crate) type CallFuture<T = ()> = BoxFuture<'static, Result<T, JournalError>>;
 
 /// A replicated journal, open on one node.
 pub(crate) trait Subject: Send + Sync {
     /// Returns its `Journal` interface.
     fn journal(&self) -> &dyn Journal;
     /// See [`LogJournal::initialize`].
-    fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> Called;
+    fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> CallFuture;
     /// See [`LogJournal::group`].
     fn group(&self, shard: ShardId) -> GroupStatus;
     /// See [`LogJournal::change_members`].
@@ -25,16 +25,16 @@ pub(crate) trait Subject: Send + Sync {
         shard: ShardId,
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
-    ) -> Called;
+    ) -> CallFuture;
     /// See [`LogJournal::transfer_leadership`].
-    fn transfer_leadership(&self, shard: ShardId, to: Member) -> Called;
+    fn transfer_leadership(&self, shard: ShardId, to: Member) -> CallFuture;
     /// See [`LogJournal::maintain`].
-    fn maintain(&self) -> Called;
+    fn maintain(&self) -> CallFuture;
 }
 
 /// A function that opens a node's journal.
 pub(crate) type Open =
-    Arc<dyn Fn(LogConfig, Env, Replication) -> Called<Arc<dyn Subject>> + Send + Sync>;
+    Arc<dyn Fn(LogConfig, Env, Replication) -> CallFuture<Arc<dyn Subject>> + Send + Sync>;
 
 /// Returns an opener for the real journal.
 pub(crate) fn real() -> Open {
@@ -53,7 +53,7 @@ impl Subject for Real {
         &*self.0
     }
 
-    fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> Called {
+    fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> CallFuture {
         let journal = self.0.clone();
         Box::pin(async move { journal.initialize(shard, voters).await })
     }
@@ -67,17 +67,17 @@ impl Subject for Real {
         shard: ShardId,
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
-    ) -> Called {
+    ) -> CallFuture {
         let journal = self.0.clone();
         Box::pin(async move { journal.change_members(shard, voters, learners).await })
     }
 
-    fn transfer_leadership(&self, shard: ShardId, to: Member) -> Called {
+    fn transfer_leadership(&self, shard: ShardId, to: Member) -> CallFuture {
         let journal = self.0.clone();
         Box::pin(async move { journal.transfer_leadership(shard, to).await })
     }
 
-    fn maintain(&self) -> Called {
+    fn maintain(&self) -> CallFuture {
         let journal = self.0.clone();
         Box::pin(async move { journal.maintain().await })
     }

@@ -1,17 +1,17 @@
 //! Tests of the simulation's plan generation.
 
-use super::{fault_kind::Trouble, *};
+use super::{fault_kind::Fault, *};
 
 #[test]
 fn plans_cover_all_faults_and_expose_planted_bugs() {
     let mut drawn = std::collections::BTreeSet::new();
     for seed in 0..200 {
-        drawn.extend(Plan::draw(&mut Rng::new(seed), None).troubles);
+        drawn.extend(Plan::draw(&mut Rng::new(seed), None).faults);
     }
-    assert_eq!(drawn.into_iter().collect::<Vec<_>>(), Trouble::ALL);
+    assert_eq!(drawn.into_iter().collect::<Vec<_>>(), Fault::ALL);
     for bug in Planted::ALL {
         let plan = Plan::draw(&mut Rng::new(1), Some(bug));
-        assert!(bug.needs().iter().all(|needed| plan.troubles.contains(needed)), "{bug:?}");
+        assert!(bug.needs().iter().all(|needed| plan.faults.contains(needed)), "{bug:?}");
         assert_eq!(Planted::from_name(bug.name()), Some(bug));
     }
 }

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Timeout after which a call is abandoned with an unknown outcome.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of one run.
 pub(crate) struct World {
@@ -83,7 +83,7 @@ struct NodeState {
     process: Option<Arc<Process>>,
     opening: bool,
     /// Whether the process found the disk corrupted.
-    ruined: bool,
+    corrupted: bool,
 }
 
 /// A running process.
@@ -208,7 +208,7 @@ impl World {
         let node = self.node(id);
         let (boot, sim, member) = {
             let mut state = node.lock();
-            if state.process.is_some() || state.opening || state.ruined {
+            if state.process.is_some() || state.opening || state.corrupted {
                 return;
             }
             state.opening = true;
@@ -242,7 +242,7 @@ impl World {
             }
         }
         match opened {
-            Ok(Err(error)) => self.not_opened(id, &error),
+            Ok(Err(error)) => self.open_failed(id, &error),
             _ => self.violated(format!("S: node {id} timed out opening its log")),
         }
     }
@@ -255,11 +255,11 @@ impl World {
         env
     }
 
-    fn not_opened(self: &Arc<Self>, id: NodeId, error: &JournalError) {
+    fn open_failed(self: &Arc<Self>, id: NodeId, error: &JournalError) {
         self.say(3, || format!("node {id} failed to open its log: {error}"));
-        let (failing, damaged) = self.node(id).spoilt();
+        let (failing, damaged) = self.node(id).disk_faults();
         match error {
-            JournalError::Corrupt(_) if damaged => self.ruin(id),
+            JournalError::Corrupt(_) if damaged => self.mark_corrupted(id),
             JournalError::Io { .. } | JournalError::Read { .. } | JournalError::Failed { .. }
                 if failing =>
             {
@@ -271,9 +271,9 @@ impl World {
     }
 
     /// Stops a node whose disk is corrupted. It stays down until the disk is replaced.
-    fn ruin(&self, id: NodeId) {
+    fn mark_corrupted(&self, id: NodeId) {
         self.stop(id, Stop::Killed);
-        self.node(id).lock().ruined = true;
+        self.node(id).lock().corrupted = true;
     }
 
     /// Stops a node's process if it is running. Safe to call from any context.
@@ -342,13 +342,13 @@ impl World {
         if self.planted != Some(Planted::WipedDisk) {
             state.incarnation += 1;
         }
-        state.ruined = false;
+        state.corrupted = false;
     }
 
     // ----- calls
 
     /// Makes a call on a process. Returns `None` if the process stopped before responding or did
-    /// not respond within [`PATIENCE`].
+    /// not respond within [`CALL_TIMEOUT`].
     pub(crate) async fn call<T>(
         &self,
         process: &Process,
@@ -356,8 +356,8 @@ impl World {
     ) -> Option<T> {
         let node = self.node(process.node);
         node.thawed().await;
-        let mut call = std::pin::pin!(timeout(PATIENCE, call));
-        let answer = loop {
+        let mut call = std::pin::pin!(timeout(CALL_TIMEOUT, call));
+        let response = loop {
             let changed = node.changed.notified();
             if process.is_dead() {
                 return None;
@@ -365,12 +365,12 @@ impl World {
             tokio::select! {
                 biased;
                 () = changed => {}
-                answer = &mut call => break answer.ok()?,
+                response = &mut call => break response.ok()?,
             }
         };
         // A frozen process's response is not delivered until it resumes.
         node.thawed().await;
-        (!process.is_dead()).then_some(answer)
+        (!process.is_dead()).then_some(response)
     }
 
     /// Handles an error from a live process: checks that the injected faults explain it, and stops
@@ -381,7 +381,7 @@ impl World {
             return;
         }
         let id = process.node;
-        let (failing, damaged) = self.node(id).spoilt();
+        let (failing, damaged) = self.node(id).disk_faults();
         match error {
             E::NotLeader { .. }
             | E::Unavailable { .. }
@@ -392,7 +392,7 @@ impl World {
             | E::Busy { .. } => {}
             E::Corrupt(_) if damaged => {
                 self.say(7, || format!("node {id} has a corrupted disk: {error}"));
-                self.ruin(id);
+                self.mark_corrupted(id);
             }
             E::Failed { .. } | E::FailedUnderWay { .. } | E::Io { .. } | E::Read { .. }
                 if failing || damaged =>
@@ -415,7 +415,7 @@ impl Node {
             boot: 0,
             process: None,
             opening: false,
-            ruined: false,
+            corrupted: false,
         };
         let (frozen, changed) = (AtomicBool::new(false), Notify::new());
         Self { id, state: Mutex::new(state), frozen, changed }
@@ -433,8 +433,8 @@ impl Node {
         Member { node: self.id, incarnation: self.lock().incarnation }
     }
 
-    pub(crate) fn is_ruined(&self) -> bool {
-        self.lock().ruined
+    pub(crate) fn is_corrupted(&self) -> bool {
+        self.lock().corrupted
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -443,9 +443,9 @@ impl Node {
 
     /// Returns whether the disk has failed a sync and whether it has flipped bits. Either allows
     /// the process to report the matching errors.
-    fn spoilt(&self) -> (bool, bool) {
+    fn disk_faults(&self) -> (bool, bool) {
         let sim = self.sim();
-        (sim.disk().has_failed(), sim.disk().has_rotted())
+        (sim.disk().has_failed(), sim.disk().has_flipped_bits())
     }
 
     async fn thawed(&self) {

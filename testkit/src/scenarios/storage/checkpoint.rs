@@ -47,7 +47,7 @@ fn batch(rng: &mut Rng, entity: &EntityId, epoch: Term, expected_seq: Seq) -> Ap
 }
 
 /// Performs random writes, deletions, claims and maintenance.
-async fn live(log: &Probe, rng: &mut Rng, steps: u64, maintain: bool, deletions: bool) {
+async fn run_workload(log: &Probe, rng: &mut Rng, steps: u64, maintain: bool, deletions: bool) {
     for _ in 0..steps {
         let entity = entity(rng.below(ENTITIES));
         let shard = entity.shard(SHARDS);
@@ -72,7 +72,7 @@ async fn live(log: &Probe, rng: &mut Rng, steps: u64, maintain: bool, deletions:
 async fn ahead(source: &Probe, target: &Probe, shard: ShardId, rng: &mut Rng) -> ProbeCut {
     let index = |log: &Probe| log.applied(shard).map_or(0, |cut| cut.index);
     while index(source) <= index(target) {
-        live(source, rng, 10, true, true).await;
+        run_workload(source, rng, 10, true, true).await;
     }
     source.applied(shard).unwrap()
 }
@@ -88,7 +88,7 @@ struct Seen {
     tail: Vec<EventRecord>,
 }
 
-async fn see(log: &Probe, shard: ShardId) -> Result<Seen, JournalError> {
+async fn observe(log: &Probe, shard: ShardId) -> Result<Seen, JournalError> {
     let mut streams = Vec::new();
     for entity in entities(shard) {
         let head = log.head(&entity).await?;
@@ -153,8 +153,8 @@ async fn send(
     intake.finish(MEMBERS.into())
 }
 
-async fn reopen(log: Probe, sim: &SimEnv, dir: &str, orderly: bool) -> Probe {
-    if orderly {
+async fn reopen(log: Probe, sim: &SimEnv, dir: &str, graceful: bool) -> Probe {
+    if graceful {
         log.shutdown().await;
         drop(log);
     } else {
@@ -175,33 +175,33 @@ fn checkpoint_transfers_the_state_at_its_cut() {
             let target = open(&sim, "/data/target").await.unwrap();
             let steps = rng.below(300) + 1;
             source.claim(shard).await.unwrap();
-            live(&source, &mut rng, steps, true, true).await;
+            run_workload(&source, &mut rng, steps, true, true).await;
             let steps = rng.below(200);
-            live(&target, &mut rng, steps, true, true).await;
+            run_workload(&target, &mut rng, steps, true, true).await;
             let cut = ahead(&source, &target, shard, &mut rng).await;
-            let at_cut = see(&source, shard).await.unwrap();
+            let at_cut = observe(&source, shard).await.unwrap();
             // The shard keeps changing during the transfer.
             let (steps, maintain) = (rng.below(120), rng.chance(0.5));
-            live(&source, &mut rng, steps, maintain, seed % 3 > 0).await;
-            let later = see(&source, shard).await.unwrap();
+            run_workload(&source, &mut rng, steps, maintain, seed % 3 > 0).await;
+            let later = observe(&source, shard).await.unwrap();
             let staged = match send(&source, &target, shard, cut, &mut rng).await {
                 Ok(staged) => staged,
                 Err(JournalError::Unavailable { .. }) if maintain && seed % 3 > 0 => return false,
                 Err(error) => panic!("seed {seed}: {error}"),
             };
             let other = ShardId(1 - shard.0);
-            let untouched = see(&target, other).await.unwrap();
+            let untouched = observe(&target, other).await.unwrap();
             target.install(staged).await.unwrap();
             let expected = at_cut.with_deletions_of(&later);
-            assert_eq!(see(&target, shard).await.unwrap(), expected, "seed {seed}");
-            assert_eq!(see(&target, other).await.unwrap(), untouched);
+            assert_eq!(observe(&target, shard).await.unwrap(), expected, "seed {seed}");
+            assert_eq!(observe(&target, other).await.unwrap(), untouched);
             assert_eq!(target.applied(shard), Some(cut));
             let target = reopen(target, &sim, "/data/target", seed % 2 == 0).await;
-            assert_eq!(see(&target, shard).await.unwrap(), expected, "seed {seed}, reopened");
-            assert_eq!(see(&target, other).await.unwrap(), untouched);
+            assert_eq!(observe(&target, shard).await.unwrap(), expected, "seed {seed}, reopened");
+            assert_eq!(observe(&target, other).await.unwrap(), untouched);
             assert_eq!(target.applied(shard), Some(cut));
             assert_eq!(target.membership(shard).as_deref(), Some(MEMBERS));
-            go_on(target, &sim, &mut rng, shard).await;
+            check_still_usable(target, &sim, &mut rng, shard).await;
             true
         });
         runs += 1;
@@ -211,26 +211,26 @@ fn checkpoint_transfers_the_state_at_its_cut() {
 }
 
 /// Checks that the log can be written, sealed, merged and reopened normally after a checkpoint.
-async fn go_on(target: Probe, sim: &SimEnv, rng: &mut Rng, shard: ShardId) {
-    live(&target, rng, 60, false, true).await;
-    let before = see(&target, shard).await.unwrap();
+async fn check_still_usable(target: Probe, sim: &SimEnv, rng: &mut Rng, shard: ShardId) {
+    run_workload(&target, rng, 60, false, true).await;
+    let before = observe(&target, shard).await.unwrap();
     target.maintain().await.unwrap();
     target.maintain().await.unwrap();
-    assert_eq!(see(&target, shard).await.unwrap(), before, "merged");
+    assert_eq!(observe(&target, shard).await.unwrap(), before, "merged");
     target.verify().await.unwrap();
     let target = reopen(target, sim, "/data/target", true).await;
-    assert_eq!(see(&target, shard).await.unwrap(), before, "merged and reopened");
-    live(&target, rng, 30, true, true).await;
+    assert_eq!(observe(&target, shard).await.unwrap(), before, "merged and reopened");
+    run_workload(&target, rng, 30, true, true).await;
     target.verify().await.unwrap();
 }
 
 /// Creates a source and a target that differ in shard 0, and returns them with the source's cut.
-async fn two(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeCut) {
+async fn source_and_target(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeCut) {
     let source = open(sim, "/data/source").await.unwrap();
     let target = open(sim, "/data/target").await.unwrap();
     source.claim(ShardId(0)).await.unwrap();
-    live(&source, rng, 80, true, true).await;
-    live(&target, rng, 60, true, true).await;
+    run_workload(&source, rng, 80, true, true).await;
+    run_workload(&target, rng, 60, true, true).await;
     let cut = ahead(&source, &target, ShardId(0), rng).await;
     (source, target, cut)
 }
@@ -240,20 +240,20 @@ fn installation_is_atomic_under_crashes() {
     let (mut old, mut new) = (0, 0);
     for seed in 0..40 {
         for step in 1.. {
-            let went_through = run_sim(seed, async |sim| {
+            let completed = run_sim(seed, async |sim| {
                 let mut rng = Rng::new(seed);
-                let (source, target, cut) = two(&sim, &mut rng).await;
-                let expected = see(&source, ShardId(0)).await.unwrap();
+                let (source, target, cut) = source_and_target(&sim, &mut rng).await;
+                let expected = observe(&source, ShardId(0)).await.unwrap();
                 let before = [0, 1].map(ShardId);
                 let before = [
-                    see(&target, before[0]).await.unwrap(),
-                    see(&target, before[1]).await.unwrap(),
+                    observe(&target, before[0]).await.unwrap(),
+                    observe(&target, before[1]).await.unwrap(),
                 ];
                 let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
                 sim.disk().crash_at(step);
                 let installed = target.install(staged).await;
-                let went_through = !sim.disk().is_down();
-                if went_through {
+                let completed = !sim.disk().is_down();
+                if completed {
                     sim.disk().heal();
                     sim.crash();
                 } else {
@@ -264,7 +264,7 @@ fn installation_is_atomic_under_crashes() {
                 let target = open(&sim, "/data/target").await.unwrap_or_else(|error| {
                     panic!("seed {seed}, step {step}: {error}");
                 });
-                let now = see(&target, ShardId(0)).await.unwrap();
+                let now = observe(&target, ShardId(0)).await.unwrap();
                 let is_new = target.membership(ShardId(0)).is_some();
                 if is_new {
                     assert_eq!(target.applied(ShardId(0)), Some(cut));
@@ -279,15 +279,15 @@ fn installation_is_atomic_under_crashes() {
                     assert_eq!(now, before[0], "seed {seed}, step {step}");
                     old += 1;
                 }
-                assert_eq!(see(&target, ShardId(1)).await.unwrap(), before[1]);
+                assert_eq!(observe(&target, ShardId(1)).await.unwrap(), before[1]);
                 let left = sim.disk().files();
                 let left =
                     left.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "tmp"));
                 assert_eq!(left.count(), 0, "swept");
-                go_on(target, &sim, &mut rng, ShardId(0)).await;
-                went_through
+                check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
+                completed
             });
-            if went_through {
+            if completed {
                 assert!(step > 5, "the installation took only {step} steps");
                 break;
             }
@@ -300,12 +300,12 @@ fn installation_is_atomic_under_crashes() {
 fn entries_after_the_cut_are_kept() {
     for seed in 0..10 {
         for step in 1.. {
-            let went_through = run_sim(seed, async |sim| {
+            let completed = run_sim(seed, async |sim| {
                 let mut rng = Rng::new(seed);
                 let shard = ShardId(0);
                 let target = open(&sim, "/data/target").await.unwrap();
                 target.claim(shard).await.unwrap();
-                live(&target, &mut rng, 80, true, true).await;
+                run_workload(&target, &mut rng, 80, true, true).await;
                 let cut = target.applied(shard).unwrap();
                 // Append entries that are durable and acknowledged to a leader, but not yet
                 // applied.
@@ -325,9 +325,9 @@ fn entries_after_the_cut_are_kept() {
                 let staged = intake.finish(MEMBERS.into()).unwrap();
                 sim.disk().crash_at(step);
                 let installed = target.install(staged).await;
-                let went_through = !sim.disk().is_down();
-                assert!(installed.is_ok() || !went_through, "{installed:?}");
-                let target = if went_through && seed % 2 == 0 {
+                let completed = !sim.disk().is_down();
+                assert!(installed.is_ok() || !completed, "{installed:?}");
+                let target = if completed && seed % 2 == 0 {
                     sim.disk().heal();
                     target
                 } else {
@@ -340,14 +340,18 @@ fn entries_after_the_cut_are_kept() {
                 assert_eq!(target.last(shard), last, "seed {seed}, step {step}: entries were lost");
                 target.apply_all(shard).await.unwrap();
                 assert_eq!(target.head(&id).await.unwrap().last_seq, seq, "step {step}");
-                let seen = see(&target, shard).await.unwrap();
+                let seen = observe(&target, shard).await.unwrap();
                 let target = reopen(target, &sim, "/data/target", seed % 3 > 0).await;
                 target.apply_all(shard).await.unwrap();
-                assert_eq!(see(&target, shard).await.unwrap(), seen, "seed {seed}, step {step}");
-                go_on(target, &sim, &mut rng, shard).await;
-                went_through
+                assert_eq!(
+                    observe(&target, shard).await.unwrap(),
+                    seen,
+                    "seed {seed}, step {step}"
+                );
+                check_still_usable(target, &sim, &mut rng, shard).await;
+                completed
             });
-            if went_through {
+            if completed {
                 break;
             }
         }
@@ -355,8 +359,8 @@ fn entries_after_the_cut_are_kept() {
 }
 
 /// Flips a bit in the first batch of a shard in every sealed file.
-fn spoil(sim: &SimEnv, shard: ShardId) -> usize {
-    let mut spoilt = 0;
+fn corrupt(sim: &SimEnv, shard: ShardId) -> usize {
+    let mut corrupted = 0;
     for (path, _) in sim.disk().files() {
         if !path.starts_with("/data/target") || path.extension().is_none_or(|e| e != "sealed") {
             continue;
@@ -366,13 +370,13 @@ fn spoil(sim: &SimEnv, shard: ShardId) -> usize {
         while at + 32 <= bytes.len() && bytes[at + 12] != 0 {
             let len = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
             if bytes[at + 12] == 1 && bytes[at + 14] == shard.0 as u8 {
-                spoilt += usize::from(sim.disk().flip_bit(&path, at as u64 + 34, 1));
+                corrupted += usize::from(sim.disk().flip_bit(&path, at as u64 + 34, 1));
                 break;
             }
             at += 32 + len;
         }
     }
-    spoilt
+    corrupted
 }
 
 #[test]
@@ -381,27 +385,27 @@ fn corruption_in_replaced_data_is_harmless() {
     for seed in 0..20 {
         run_sim(seed, async |sim| {
             let mut rng = Rng::new(seed);
-            let (source, target, cut) = two(&sim, &mut rng).await;
+            let (source, target, cut) = source_and_target(&sim, &mut rng).await;
             target.maintain().await.unwrap();
-            let expected = see(&source, ShardId(0)).await.unwrap();
-            let other = see(&target, ShardId(1)).await.unwrap();
-            if spoil(&sim, ShardId(0)) == 0 {
+            let expected = observe(&source, ShardId(0)).await.unwrap();
+            let other = observe(&target, ShardId(1)).await.unwrap();
+            if corrupt(&sim, ShardId(0)) == 0 {
                 return;
             }
             assert!(
                 target.verify().await.is_err(),
                 "seed {seed}: the corruption should be detectable"
             );
-            seen_damaged += u32::from(see(&target, ShardId(0)).await.is_err());
+            seen_damaged += u32::from(observe(&target, ShardId(0)).await.is_err());
             let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
             target.install(staged).await.unwrap();
-            assert_eq!(see(&target, ShardId(0)).await.unwrap(), expected, "seed {seed}");
+            assert_eq!(observe(&target, ShardId(0)).await.unwrap(), expected, "seed {seed}");
             target.verify().await.unwrap();
             let target = reopen(target, &sim, "/data/target", true).await;
-            assert_eq!(see(&target, ShardId(0)).await.unwrap(), expected, "seed {seed}");
-            assert_eq!(see(&target, ShardId(1)).await.unwrap(), other, "seed {seed}");
+            assert_eq!(observe(&target, ShardId(0)).await.unwrap(), expected, "seed {seed}");
+            assert_eq!(observe(&target, ShardId(1)).await.unwrap(), other, "seed {seed}");
             target.verify().await.unwrap();
-            go_on(target, &sim, &mut rng, ShardId(0)).await;
+            check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
         });
     }
     assert!(seen_damaged > 10, "{seen_damaged} of 20");
@@ -411,19 +415,19 @@ fn corruption_in_replaced_data_is_harmless() {
 fn full_disk_rejects_checkpoint_without_changes() {
     run_sim(1, async |sim| {
         let mut rng = Rng::new(1);
-        let (source, target, cut) = two(&sim, &mut rng).await;
-        let before = see(&target, ShardId(0)).await.unwrap();
+        let (source, target, cut) = source_and_target(&sim, &mut rng).await;
+        let before = observe(&target, ShardId(0)).await.unwrap();
         let files = sim.disk().files().len();
         sim.disk().set_capacity(Some(sim.disk().used_bytes() + 1_000));
         let full = send(&source, &target, ShardId(0), cut, &mut rng).await.err();
         assert!(matches!(full, Some(JournalError::DiskFull { .. })), "{full:?}");
         assert_eq!(sim.disk().files().len(), files, "no files should be left behind");
         sim.disk().set_capacity(None);
-        assert_eq!(see(&target, ShardId(0)).await.unwrap(), before);
+        assert_eq!(observe(&target, ShardId(0)).await.unwrap(), before);
         let file = sim.disk().mount();
         assert!(file.open(Path::new("/data/target/META")).unwrap().len().unwrap() > 0);
         let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
         target.install(staged).await.unwrap();
-        go_on(target, &sim, &mut rng, ShardId(0)).await;
+        check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
     });
 }

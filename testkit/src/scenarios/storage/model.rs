@@ -1,14 +1,14 @@
 //! A model of the log's allowed contents, derived from its responses and from what was read.
 //!
 //! A batch is *in flight* until it gets a response. Once it is acknowledged or seen by a reader, it
-//! is *committed* permanently. If it is rejected with [`Effect::None`], it must never be seen. If
+//! is *committed* permanently. If it is rejected with [`CommitStatus::None`], it must never be seen. If
 //! its outcome is unknown, or it was in flight when the process stopped, it must be present
 //! completely or not at all; reading everything after a restart settles that permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use duractor_journal::{
-    AppendBatch, Appended, Effect, EntityId, EventRecord, Head, JournalError, Position, Seq,
+    AppendBatch, Appended, CommitStatus, EntityId, EventRecord, Head, JournalError, Position, Seq,
     ShardId, Term,
 };
 
@@ -18,11 +18,11 @@ use crate::simulator::report::{Checked, violated};
 /// The known state of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    Flying,
+    InFlight,
     Unknown,
     /// Acknowledged or seen by a reader. Holds the position of its last event.
-    Kept(Position),
-    Refused,
+    Committed(Position),
+    Rejected,
     /// Not present after a restart.
     Absent,
 }
@@ -95,33 +95,34 @@ impl Model {
         let number = self.sent.len();
         let at = self.entities[entity].batches.entry(batch.expected_seq.next()).or_default();
         at.push(number);
-        self.sent.push(Sent { entity, batch, state: State::Flying });
+        self.sent.push(Sent { entity, batch, state: State::InFlight });
     }
 
     /// Returns an entity's last confirmed sequence number.
-    pub(super) fn kept_to(&self, entity: usize) -> Seq {
+    pub(super) fn committed_to(&self, entity: usize) -> Seq {
         let batches = self.entities[entity].batches.values().flatten();
-        let kept = batches.map(|n| &self.sent[*n]).filter(|s| matches!(s.state, State::Kept(_)));
+        let kept =
+            batches.map(|n| &self.sent[*n]).filter(|s| matches!(s.state, State::Committed(_)));
         kept.map(Sent::last).max().unwrap_or_default()
     }
 
     /// Records the response to a batch.
-    pub(super) fn answered(
+    pub(super) fn record_response(
         &mut self,
         number: usize,
-        answer: &Result<Appended, JournalError>,
+        response: &Result<Appended, JournalError>,
     ) -> Checked {
         let sent = &mut self.sent[number];
-        match (answer, sent.state) {
-            (Ok(appended), State::Flying | State::Kept(_)) => {
+        match (response, sent.state) {
+            (Ok(appended), State::InFlight | State::Committed(_)) => {
                 if appended.last_seq != sent.last() {
-                    let told = appended.last_seq;
+                    let reported = appended.last_seq;
                     return violated(format!(
                         "batch #{number} was acknowledged with the wrong last sequence number \
-                         {told}"
+                         {reported}"
                     ));
                 }
-                if let State::Kept(seen) = sent.state
+                if let State::Committed(seen) = sent.state
                     && seen != appended.position
                 {
                     return violated(format!(
@@ -129,7 +130,7 @@ impl Model {
                          read at"
                     ));
                 }
-                sent.state = State::Kept(appended.position);
+                sent.state = State::Committed(appended.position);
                 self.acked += 1;
                 let last = &mut self.last[usize::from(self.entities[sent.entity].shard.0)];
                 if appended.position <= *last {
@@ -137,13 +138,13 @@ impl Model {
                 }
                 *last = appended.position;
             }
-            (Err(error), State::Flying) => {
-                sent.state = match error.effect() {
-                    Effect::None => State::Refused,
-                    Effect::Unknown => State::Unknown,
+            (Err(error), State::InFlight) => {
+                sent.state = match error.commit_status() {
+                    CommitStatus::None => State::Rejected,
+                    CommitStatus::Unknown => State::Unknown,
                 };
             }
-            (Err(error), State::Kept(_)) => {
+            (Err(error), State::Committed(_)) => {
                 return violated(format!("batch #{number} was read before it failed: {error}"));
             }
             (_, state) => {
@@ -156,15 +157,15 @@ impl Model {
     }
 
     /// Records the response to a deletion. `to` is its effective deletion point.
-    pub(super) fn deleted(&mut self, entity: usize, to: Seq, answer: &Result<(), JournalError>) {
+    pub(super) fn deleted(&mut self, entity: usize, to: Seq, response: &Result<(), JournalError>) {
         let entity = &mut self.entities[entity];
         let at = entity.deletions.iter().position(|pending| *pending == to);
-        match answer {
+        match response {
             Ok(()) => {
                 self.acked += 1;
                 entity.deleted_to = entity.deleted_to.max(to);
             }
-            Err(error) if error.effect() == Effect::Unknown => return,
+            Err(error) if error.commit_status() == CommitStatus::Unknown => return,
             Err(_) => {}
         }
         at.map(|at| entity.deletions.swap_remove(at));
@@ -172,8 +173,8 @@ impl Model {
 
     /// Records that the process stopped, which makes the outcome of all batches in flight unknown.
     pub(super) fn ended(&mut self) {
-        let flying = self.sent.iter_mut().filter(|sent| sent.state == State::Flying);
-        flying.for_each(|sent| sent.state = State::Unknown);
+        let in_flight = self.sent.iter_mut().filter(|sent| sent.state == State::InFlight);
+        in_flight.for_each(|sent| sent.state = State::Unknown);
     }
 
     /// Returns the first batch numbered `from` or higher that is absent and may be resent.
@@ -183,8 +184,8 @@ impl Model {
     }
 
     /// Returns the first batch that has not received a response.
-    pub(super) fn flying(&self) -> Option<usize> {
-        self.sent.iter().position(|sent| sent.state == State::Flying)
+    pub(super) fn in_flight(&self) -> Option<usize> {
+        self.sent.iter().position(|sent| sent.state == State::InFlight)
     }
 
     /// Checks a record from any read and marks its batch as committed. Returns the batch number.
@@ -217,12 +218,12 @@ impl Model {
         let rest = (count - 1 - at) as u64;
         let position = Position::from_u64(record.position.to_u64() + rest);
         match sent.state {
-            State::Flying | State::Unknown => sent.state = State::Kept(position),
-            State::Kept(known) if known == position => {}
-            State::Kept(known) => {
+            State::InFlight | State::Unknown => sent.state = State::Committed(position),
+            State::Committed(known) if known == position => {}
+            State::Committed(known) => {
                 return violated(format!("{name} moved from {known} to {position}"));
             }
-            State::Refused => {
+            State::Rejected => {
                 return violated(format!("{name} is present, but batch #{number} was rejected"));
             }
             State::Absent => {
@@ -252,7 +253,7 @@ impl Model {
         if next.0 != last_seq.max(deleted_to).0 + 1 {
             return violated(format!("{name} ends before {next}, but its head is {last_seq}"));
         }
-        let kept = self.kept_to(index).max(self.entities[index].seen_to);
+        let kept = self.committed_to(index).max(self.entities[index].seen_to);
         if last_seq < kept {
             return violated(format!("{name} ends at {last_seq}, but {kept} was committed"));
         }
@@ -266,7 +267,7 @@ impl Model {
             }
             let deleted = sent.last() <= deleted_to;
             match sent.state {
-                State::Kept(_) if !inside && !deleted => {
+                State::Committed(_) if !inside && !deleted => {
                     return violated(format!("{name}: batch #{n} is lost"));
                 }
                 // If the batch's range is deleted, its presence cannot be determined.

@@ -28,7 +28,7 @@ pub(super) struct Plan {
     /// Whether `crash_at` counts from before the store is opened rather than after.
     pub(super) early: bool,
     /// Free disk space at the start of the lifetime, in bytes. The limit is lifted later.
-    pub(super) room: Option<u64>,
+    pub(super) free_bytes: Option<u64>,
     pub(super) steps: u64,
     pub(super) end: End,
 }
@@ -40,7 +40,7 @@ impl Plan {
             rules: rules(rng),
             crash_at,
             early: rng.chance(0.5),
-            room: rng.chance(0.2).then(|| rng.below(150 << 10)),
+            free_bytes: rng.chance(0.2).then(|| rng.below(150 << 10)),
             steps: 1 + log_below(rng, 60),
             end: match rng.below(10) {
                 0..4 => End::Crash,
@@ -52,9 +52,9 @@ impl Plan {
     }
 
     /// Returns a plan without faults, under which every operation must succeed.
-    pub(super) fn calm() -> Self {
+    pub(super) fn fault_free() -> Self {
         let end = End::Shutdown;
-        Self { rules: Vec::new(), crash_at: None, early: false, room: None, steps: 5, end }
+        Self { rules: Vec::new(), crash_at: None, early: false, free_bytes: None, steps: 5, end }
     }
 
     /// Returns whether individual disk operations can fail.
@@ -65,7 +65,7 @@ impl Plan {
     /// Applies the faults to the disk. Call this before opening the store.
     pub(super) fn begin(&self, disk: &SimDisk) {
         disk.heal();
-        disk.set_capacity(self.room.map(|room| disk.used_bytes() + room));
+        disk.set_capacity(self.free_bytes.map(|free_bytes| disk.used_bytes() + free_bytes));
         self.rules.iter().for_each(|rule| disk.inject(rule.clone()));
         if let (Some(n), true) = (self.crash_at, self.early) {
             disk.crash_at(n);

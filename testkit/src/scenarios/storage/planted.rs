@@ -173,9 +173,9 @@ struct WrappedFile {
 }
 
 impl WrappedFile {
-    fn is_there(&self, offset: u64, data: &[u8]) -> bool {
-        let mut there = vec![0; data.len()];
-        self.file.read_exact_at(offset, &mut there).is_ok() && there == data
+    fn already_contains(&self, offset: u64, data: &[u8]) -> bool {
+        let mut existing = vec![0; data.len()];
+        self.file.read_exact_at(offset, &mut existing).is_ok() && existing == data
     }
 }
 
@@ -189,7 +189,7 @@ impl DiskFile for WrappedFile {
             Planted::AckBeforeFsync if self.late.swap(false, Ordering::Relaxed) => {
                 self.file.sync_data()?;
             }
-            Planted::NoRewrite if self.is_there(offset, data) => return Ok(()),
+            Planted::NoRewrite if self.already_contains(offset, data) => return Ok(()),
             _ => {}
         }
         self.file.write_at(offset, data)

@@ -77,13 +77,13 @@ fn wrong<C: Command>(
 where
     Desk: Handle<C>,
 {
-    let of = Of::<Desk> { id: id(), commands: Mutex::default() };
+    let of = TypedSubject::<Desk> { id: id(), commands: Mutex::default() };
     let (number, _) = of.begin::<C>(1, command.encode().expect("it encodes"));
     let reply = testing::encode_reply::<C>(&reply).expect("it encodes");
-    of.end(number, Settled::Replied { at: 2, reply, again: false });
+    of.end(number, CommandOutcome::Replied { at: 2, reply, again: false });
     let mut commands = of.commands();
     commands[0].seen.push((Seq::ZERO, Timestamp(7)));
-    let book = Book::<Desk>::read(journal, settings).expect("it decodes");
+    let book = JournalModel::<Desk>::read(journal, settings).expect("it decodes");
     let checked = book.check(&Desk, &[&commands[0]], &book.states[journal.len()]);
     checked.err().map(|wrong| wrong.what)
 }

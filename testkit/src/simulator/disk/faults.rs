@@ -72,7 +72,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    fn strikes(self, op: Op) -> bool {
+    fn applies_to(self, op: Op) -> bool {
         match self {
             Self::Eio | Self::Crash => true,
             Self::Full => matches!(op, Op::Create | Op::Write | Op::SetLen | Op::Sync),
@@ -126,7 +126,7 @@ impl Rule {
     /// Panics if the fault does not apply to that kind of operation.
     #[must_use]
     pub fn on(op: Op, fault: Fault) -> Self {
-        assert!(fault.strikes(op), "{fault:?} does not apply to {op:?}");
+        assert!(fault.applies_to(op), "{fault:?} does not apply to {op:?}");
         Self { op: Some(op), file: None, when: When::From(1), fault, seen: 0 }
     }
 
@@ -175,11 +175,11 @@ impl Rule {
         Self { seen: other.seen, ..self.clone() } == *other
     }
 
-    fn strikes(&mut self, op: Op, path: &Path, rng: &mut Rng) -> bool {
+    fn applies_to(&mut self, op: Op, path: &Path, rng: &mut Rng) -> bool {
         let of_op = self.op.map_or_else(|| op.changes(), |of| of == op);
         let of_file =
             self.file.as_ref().is_none_or(|part| path.to_string_lossy().contains(part.as_str()));
-        if !of_op || !of_file || !self.fault.strikes(op) {
+        if !of_op || !of_file || !self.fault.applies_to(op) {
             return false;
         }
         self.seen += 1;
@@ -246,13 +246,13 @@ impl DiskFaults {
     /// Returns the fault to inject into this operation. Every matching rule counts the operation,
     /// even if an earlier rule wins.
     pub(super) fn draw(&mut self, op: Op, path: &Path, rng: &mut Rng) -> Option<Fault> {
-        let mut struck = None;
+        let mut injected = None;
         for rule in &mut self.rules {
-            if rule.strikes(op, path, rng) {
-                struck = struck.or(Some(rule.fault));
+            if rule.applies_to(op, path, rng) {
+                injected = injected.or(Some(rule.fault));
             }
         }
-        struck
+        injected
     }
 }
 

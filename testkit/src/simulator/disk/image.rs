@@ -22,7 +22,7 @@ pub enum Keep {
 
 impl Keep {
     /// Resolves `Random` to a concrete choice.
-    pub(super) fn drawn(self, rng: &mut Rng) -> Self {
+    pub(super) fn resolve(self, rng: &mut Rng) -> Self {
         match self {
             Self::Random => [Self::None, Self::All, Self::Sectors, Self::Torn][rng.index(4)],
             chosen => chosen,
@@ -137,7 +137,7 @@ impl Image {
         if self.pending.is_empty() && !self.marked_clean {
             return;
         }
-        match keep.drawn(rng) {
+        match keep.resolve(rng) {
             Keep::All => self.sync(),
             Keep::Sectors => self.keep_sectors(sector, rng),
             Keep::Torn => self.keep_torn(sector, rng),
@@ -203,12 +203,12 @@ impl Image {
 
     /// Corrupts a range in the volatile, durable and pending data, unlike a write. `f` receives
     /// each byte's offset in the range and its value.
-    pub(super) fn spoil(&mut self, range: Range<usize>, f: impl Fn(usize, u8) -> u8) {
-        spoil_in(&mut self.volatile, 0, &range, &f);
-        spoil_in(&mut self.durable, 0, &range, &f);
+    pub(super) fn corrupt(&mut self, range: Range<usize>, f: impl Fn(usize, u8) -> u8) {
+        corrupt_in(&mut self.volatile, 0, &range, &f);
+        corrupt_in(&mut self.durable, 0, &range, &f);
         for change in &mut self.pending {
             if let Change::Write { offset, data } = change {
-                spoil_in(data, *offset, &range, &f);
+                corrupt_in(data, *offset, &range, &f);
             }
         }
     }
@@ -227,7 +227,7 @@ fn parts(range: Range<usize>, sector: usize) -> impl Iterator<Item = Range<usize
         .filter(|part| !part.is_empty())
 }
 
-fn spoil_in(bytes: &mut [u8], at: usize, range: &Range<usize>, f: &impl Fn(usize, u8) -> u8) {
+fn corrupt_in(bytes: &mut [u8], at: usize, range: &Range<usize>, f: &impl Fn(usize, u8) -> u8) {
     let start = range.start.max(at);
     let end = range.end.min(at + bytes.len());
     for place in start..end {

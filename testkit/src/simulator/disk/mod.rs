@@ -85,7 +85,7 @@ use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 
 pub use faults::{DiskCounts, DiskFaults, Fault, Op, Rule};
 pub use image::Keep;
-use mount::{Mount, Shared, lock};
+use mount::{Mount, SharedState, lock};
 use state::State;
 
 /// A simulated disk with controls for crashes and fault injection.
@@ -93,7 +93,7 @@ use state::State;
 /// Used directly as a [`Disk`], it serves whichever process is running. The disk returned by
 /// [`SimDisk::mount`] serves only the current process.
 pub struct SimDisk {
-    shared: Shared,
+    shared: SharedState,
 }
 
 impl SimDisk {
@@ -152,7 +152,7 @@ impl SimDisk {
     }
 
     /// Returns an empty disk of the same kind, with no fault rules or capacity limit.
-    pub(crate) fn emptied(&self, seed: u64) -> Arc<Self> {
+    pub(crate) fn empty_replacement(&self, seed: u64) -> Arc<Self> {
         let state = self.state();
         let DiskFaults { sector_bytes, unordered_names, .. } = state.faults;
         Self::new(seed, DiskFaults { sector_bytes, unordered_names, ..DiskFaults::default() })
@@ -193,7 +193,7 @@ impl SimDisk {
     }
 
     /// Removes one rule equal to `rule`, if there is one.
-    pub(crate) fn withdraw(&self, rule: &Rule) {
+    pub(crate) fn remove_rule(&self, rule: &Rule) {
         let mut state = self.state();
         let rules = &mut state.faults.rules;
         if let Some(at) = rules.iter().position(|other| other.is(rule)) {
@@ -302,7 +302,7 @@ impl SimDisk {
     }
 
     /// Returns whether bits were flipped, in which case files may fail verification.
-    pub(crate) fn has_rotted(&self) -> bool {
+    pub(crate) fn has_flipped_bits(&self) -> bool {
         self.state().counts.flipped() > 0
     }
 

@@ -13,16 +13,16 @@ use super::{
     state::{Boot, State},
 };
 
-pub(super) type Shared = Arc<Mutex<State>>;
+pub(super) type SharedState = Arc<Mutex<State>>;
 
-pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, State> {
+pub(super) fn lock(shared: &SharedState) -> MutexGuard<'_, State> {
     // A test that panicked while holding the lock fails anyway; keep its disk inspectable.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The disk as one process sees it.
 pub(super) struct Mount {
-    pub(super) shared: Shared,
+    pub(super) shared: SharedState,
     pub(super) boot: Boot,
 }
 
@@ -71,7 +71,7 @@ impl Disk for Mount {
 }
 
 struct SimFile {
-    shared: Shared,
+    shared: SharedState,
     boot: Boot,
     id: FileId,
 }
@@ -105,7 +105,7 @@ impl Drop for SimFile {
 }
 
 struct SimLock {
-    shared: Shared,
+    shared: SharedState,
     boot: Boot,
     path: PathBuf,
 }

@@ -42,7 +42,7 @@ impl Change {
     }
 
     /// Returns whether the outcome depends on the order of the two changes.
-    fn meets(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         let paths = other.paths();
         (self.id().is_some() && self.id() == other.id())
             || self.paths().iter().any(|path| paths.contains(path))
@@ -174,7 +174,8 @@ impl Names {
         for i in (0..=last).rev() {
             taken[i] = !self.unordered
                 || pending[i].is_in(dir)
-                || (i + 1..=last).any(|later| taken[later] && pending[later].meets(&pending[i]));
+                || (i + 1..=last)
+                    .any(|later| taken[later] && pending[later].conflicts_with(&pending[i]));
         }
         for (change, taken) in pending.into_iter().zip(taken) {
             if taken {
@@ -196,7 +197,7 @@ impl Names {
     /// Simulates a power loss.
     pub(super) fn crash(&mut self, keep: Keep, rng: &mut Rng) {
         let pending = std::mem::take(&mut self.pending);
-        let keep = keep.drawn(rng);
+        let keep = keep.resolve(rng);
         let first = match keep {
             Keep::None | Keep::Random => 0,
             Keep::All => pending.len(),

@@ -18,7 +18,7 @@ impl State {
     // ----- directory entries
 
     pub(super) fn create_dir_all(&mut self, boot: Boot, dir: &Path) -> io::Result<()> {
-        let fault = self.begin_whole(boot, Op::CreateDir, dir)?;
+        let fault = self.begin_atomic(boot, Op::CreateDir, dir)?;
         let done = if dir.ancestors().any(|above| self.names.get(above).is_some()) {
             Err(io::ErrorKind::AlreadyExists.into())
         } else {
@@ -29,14 +29,14 @@ impl State {
     }
 
     pub(super) fn list(&mut self, boot: Boot, dir: &Path) -> io::Result<Vec<String>> {
-        let fault = self.begin_whole(boot, Op::List, dir)?;
+        let fault = self.begin_atomic(boot, Op::List, dir)?;
         let done =
             if self.names.is_dir(dir) { Ok(self.names.list(dir)) } else { Err(not_found(dir)) };
         self.end(fault, done)
     }
 
     pub(super) fn create(&mut self, boot: Boot, path: &Path) -> io::Result<FileId> {
-        let fault = self.begin_whole(boot, Op::Create, path)?;
+        let fault = self.begin_atomic(boot, Op::Create, path)?;
         let done = if self.names.get(path).is_some() || self.names.is_dir(path) {
             Err(io::ErrorKind::AlreadyExists.into())
         } else {
@@ -46,7 +46,7 @@ impl State {
     }
 
     pub(super) fn open(&mut self, boot: Boot, path: &Path) -> io::Result<FileId> {
-        let fault = self.begin_whole(boot, Op::Open, path)?;
+        let fault = self.begin_atomic(boot, Op::Open, path)?;
         let done = match self.names.get(path) {
             Some(id) => Ok(self.hold(id)),
             None if self.names.is_dir(path) => Err(io::ErrorKind::IsADirectory.into()),
@@ -56,7 +56,7 @@ impl State {
     }
 
     pub(super) fn rename(&mut self, boot: Boot, from: &Path, to: &Path) -> io::Result<()> {
-        let fault = self.begin_whole(boot, Op::Rename, from)?;
+        let fault = self.begin_atomic(boot, Op::Rename, from)?;
         self.note(xxh3_64(to.as_os_str().as_encoded_bytes()));
         let done = self.rename_now(from, to);
         self.end(fault, done)
@@ -85,7 +85,7 @@ impl State {
     }
 
     pub(super) fn remove(&mut self, boot: Boot, path: &Path) -> io::Result<()> {
-        let fault = self.begin_whole(boot, Op::Remove, path)?;
+        let fault = self.begin_atomic(boot, Op::Remove, path)?;
         let done = match self.names.get(path) {
             Some(id) => {
                 self.names.unlink(path, id);
@@ -106,7 +106,7 @@ impl State {
         match fault {
             None => {
                 self.names.sync(dir);
-                self.forget_gone();
+                self.free_unreachable();
             }
             Some(Fault::Lie | Fault::Crash) => {}
             Some(fault) => {
@@ -118,7 +118,7 @@ impl State {
     }
 
     pub(super) fn lock(&mut self, boot: Boot, path: &Path) -> io::Result<()> {
-        let fault = self.begin_whole(boot, Op::Lock, path)?;
+        let fault = self.begin_atomic(boot, Op::Lock, path)?;
         let done = match self.names.get(path) {
             Some(_) => Ok(()),
             None if self.names.is_dir(path) => Err(io::ErrorKind::IsADirectory.into()),
@@ -204,8 +204,8 @@ impl State {
     /// Writes as many bytes as the capacity allows.
     fn write_now(&mut self, id: FileId, at: usize, data: &[u8]) -> io::Result<()> {
         let len = self.image(id)?.len();
-        let room = len.saturating_add(self.free());
-        let fits = data.len().min(room.saturating_sub(at));
+        let max_len = len.saturating_add(self.free());
+        let fits = data.len().min(max_len.saturating_sub(at));
         self.image(id)?.write(at, &data[..fits]);
         if fits < data.len() { Err(self.full()) } else { Ok(()) }
     }

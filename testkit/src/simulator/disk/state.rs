@@ -87,7 +87,7 @@ impl State {
     pub(super) fn begin(&mut self, boot: Boot, op: Op, path: &Path) -> io::Result<Option<Fault>> {
         self.admit(boot, op, xxh3_64(path.as_os_str().as_encoded_bytes()))?;
         let fault = self.faults.draw(op, path, &mut self.rng);
-        Ok(fault.inspect(|fault| self.struck(*fault)))
+        Ok(fault.inspect(|fault| self.record_fault(*fault)))
     }
 
     /// Like `begin`, for an operation on an open file.
@@ -95,7 +95,7 @@ impl State {
         self.admit(boot, op, id)?;
         let path = self.inodes.get(&id).map_or(Path::new(""), |inode| &inode.path);
         let fault = self.faults.draw(op, path, &mut self.rng);
-        Ok(fault.inspect(|fault| self.struck(*fault)))
+        Ok(fault.inspect(|fault| self.record_fault(*fault)))
     }
 
     fn admit(&mut self, boot: Boot, op: Op, subject: u64) -> io::Result<()> {
@@ -108,7 +108,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn struck(&mut self, fault: Fault) {
+    pub(super) fn record_fault(&mut self, fault: Fault) {
         *self.counts.faults.entry(fault).or_default() += 1;
         self.note(!(fault as u64));
     }
@@ -126,7 +126,7 @@ impl State {
     }
 
     /// Like `begin`, for operations that fail without effect on any fault other than a crash.
-    pub(super) fn begin_whole(
+    pub(super) fn begin_atomic(
         &mut self,
         boot: Boot,
         op: Op,
@@ -165,27 +165,27 @@ impl State {
         }
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.handles -= 1;
-            self.forget_if_gone(id);
+            self.free_if_unreachable(id);
         }
     }
 
     pub(super) fn unlink(&mut self, id: FileId) {
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.linked = false;
-            self.forget_if_gone(id);
+            self.free_if_unreachable(id);
         }
     }
 
     /// Frees a file that is unreachable and cannot reappear after a crash.
-    fn forget_if_gone(&mut self, id: FileId) {
+    fn free_if_unreachable(&mut self, id: FileId) {
         let unused = self.inodes.get(&id).is_some_and(|inode| !inode.takes_space());
         if unused && !self.names.may_return(id) {
             self.inodes.remove(&id);
         }
     }
 
-    /// Like `forget_if_gone`, for all files.
-    pub(super) fn forget_gone(&mut self) {
+    /// Like `free_if_unreachable`, for all files.
+    pub(super) fn free_unreachable(&mut self) {
         let names = &self.names;
         self.inodes.retain(|id, inode| inode.takes_space() || names.may_return(*id));
     }
@@ -217,7 +217,7 @@ impl State {
     }
 
     pub(super) fn full(&mut self) -> io::Error {
-        self.struck(Fault::Full);
+        self.record_fault(Fault::Full);
         Fault::Full.error()
     }
 
@@ -238,19 +238,19 @@ impl State {
         let Some(&(file, place)) = self.rng.pick(&places) else { return };
         // The bytes keep their offset within the sector.
         let start = place + at % sector;
-        self.spoil(file, start, data.len(), |i, _| data[i]);
+        self.corrupt(file, start, data.len(), |i, _| data[i]);
     }
 
     pub(super) fn zero(&mut self, id: FileId, sector: usize) {
         let bytes = self.sector();
-        self.spoil(id, sector * bytes, bytes, |_, _| 0);
+        self.corrupt(id, sector * bytes, bytes, |_, _| 0);
     }
 
-    fn spoil(&mut self, id: FileId, at: usize, len: usize, f: impl Fn(usize, u8) -> u8) {
+    fn corrupt(&mut self, id: FileId, at: usize, len: usize, f: impl Fn(usize, u8) -> u8) {
         self.note(id);
         self.note(at as u64);
         if let Some(inode) = self.inodes.get_mut(&id) {
-            inode.image.spoil(at..at + len, f);
+            inode.image.corrupt(at..at + len, f);
         }
     }
 
@@ -265,7 +265,7 @@ impl State {
         if self.inodes.get(&id).is_none_or(|inode| at >= inode.image.len()) {
             return false;
         }
-        self.spoil(id, at, 1, |_, byte| byte ^ (1 << (bit % 8)));
+        self.corrupt(id, at, 1, |_, byte| byte ^ (1 << (bit % 8)));
         self.counts.flipped += 1;
         true
     }
@@ -311,7 +311,7 @@ impl State {
         for inode in self.inodes.values_mut() {
             inode.handles = 0;
         }
-        self.forget_gone();
+        self.free_unreachable();
         self.note(self.boot);
     }
 }

@@ -27,9 +27,9 @@ use std::{
 use duractor_journal::NodeId;
 
 pub(crate) use self::{
-    place::{Place, Process},
+    place::{Machine, Process},
     site::Site,
-    whole::all_whole,
+    whole::is_fully_replicated,
 };
 use crate::simulator::{
     disk::{DiskFaults, Keep, SimDisk},
@@ -42,7 +42,7 @@ use crate::simulator::{
 pub(crate) type Boot = u64;
 
 /// The state of machines after their processes have ended, from which other runs can continue.
-pub(crate) struct Left {
+pub(crate) struct SavedMachines {
     disks: BTreeMap<NodeId, Arc<SimDisk>>,
     /// How long the machines ran.
     time: Duration,
@@ -51,7 +51,7 @@ pub(crate) struct Left {
 /// All machines of a run.
 pub(crate) struct Machines {
     pub(crate) net: Arc<SimNetwork>,
-    pub(crate) nodes: BTreeMap<NodeId, Place>,
+    pub(crate) nodes: BTreeMap<NodeId, Machine>,
     boots: AtomicU64,
 }
 
@@ -60,26 +60,30 @@ impl Machines {
     pub(crate) fn new(nodes: u32, net: NetConfig, disk: &DiskFaults, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = || SimEnv::with_faults(rng.next_u64(), disk.clone());
-        let nodes = (1..=nodes).map(|n| (NodeId(n), Place::new(NodeId(n), env()))).collect();
+        let nodes = (1..=nodes).map(|n| (NodeId(n), Machine::new(NodeId(n), env()))).collect();
         Self { net, nodes, boots: AtomicU64::new(0) }
     }
 
     /// Restores machines from the state that an earlier run left.
-    pub(crate) fn used(left: &Left, net: NetConfig, rng: &mut Rng) -> Self {
+    pub(crate) fn used(left: &SavedMachines, net: NetConfig, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = |disk| SimEnv::used(rng.next_u64(), disk, left.time);
-        let nodes = left.disks.iter().map(|(id, disk)| (*id, Place::new(*id, env(disk)))).collect();
+        let nodes =
+            left.disks.iter().map(|(id, disk)| (*id, Machine::new(*id, env(disk)))).collect();
         Self { net, nodes, boots: AtomicU64::new(0) }
     }
 
     /// Captures the state of machines that ran for `time`. Their processes must have ended.
-    pub(crate) fn leave(&self, time: Duration) -> Left {
-        let copy = |place: &Place| {
+    pub(crate) fn leave(&self, time: Duration) -> SavedMachines {
+        let copy = |place: &Machine| {
             let disk = place.sim().disk().fork(0);
             disk.crash_keeping(Keep::All);
             disk
         };
-        Left { disks: self.nodes.iter().map(|(id, place)| (*id, copy(place))).collect(), time }
+        SavedMachines {
+            disks: self.nodes.iter().map(|(id, place)| (*id, copy(place))).collect(),
+            time,
+        }
     }
 
     /// Returns the listen addresses of all nodes.

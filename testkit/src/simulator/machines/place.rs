@@ -9,17 +9,17 @@ use duractor::{Node, cluster::Cluster};
 use duractor_journal::NodeId;
 use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 
-use super::{Boot, wires::Wires};
+use super::{Boot, wires::SimLinks};
 use crate::simulator::env::SimEnv;
 
 /// A simulated machine: a disk and an optional process.
-pub(crate) struct Place {
+pub(crate) struct Machine {
     pub(crate) id: NodeId,
-    state: Mutex<PlaceState>,
+    state: Mutex<MachineState>,
     pub(super) changed: Notify,
 }
 
-pub(super) struct PlaceState {
+pub(super) struct MachineState {
     pub(super) sim: Arc<SimEnv>,
     pub(super) disks: u64,
     /// The process, set as soon as it starts.
@@ -33,7 +33,7 @@ pub(super) struct PlaceState {
 pub(crate) struct Process {
     pub(crate) node: NodeId,
     pub(crate) boot: Boot,
-    pub(super) wires: Arc<Wires>,
+    pub(super) wires: Arc<SimLinks>,
     pub(super) dead: AtomicBool,
     pub(super) up: Mutex<Up>,
 }
@@ -59,14 +59,14 @@ impl Process {
     }
 }
 
-impl Place {
+impl Machine {
     pub(super) fn new(id: NodeId, sim: SimEnv) -> Self {
         let sim = Arc::new(sim);
-        let state = PlaceState { sim, disks: 0, process: None, life: None, frozen: None };
+        let state = MachineState { sim, disks: 0, process: None, life: None, frozen: None };
         Self { id, state: Mutex::new(state), changed: Notify::new() }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, PlaceState> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, MachineState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use duractor::{
     Env, Node, NodeBuilder,
-    cluster::{Cluster, ClusterError, Parts, balance::Rules, discovery::Fixed},
+    cluster::{Cluster, ClusterComponents, ClusterError, balance::Rules, discovery::Fixed},
     config::Loader,
 };
 use duractor_journal::NodeId;
@@ -20,14 +20,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Boot, Machines, Place, Process, wires::Wires};
+use super::{Boot, Machine, Machines, Process, wires::SimLinks};
 use crate::simulator::{env::SimEnv, network::Stop};
 
 /// A timeout longer than any run, for callers that have their own bound.
 const LONGEST: Duration = Duration::from_secs(3_600);
 
 /// Number of scheduler yields that a run's tasks get to finish.
-const CLOSING_TURNS: usize = 2_000;
+const CLOSE_YIELDS: usize = 2_000;
 
 /// The owner of a set of machines, which defines what they run and observes what happens to them.
 pub(crate) trait Site: Send + Sync + Sized + 'static {
@@ -40,11 +40,11 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn violated(&self, what: String);
 
     /// Records that a process failed to start and will retry.
-    fn not_up(&self);
+    fn start_failed(&self);
 
     /// Records that a process cannot use its disk. This is a violation unless a disk fault explains
     /// it.
-    fn unfit(self: &Arc<Self>, _: &Process, what: String) {
+    fn disk_unusable(self: &Arc<Self>, _: &Process, what: String) {
         self.violated(what);
     }
 
@@ -69,7 +69,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
 
     // ----- accessors
 
-    fn place(&self, id: NodeId) -> &Place {
+    fn place(&self, id: NodeId) -> &Machine {
         &self.machines().nodes[&id]
     }
 
@@ -98,7 +98,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         let process = Arc::new(Process {
             node: id,
             boot,
-            wires: Wires::new(&self.machines().net, id),
+            wires: SimLinks::new(&self.machines().net, id),
             dead: AtomicBool::new(false),
             up: Mutex::default(),
         });
@@ -128,7 +128,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             process.wires.stop(how);
             self.stopped(process.boot);
             self.say(5, || format!("node {id}: process {} {how:?}", process.boot));
-            tokio::spawn(bury(process, life));
+            tokio::spawn(reap(process, life));
         }
         place.changed.notify_waiters();
     }
@@ -142,7 +142,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             if self.call(&process, LONGEST, host.shutdown()).await.is_none() {
                 return;
             }
-            let ledger = host.ledger();
+            let ledger = host.command_stats();
             if ledger.open() != 0 && !process.is_dead() {
                 self.violated(format!("node {id} has pending commands after shutdown: {ledger:?}"));
             }
@@ -201,13 +201,13 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     }
 
     /// Clears all network and machine faults. Nodes that are down stay down.
-    fn mend(&self) {
+    fn clear_faults(&self) {
         self.say(70, || "all faults healed".into());
         self.machines().net.heal();
-        self.machines().nodes.values().for_each(|place| self.mend_one(place));
+        self.machines().nodes.values().for_each(|place| self.clear_machine_faults(place));
     }
 
-    fn mend_one(&self, place: &Place) {
+    fn clear_machine_faults(&self, place: &Machine) {
         place.sim().disk().heal();
         place.sim().disk().set_capacity(None);
         place.sim().end_stall();
@@ -220,7 +220,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         self.say(70, || "all faults healed".into());
         self.machines().net.heal();
         for place in self.machines().nodes.values() {
-            self.mend_one(place);
+            self.clear_machine_faults(place);
             self.start(place.id, false);
         }
     }
@@ -231,7 +231,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             self.machines().nodes.keys().for_each(|id| self.stop(*id, Stop::Killed));
             // Let leftover tasks finish without advancing time. A task that spins because of a
             // planted bug would keep the clock from advancing.
-            for _ in 0..CLOSING_TURNS {
+            for _ in 0..CLOSE_YIELDS {
                 tokio::task::yield_now().await;
             }
             self.machines().nodes.values().for_each(|place| place.sim().disk().scrap());
@@ -239,17 +239,17 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     }
 
     /// Makes a call on a process. Returns `None` if the process ends first or does not reply within
-    /// `patience`.
+    /// `time_limit`.
     fn call<T: Send>(
         &self,
         process: &Process,
-        patience: Duration,
+        time_limit: Duration,
         call: impl Future<Output = T> + Send,
     ) -> impl Future<Output = Option<T>> + Send {
         async move {
             let place = self.place(process.node);
             place.thawed().await;
-            let mut call = std::pin::pin!(timeout(patience, call));
+            let mut call = std::pin::pin!(timeout(time_limit, call));
             let answer = loop {
                 let changed = place.changed.notified();
                 if process.is_dead() {
@@ -269,7 +269,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
 }
 
 /// Stops the leftover tasks of an ended process. They can reach neither the disk nor the network.
-async fn bury(process: Arc<Process>, life: Option<AbortHandle>) {
+async fn reap(process: Arc<Process>, life: Option<AbortHandle>) {
     if let Some(life) = life {
         life.abort();
     }
@@ -286,24 +286,24 @@ async fn bury(process: Arc<Process>, life: Option<AbortHandle>) {
 async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form: bool) {
     let env = site.env(sim);
     loop {
-        let error = match come_up(site, process, &env, form).await {
+        let error = match try_start(site, process, &env, form).await {
             Ok(()) => return,
             Err(error) => error,
         };
         form &= !matches!(error, ClusterError::AlreadyFormed { .. });
         site.say(3, || format!("node {} failed to start: {error}", process.node));
         if let ClusterError::Journal(error) = &error {
-            site.unfit(
+            site.disk_unusable(
                 process,
                 format!("S: node {} failed to open its journal: {error}", process.node),
             );
         }
-        site.not_up();
+        site.start_failed();
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn come_up<S: Site>(
+async fn try_start<S: Site>(
     site: &Arc<S>,
     process: &Process,
     env: &Env,
@@ -312,7 +312,7 @@ async fn come_up<S: Site>(
     let values = site.config(process.node).into_iter();
     let config =
         values.fold(Loader::new(), |loader, (key, value)| loader.set(key, value)).load()?;
-    let mut parts = Parts::new(config, env.clone(), process.wires.clone());
+    let mut parts = ClusterComponents::new(config, env.clone(), process.wires.clone());
     parts.discovery = vec![Arc::new(Fixed(parts.config.discovery.seeds.clone()))];
     parts.rules = site.rules();
     let cluster = match form {
@@ -327,7 +327,7 @@ async fn come_up<S: Site>(
             process.lock().host = Some(Arc::new(host));
         }
         Err(error) => {
-            site.unfit(
+            site.disk_unusable(
                 process,
                 format!("S: node {} failed to start its entity runtime: {error}", process.node),
             );

@@ -9,7 +9,7 @@ use super::Site;
 
 /// Returns whether every node is up and has joined, and every group has all of its replicas. Only
 /// then can any one disk be lost without losing acknowledged data.
-pub(crate) fn all_whole<S: Site>(site: &S, shards: u16) -> bool {
+pub(crate) fn is_fully_replicated<S: Site>(site: &S, shards: u16) -> bool {
     let clusters = site.machines().nodes.keys().map(|id| site.process(*id)?.0.up().cluster);
     let Some(clusters) = clusters.collect::<Option<Vec<_>>>() else { return false };
     let joined = |cluster: &Cluster| {
@@ -24,12 +24,12 @@ pub(crate) fn all_whole<S: Site>(site: &S, shards: u16) -> bool {
         let leads = |cluster: &&Cluster| cluster.groups().group(shard).role == Role::Leader;
         clusters.iter().filter(leads).max_by_key(|cluster| cluster.groups().group(shard).term)
     };
-    let whole = |shard| {
+    let replicated = |shard| {
         led(shard).is_some_and(|leader| {
             let group = leader.groups().group(shard);
             let voters = &group.voters;
             !group.changing && voters.len() == copies(leader) && voters.is_subset(&present)
         })
     };
-    clusters.iter().all(joined) && (0..shards).map(ShardId).all(whole)
+    clusters.iter().all(joined) && (0..shards).map(ShardId).all(replicated)
 }

@@ -12,14 +12,14 @@ use futures_util::future::BoxFuture;
 use crate::simulator::network::{SimNetwork, Stop};
 
 /// The links of one process.
-pub(crate) struct Wires {
+pub(crate) struct SimLinks {
     net: Arc<SimNetwork>,
     node: NodeId,
     /// Whether the process has ended. Its leftover tasks must not replace its successor's links.
     dead: AtomicBool,
 }
 
-impl Wires {
+impl SimLinks {
     pub(crate) fn new(net: &Arc<SimNetwork>, node: NodeId) -> Arc<Self> {
         Arc::new(Self { net: net.clone(), node, dead: AtomicBool::new(false) })
     }
@@ -36,7 +36,7 @@ impl Wires {
     }
 }
 
-impl Connect for Wires {
+impl Connect for SimLinks {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
         let connected =
             if self.is_dead() { Err(ClusterError::Closed) } else { Ok(self.net.start(me)) };

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use duractor_journal::{
     Member,
-    transport::{Channel, Class},
+    transport::{Channel, Priority},
 };
 
 use crate::simulator::rng::Rng;
@@ -17,7 +17,7 @@ pub(super) struct Sent {
     pub(super) to: Member,
     pub(super) session: u64,
     pub(super) channel: Channel,
-    pub(super) class: Class,
+    pub(super) class: Priority,
     pub(super) frame: Bytes,
     /// Whether this is a duplicate, which does not count against the window.
     pub(super) copy: bool,
@@ -25,7 +25,7 @@ pub(super) struct Sent {
 
 /// One direction of a link: the sender's view of its session, and the link's condition.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct Link {
     /// The sender's current session and the peer that it belongs to.
     pub(super) session: Option<(u64, Member)>,
     pub(super) delay_us: u64,
@@ -45,25 +45,25 @@ pub(super) struct Line {
     pub(super) held: VecDeque<Sent>,
 }
 
-impl Line {
+impl Link {
     pub(super) fn new(delay_us: u64, jitter_us: u64) -> Self {
         Self { delay_us, usual_us: delay_us, jitter_us, ..Self::default() }
     }
 
     /// Returns whether a frame of `bytes` fits in the window. A single frame always fits.
-    pub(super) fn has_room(&self, class: Class, bytes: usize, window: usize) -> bool {
-        let under_way = self.in_flight[lane(class)];
-        under_way == 0 || under_way + bytes <= window
+    pub(super) fn has_capacity(&self, class: Priority, bytes: usize, window: usize) -> bool {
+        let used = self.in_flight[lane(class)];
+        used == 0 || used + bytes <= window
     }
 
-    pub(super) fn takes(&mut self, class: Class, bytes: usize) {
+    pub(super) fn reserve(&mut self, class: Priority, bytes: usize) {
         self.in_flight[lane(class)] += bytes;
     }
 
-    pub(super) fn gave(&mut self, sent: &Sent) {
+    pub(super) fn release(&mut self, sent: &Sent) {
         if !sent.copy {
-            let under_way = &mut self.in_flight[lane(sent.class)];
-            *under_way = under_way.saturating_sub(sent.frame.len());
+            let used = &mut self.in_flight[lane(sent.class)];
+            *used = used.saturating_sub(sent.frame.len());
         }
     }
 
@@ -79,7 +79,7 @@ impl Line {
     pub(super) fn arrival_us(
         &mut self,
         now: u64,
-        class: Class,
+        class: Priority,
         bytes: usize,
         rng: &mut Rng,
     ) -> u64 {
@@ -98,6 +98,6 @@ impl Line {
     }
 }
 
-fn lane(class: Class) -> usize {
-    usize::from(class == Class::Bulk)
+fn lane(class: Priority) -> usize {
+    usize::from(class == Priority::Bulk)
 }

@@ -32,7 +32,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, NodeId, Transport,
-    transport::{Channel, Class, Receiver, SendError},
+    transport::{Channel, Priority, Receiver, SendError},
 };
 use tokio::{
     sync::Notify,
@@ -95,13 +95,13 @@ impl NetConfig {
     }
 
     /// Returns a channel's loss and duplication rates.
-    fn spoils(&self, channel: Channel) -> (f64, f64) {
+    fn fault_rates(&self, channel: Channel) -> (f64, f64) {
         let spared = self.channel.is_some_and(|only| only != channel);
         if spared { (0.0, 0.0) } else { (self.loss, self.duplicate) }
     }
 
     /// Returns a random loss or duplication rate of up to 8%.
-    pub(crate) fn draw_part(rng: &mut Rng) -> f64 {
+    pub(crate) fn draw_rate(rng: &mut Rng) -> f64 {
         0.08 * rng.below(100) as f64 / 100.0
     }
 }
@@ -138,11 +138,11 @@ pub struct NetCounts {
 
 /// A network of simulated nodes. It must be created within the runtime that runs the nodes.
 pub struct SimNetwork {
-    shared: Arc<Shared>,
-    carrier: AbortHandle,
+    shared: Arc<NetworkContext>,
+    delivery_task: AbortHandle,
 }
 
-struct Shared {
+struct NetworkContext {
     state: Mutex<State>,
     /// Notified when an event is due before the delivery task would wake up.
     sooner: Notify,
@@ -153,9 +153,9 @@ impl SimNetwork {
     #[must_use]
     pub fn new(seed: u64, config: NetConfig) -> Arc<Self> {
         let state = Mutex::new(State::new(seed, config));
-        let shared = Arc::new(Shared { state, sooner: Notify::new() });
-        let carrier = tokio::spawn(carry(Arc::downgrade(&shared))).abort_handle();
-        Arc::new(Self { shared, carrier })
+        let shared = Arc::new(NetworkContext { state, sooner: Notify::new() });
+        let delivery_task = tokio::spawn(run_delivery(Arc::downgrade(&shared))).abort_handle();
+        Arc::new(Self { shared, delivery_task })
     }
 
     /// Returns the address to pass to [`reach`](Transport::reach) for a node.
@@ -183,7 +183,7 @@ impl SimNetwork {
     }
 
     /// Restores traffic from `from` to `to`.
-    pub fn mend(&self, from: NodeId, to: NodeId) {
+    pub fn restore_link(&self, from: NodeId, to: NodeId) {
         self.change(|state| state.mend(from, to));
     }
 
@@ -227,7 +227,7 @@ impl SimNetwork {
     /// Breaks the session between two nodes, which then reconnect.
     pub fn break_session(&self, at: NodeId, peer: NodeId) {
         let calls = self.change(|state| state.break_session(at, peer));
-        tell(calls);
+        dispatch(calls);
     }
 
     /// Holds all traffic to and from a node until it is thawed.
@@ -246,7 +246,7 @@ impl SimNetwork {
         self.shared.lock().ends.get(&node).is_some_and(|end| end.frozen)
     }
 
-    /// Calls `then` when the node sends its `n`th journal frame of [`Class::Control`] from now. The
+    /// Calls `then` when the node sends its `n`th journal frame of [`Priority::Control`] from now. The
     /// callback runs inside the sending call, when the frame is in flight and nothing else has
     /// happened yet.
     pub fn after_control(&self, node: NodeId, n: u64, then: impl FnOnce() + Send + 'static) {
@@ -272,11 +272,11 @@ impl SimNetwork {
 
 impl Drop for SimNetwork {
     fn drop(&mut self) {
-        self.carrier.abort();
+        self.delivery_task.abort();
     }
 }
 
-impl Shared {
+impl NetworkContext {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -296,7 +296,7 @@ impl Shared {
 }
 
 /// Runs the delivery task, which delivers each event at its due time.
-async fn carry(shared: Weak<Shared>) {
+async fn run_delivery(shared: Weak<NetworkContext>) {
     loop {
         let Some(here) = shared.upgrade() else { return };
         let until = deliver(&here);
@@ -313,7 +313,7 @@ async fn carry(shared: Weak<Shared>) {
 }
 
 /// Delivers all due events and returns when the next one is due.
-fn deliver(shared: &Shared) -> Option<Instant> {
+fn deliver(shared: &NetworkContext) -> Option<Instant> {
     loop {
         let mut state = shared.lock();
         let now = state.now();
@@ -324,11 +324,11 @@ fn deliver(shared: &Shared) -> Option<Instant> {
         };
         let calls = state.arrive(arrival);
         drop(state);
-        tell(calls);
+        dispatch(calls);
     }
 }
 
-fn tell(calls: Vec<Call>) {
+fn dispatch(calls: Vec<Call>) {
     for (receiver, event) in calls {
         receiver.event(event);
     }
@@ -336,7 +336,7 @@ fn tell(calls: Vec<Call>) {
 
 /// The transport of one process.
 struct SimTransport {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkContext>,
     member: Member,
     boot: u64,
 }
@@ -364,7 +364,7 @@ impl Transport for SimTransport {
         &self,
         to: Member,
         channel: Channel,
-        class: Class,
+        class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
         if frame.len() > MAX_FRAME_BYTES {
@@ -374,7 +374,7 @@ impl Transport for SimTransport {
             state.send(self.member, to, (channel, class), frame)?;
             let counted = state.after_control.get_mut(&self.member.node);
             let due = counted.is_some_and(|(left, _)| {
-                *left -= u64::from((channel, class) == (Channel::Journal, Class::Control));
+                *left -= u64::from((channel, class) == (Channel::Journal, Priority::Control));
                 *left == 0
             });
             let then = due.then(|| state.after_control.remove(&self.member.node)).flatten();
@@ -416,7 +416,7 @@ impl Transport for SimTransport {
                 state.break_session(self.member.node, node)
             })
         });
-        tell(calls.flatten().unwrap_or_default());
+        dispatch(calls.flatten().unwrap_or_default());
     }
 
     fn peers(&self) -> Vec<Member> {

@@ -8,19 +8,19 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, NodeId,
-    transport::{Channel, Class, Event, Receiver, SendError},
+    transport::{Channel, Event, Priority, Receiver, SendError},
 };
 use tokio::time::Instant;
 
 use super::{
     NetConfig, NetCounts, Stop,
-    link::{Line, Sent},
+    link::{Link, Sent},
 };
 use crate::simulator::rng::{Rng, STEP, mix};
 
 /// A process as seen by the network.
 #[derive(Default)]
-pub(super) struct End {
+pub(super) struct Endpoint {
     pub(super) member: Option<Member>,
     pub(super) up: bool,
     /// Incremented on each start, which invalidates the transports of earlier processes.
@@ -70,8 +70,8 @@ pub(super) struct State {
     base: Instant,
     pub(super) rng: Rng,
     pub(super) config: NetConfig,
-    pub(super) ends: BTreeMap<NodeId, End>,
-    pub(super) lines: BTreeMap<(NodeId, NodeId), Line>,
+    pub(super) ends: BTreeMap<NodeId, Endpoint>,
+    pub(super) lines: BTreeMap<(NodeId, NodeId), Link>,
     queue: BTreeMap<(u64, u64), Arrival>,
     order: u64,
     sessions: u64,
@@ -79,7 +79,7 @@ pub(super) struct State {
     pub(super) hash: u64,
     /// The time until which the delivery task sleeps.
     pub(super) sleeps_until: u64,
-    /// Per node, the number of journal frames of [`Class::Control`] still to be sent before a
+    /// Per node, the number of journal frames of [`Priority::Control`] still to be sent before a
     /// callback runs.
     pub(super) after_control: BTreeMap<NodeId, (u64, Then)>,
 }
@@ -125,11 +125,11 @@ impl State {
         (first.key().0 <= now).then(|| first.remove())
     }
 
-    fn line(&mut self, from: NodeId, to: NodeId) -> &mut Line {
+    fn line(&mut self, from: NodeId, to: NodeId) -> &mut Link {
         if !self.lines.contains_key(&(from, to)) {
             let (least, most) = self.config.delay_us;
             let delay_us = least + self.rng.below(most.saturating_sub(least) + 1);
-            let line = Line::new(delay_us, self.config.jitter_us);
+            let line = Link::new(delay_us, self.config.jitter_us);
             self.lines.insert((from, to), line);
         }
         self.lines
@@ -155,12 +155,12 @@ impl State {
         let others: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != member.node).collect();
         let end = self.ends.entry(member.node).or_default();
         let boot = end.boot + 1;
-        *end = End { member: Some(member), up: true, boot, ..End::default() };
+        *end = Endpoint { member: Some(member), up: true, boot, ..Endpoint::default() };
         for other in others {
             self.line(member.node, other);
             self.line(other, member.node);
-            self.requiet(member.node, other);
-            self.requiet(other, member.node);
+            self.update_silence(member.node, other);
+            self.update_silence(other, member.node);
         }
         boot
     }
@@ -173,7 +173,7 @@ impl State {
         if !end.up {
             return;
         }
-        *end = End { member: end.member, boot: end.boot, ..End::default() };
+        *end = Endpoint { member: end.member, boot: end.boot, ..Endpoint::default() };
         // Cancel any handshake in flight. The next process must not complete it, especially as a
         // different member.
         self.queue.retain(|_, next| !matches!(next, Arrival::Up { at, .. } if *at == node));
@@ -184,7 +184,7 @@ impl State {
             if let (Some((session, _)), Stop::Killed) = (session, how) {
                 self.close(node, peer, session);
             }
-            self.requiet(node, peer);
+            self.update_silence(node, peer);
         }
     }
 
@@ -194,7 +194,7 @@ impl State {
         };
         end.frozen = true;
         self.counts.frozen += 1;
-        self.requiet_all(node);
+        self.update_all_silence(node);
     }
 
     pub(super) fn thaw(&mut self, node: NodeId) {
@@ -204,7 +204,7 @@ impl State {
         let now = self.now();
         inbox.into_iter().for_each(|arrival| self.put(now, arrival));
         outbox.into_iter().for_each(|sent| self.depart(sent));
-        self.requiet_all(node);
+        self.update_all_silence(node);
     }
 
     // ----- links
@@ -214,7 +214,7 @@ impl State {
         if !std::mem::replace(&mut line.cut, true) {
             self.counts.cut += 1;
         }
-        self.requiet(from, to);
+        self.update_silence(from, to);
     }
 
     pub(super) fn mend(&mut self, from: NodeId, to: NodeId) {
@@ -229,28 +229,28 @@ impl State {
             let at = line.arrival_us(now, sent.class, 0, rng);
             self.put(at, Arrival::Frame(sent));
         }
-        self.requiet(from, to);
+        self.update_silence(from, to);
     }
 
-    fn requiet_all(&mut self, node: NodeId) {
+    fn update_all_silence(&mut self, node: NodeId) {
         let others: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != node).collect();
         for other in others {
-            self.requiet(node, other);
-            self.requiet(other, node);
+            self.update_silence(node, other);
+            self.update_silence(other, node);
         }
     }
 
     /// Updates whether `to` receives traffic from `from`, and starts the silence timeout if it does
     /// not.
-    fn requiet(&mut self, from: NodeId, to: NodeId) {
+    fn update_silence(&mut self, from: NodeId, to: NodeId) {
         let now = self.now();
         let quiet = self.line(from, to).cut || !self.is_up(from) || self.is_frozen(from);
-        let patience = self.config.silence_us + self.rng.below(self.config.silence_us / 5 + 1);
+        let timeout = self.config.silence_us + self.rng.below(self.config.silence_us / 5 + 1);
         let line = self.line(from, to);
         match (quiet, line.quiet_since) {
             (true, None) => {
                 line.quiet_since = Some(now);
-                self.put(now + patience, Arrival::Silence { from, at: to, since: now });
+                self.put(now + timeout, Arrival::Silence { from, at: to, since: now });
             }
             (false, _) => {
                 line.quiet_since = None;
@@ -271,8 +271,12 @@ impl State {
     fn wanted(&self, a: NodeId, b: NodeId) -> bool {
         let reaches = |x: NodeId, y| self.ends.get(&x).is_some_and(|end| end.reach.contains(&y));
         let cut = |x, y| self.lines.get(&(x, y)).is_some_and(|line| line.cut);
-        let well = |n| self.is_up(n) && !self.is_frozen(n);
-        well(a) && well(b) && (reaches(a, b) || reaches(b, a)) && !cut(a, b) && !cut(b, a)
+        let is_running = |n| self.is_up(n) && !self.is_frozen(n);
+        is_running(a)
+            && is_running(b)
+            && (reaches(a, b) || reaches(b, a))
+            && !cut(a, b)
+            && !cut(b, a)
     }
 
     /// Performs a handshake. The new session replaces any that one end still considers open.
@@ -368,7 +372,7 @@ impl State {
         &mut self,
         from: Member,
         to: Member,
-        (channel, class): (Channel, Class),
+        (channel, class): (Channel, Priority),
         frame: Bytes,
     ) -> Result<(), SendError> {
         let window = self.config.window_bytes;
@@ -377,11 +381,11 @@ impl State {
             Some((session, peer)) if peer == to => session,
             _ => return Err(SendError::NotConnected),
         };
-        if !line.has_room(class, frame.len(), window) {
+        if !line.has_capacity(class, frame.len(), window) {
             self.counts.full += 1;
             return Err(SendError::Full);
         }
-        line.takes(class, frame.len());
+        line.reserve(class, frame.len());
         let sent = Sent { from, to, session, channel, class, frame, copy: false };
         match self.ends.get_mut(&from.node) {
             Some(end) if end.frozen => end.outbox.push(sent),
@@ -392,13 +396,13 @@ impl State {
 
     fn depart(&mut self, sent: Sent) {
         let now = self.now();
-        let (loss, duplicate) = self.config.spoils(sent.channel);
+        let (loss, duplicate) = self.config.fault_rates(sent.channel);
         let Self { lines, rng, counts, .. } = self;
         let Some(line) = lines.get_mut(&(sent.from.node, sent.to.node)) else { return };
         counts.sent += 1;
         if loss > 0.0 && rng.chance(loss) {
             counts.lost += 1;
-            line.gave(&sent);
+            line.release(&sent);
             return;
         }
         let at = line.arrival_us(now, sent.class, sent.frame.len(), rng);
@@ -460,19 +464,20 @@ impl State {
     fn frame(&mut self, sent: Sent) -> Vec<Call> {
         let (from, to) = (sent.from.node, sent.to.node);
         let raw = self.config.raw();
-        let heard = self.line(to, from).session.is_some_and(|(session, _)| session == sent.session);
+        let in_session =
+            self.line(to, from).session.is_some_and(|(session, _)| session == sent.session);
         let line = self.line(from, to);
         if line.cut {
             if raw || sent.copy {
-                line.gave(&sent);
+                line.release(&sent);
                 self.counts.lost += 1;
             } else {
                 line.held.push_back(sent);
             }
             return Vec::new();
         }
-        line.gave(&sent);
-        if !heard {
+        line.release(&sent);
+        if !in_session {
             self.counts.lost += 1;
             return Vec::new();
         }

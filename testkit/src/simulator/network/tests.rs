@@ -9,15 +9,15 @@ use super::*;
 use crate::simulator::env::run_sim;
 
 #[derive(Default)]
-struct Heard(StdMutex<Vec<Event>>);
+struct Recorder(StdMutex<Vec<Event>>);
 
-impl Receiver for Heard {
+impl Receiver for Recorder {
     fn event(&self, event: Event) {
         self.0.lock().unwrap().push(event);
     }
 }
 
-impl Heard {
+impl Recorder {
     fn take(&self) -> Vec<Event> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
@@ -34,11 +34,11 @@ impl Heard {
 
 struct Host {
     transport: Arc<dyn Transport>,
-    heard: Arc<Heard>,
+    received: Arc<Recorder>,
 }
 
 impl Host {
-    fn send(&self, to: u32, class: Class, byte: u8) -> Result<(), SendError> {
+    fn send(&self, to: u32, class: Priority, byte: u8) -> Result<(), SendError> {
         let frame = Bytes::from(vec![byte; 10]);
         self.transport.send(Member::new(to, 1), Channel::Journal, class, frame)
     }
@@ -46,10 +46,10 @@ impl Host {
 
 fn host(net: &SimNetwork, node: u32, of: u32) -> Host {
     let transport = net.start(Member::new(node, 1));
-    let heard = Arc::new(Heard::default());
-    transport.listen(Channel::Journal, heard.clone());
+    let received = Arc::new(Recorder::default());
+    transport.listen(Channel::Journal, received.clone());
     (1..=of).for_each(|n| transport.reach(&SimNetwork::address(NodeId(n))));
-    Host { transport, heard }
+    Host { transport, received }
 }
 
 async fn ms(ms: u64) {
@@ -71,17 +71,17 @@ fn session_starts_once_and_frames_are_ordered_per_class() {
     run_sim(1, async |_| {
         let (_net, a, b) = pair(NetConfig { jitter_us: 50_000, ..NetConfig::default() }).await;
         assert!(
-            matches!(a.heard.take()[..], [Event::Up { peer, .. }] if peer == Member::new(2, 1))
+            matches!(a.received.take()[..], [Event::Up { peer, .. }] if peer == Member::new(2, 1))
         );
         assert!(
-            matches!(b.heard.take()[..], [Event::Up { peer, .. }] if peer == Member::new(1, 1))
+            matches!(b.received.take()[..], [Event::Up { peer, .. }] if peer == Member::new(1, 1))
         );
         assert_eq!(a.transport.peers(), [Member::new(2, 1)]);
         for n in 0..50 {
-            a.send(2, if n < 25 { Class::Bulk } else { Class::Control }, n).unwrap();
+            a.send(2, if n < 25 { Priority::Bulk } else { Priority::Control }, n).unwrap();
         }
         ms(1_000).await;
-        let frames = b.heard.frames();
+        let frames = b.received.frames();
         let of = |control: bool| {
             frames.iter().copied().filter(|n| (*n >= 25) == control).collect::<Vec<_>>()
         };
@@ -94,11 +94,11 @@ fn session_starts_once_and_frames_are_ordered_per_class() {
 fn sending_to_unknown_peer_fails() {
     run_sim(1, async |_| {
         let (_net, a, _b) = pair(NetConfig::default()).await;
-        assert_eq!(a.send(3, Class::Data, 0), Err(SendError::NotConnected));
+        assert_eq!(a.send(3, Priority::Data, 0), Err(SendError::NotConnected));
         let other = a.transport.send(
             Member::new(2, 2),
             Channel::Journal,
-            Class::Data,
+            Priority::Data,
             Bytes::from_static(b"x"),
         );
         assert_eq!(other, Err(SendError::NotConnected), "another incarnation");
@@ -109,30 +109,30 @@ fn sending_to_unknown_peer_fails() {
 fn short_cut_delays_frames_and_long_cut_ends_session() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
-        b.heard.take();
+        b.received.take();
         net.cut(ONE, TWO);
-        a.send(2, Class::Data, 1).unwrap();
+        a.send(2, Priority::Data, 1).unwrap();
         ms(300).await;
-        assert!(b.heard.take().is_empty());
-        net.mend(ONE, TWO);
+        assert!(b.received.take().is_empty());
+        net.restore_link(ONE, TWO);
         ms(10).await;
-        assert_eq!(b.heard.frames(), [1]);
+        assert_eq!(b.received.frames(), [1]);
 
         net.cut(ONE, TWO);
-        a.send(2, Class::Data, 2).unwrap();
+        a.send(2, Priority::Data, 2).unwrap();
         ms(1_000).await;
-        assert!(matches!(b.heard.take()[..], [Event::Down { .. }]));
+        assert!(matches!(b.received.take()[..], [Event::Down { .. }]));
         assert_eq!(
-            a.send(2, Class::Data, 3),
+            a.send(2, Priority::Data, 3),
             Err(SendError::NotConnected),
             "the peer should have closed the session"
         );
-        net.mend(ONE, TWO);
+        net.restore_link(ONE, TWO);
         ms(100).await;
-        assert!(matches!(b.heard.take()[..], [Event::Up { .. }]), "held frames should be lost");
-        a.send(2, Class::Data, 4).unwrap();
+        assert!(matches!(b.received.take()[..], [Event::Up { .. }]), "held frames should be lost");
+        a.send(2, Priority::Data, 4).unwrap();
         ms(10).await;
-        assert_eq!(b.heard.frames(), [4]);
+        assert_eq!(b.received.frames(), [4]);
     });
 }
 
@@ -141,18 +141,22 @@ fn kill_is_detected_immediately_and_crash_by_timeout() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
         for (stop, at_once) in [(Stop::Killed, true), (Stop::Crashed, false)] {
-            b.heard.take();
+            b.received.take();
             let sender = if at_once { &a } else { &host(&net, 1, 2) };
             ms(100).await;
-            b.heard.take();
+            b.received.take();
             net.stop(ONE, stop);
-            assert_eq!(sender.send(2, Class::Data, 0), Err(SendError::NotConnected));
+            assert_eq!(sender.send(2, Priority::Data, 0), Err(SendError::NotConnected));
             assert!(sender.transport.peers().is_empty());
             ms(10).await;
-            let heard = b.heard.take();
-            assert_eq!(matches!(heard[..], [Event::Down { .. }]), at_once, "{stop:?} {heard:?}");
+            let received = b.received.take();
+            assert_eq!(
+                matches!(received[..], [Event::Down { .. }]),
+                at_once,
+                "{stop:?} {received:?}"
+            );
             ms(700).await;
-            assert_eq!(b.heard.take().len(), usize::from(!at_once));
+            assert_eq!(b.received.take().len(), usize::from(!at_once));
         }
     });
 }
@@ -164,16 +168,20 @@ fn a_restarted_process_replaces_its_session() {
         net.stop(ONE, Stop::Crashed);
         let again = host(&net, 1, 2);
         ms(100).await;
-        let heard = b.heard.take();
+        let received = b.received.take();
         assert!(
-            matches!(heard[..], [Event::Up { session: x, .. }, Event::Down { session: y, .. }, Event::Up { session: z, .. }]
+            matches!(received[..], [Event::Up { session: x, .. }, Event::Down { session: y, .. }, Event::Up { session: z, .. }]
                 if x == y && y != z),
-            "{heard:?}"
+            "{received:?}"
         );
-        assert_eq!(a.send(2, Class::Data, 1), Err(SendError::NotConnected), "the process is dead");
-        again.send(2, Class::Data, 2).unwrap();
+        assert_eq!(
+            a.send(2, Priority::Data, 1),
+            Err(SendError::NotConnected),
+            "the process is dead"
+        );
+        again.send(2, Priority::Data, 2).unwrap();
         ms(10).await;
-        assert_eq!(b.heard.frames(), [2]);
+        assert_eq!(b.received.frames(), [2]);
     });
 }
 
@@ -181,23 +189,23 @@ fn a_restarted_process_replaces_its_session() {
 fn frozen_node_neither_sends_nor_receives() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
-        a.heard.take();
-        b.heard.take();
+        a.received.take();
+        b.received.take();
         net.freeze(TWO);
-        a.send(2, Class::Data, 1).unwrap();
-        b.send(1, Class::Data, 2).unwrap();
+        a.send(2, Priority::Data, 1).unwrap();
+        b.send(1, Priority::Data, 2).unwrap();
         ms(200).await;
-        assert!(a.heard.take().is_empty() && b.heard.take().is_empty());
+        assert!(a.received.take().is_empty() && b.received.take().is_empty());
         net.thaw(TWO);
         ms(10).await;
-        assert_eq!((a.heard.frames(), b.heard.frames()), (vec![2], vec![1]));
+        assert_eq!((a.received.frames(), b.received.frames()), (vec![2], vec![1]));
         net.freeze(TWO);
         ms(1_000).await;
-        assert!(matches!(a.heard.take()[..], [Event::Down { .. }]));
-        assert!(b.heard.take().is_empty());
+        assert!(matches!(a.received.take()[..], [Event::Down { .. }]));
+        assert!(b.received.take().is_empty());
         net.thaw(TWO);
         ms(100).await;
-        assert!(matches!(b.heard.take()[..], [Event::Down { .. }, Event::Up { .. }]));
+        assert!(matches!(b.received.take()[..], [Event::Down { .. }, Event::Up { .. }]));
     });
 }
 
@@ -206,14 +214,14 @@ fn the_window_is_bounded() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig { window_bytes: 25, ..NetConfig::default() }).await;
         net.freeze(TWO);
-        let sent: Vec<_> = (0..4).map(|n| a.send(2, Class::Data, n)).collect();
+        let sent: Vec<_> = (0..4).map(|n| a.send(2, Priority::Data, n)).collect();
         assert_eq!(sent, [Ok(()), Ok(()), Err(SendError::Full), Err(SendError::Full)]);
-        a.send(2, Class::Bulk, 9).unwrap();
+        a.send(2, Priority::Bulk, 9).unwrap();
         net.thaw(TWO);
         ms(10).await;
-        a.send(2, Class::Data, 5).unwrap();
+        a.send(2, Priority::Data, 5).unwrap();
         ms(10).await;
-        let mut frames = b.heard.frames();
+        let mut frames = b.received.frames();
         frames.sort_unstable();
         assert_eq!(frames, [0, 1, 5, 9]);
     });
@@ -224,17 +232,17 @@ fn raw_network_drops_and_duplicates_frames_but_keeps_sessions() {
     run_sim(1, async |_| {
         let raw = NetConfig { loss: 0.2, duplicate: 0.2, ..NetConfig::default() };
         let (net, a, b) = pair(raw).await;
-        b.heard.take();
-        (0..100).for_each(|n| a.send(2, Class::Data, n).unwrap());
+        b.received.take();
+        (0..100).for_each(|n| a.send(2, Priority::Data, n).unwrap());
         net.cut(ONE, TWO);
         net.cut(TWO, ONE);
         ms(1_000).await;
-        assert!(b.heard.take().is_empty(), "the cut should drop the frames");
-        net.mend(ONE, TWO);
-        net.mend(TWO, ONE);
-        (0..100).for_each(|n| a.send(2, Class::Data, n).unwrap());
+        assert!(b.received.take().is_empty(), "the cut should drop the frames");
+        net.restore_link(ONE, TWO);
+        net.restore_link(TWO, ONE);
+        (0..100).for_each(|n| a.send(2, Priority::Data, n).unwrap());
         ms(1_000).await;
-        let frames = b.heard.frames();
+        let frames = b.received.frames();
         let distinct: std::collections::BTreeSet<_> = frames.iter().collect();
         assert!(distinct.len() < 95 && frames.len() > distinct.len() + 5, "{frames:?}");
     });
@@ -246,10 +254,10 @@ fn loss_can_be_limited_to_one_channel() {
         for (channel, all) in [(Channel::Cluster, true), (Channel::Journal, false)] {
             let config = NetConfig { loss: 0.5, channel: Some(channel), ..NetConfig::default() };
             let (_net, a, b) = pair(config).await;
-            b.heard.take();
-            (0..100).for_each(|n| a.send(2, Class::Data, n).unwrap());
+            b.received.take();
+            (0..100).for_each(|n| a.send(2, Priority::Data, n).unwrap());
             ms(100).await;
-            assert_eq!(b.heard.frames().len() == 100, all, "{channel:?}");
+            assert_eq!(b.received.frames().len() == 100, all, "{channel:?}");
         }
     });
 }
@@ -258,19 +266,19 @@ fn loss_can_be_limited_to_one_channel() {
 fn hook_runs_right_after_a_control_frame() {
     run_sim(1, async |_| {
         let (net, a, b) = pair(NetConfig::default()).await;
-        b.heard.take();
+        b.received.take();
         let stop = Arc::downgrade(&net);
         net.after_control(ONE, 2, move || {
             if let Some(net) = stop.upgrade() {
                 net.stop(ONE, Stop::Crashed);
             }
         });
-        for class in [Class::Control, Class::Data, Class::Control] {
+        for class in [Priority::Control, Priority::Data, Priority::Control] {
             a.send(2, class, 1).unwrap();
         }
-        assert_eq!(a.send(2, Class::Control, 2), Err(SendError::NotConnected));
+        assert_eq!(a.send(2, Priority::Control, 2), Err(SendError::NotConnected));
         ms(10).await;
-        assert_eq!(b.heard.frames(), [1, 1, 1]);
+        assert_eq!(b.received.frames(), [1, 1, 1]);
     });
 }
 
@@ -283,7 +291,7 @@ fn runs_with_same_seed_are_identical() {
             let hosts: Vec<_> = (1..=3).map(|node| host(&net, node, 3)).collect();
             for round in 0..200_u32 {
                 ms(3).await;
-                let _ = hosts[(round % 3) as usize].send((round + 1) % 3 + 1, Class::Data, 1);
+                let _ = hosts[(round % 3) as usize].send((round + 1) % 3 + 1, Priority::Data, 1);
                 if round % 50 == 20 {
                     net.break_session(NodeId(1), NodeId(round / 50 % 2 + 2));
                 }

@@ -16,7 +16,7 @@ use tokio::{
 
 pub(crate) struct Service {
     pub(crate) node: Node,
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     server: JoinHandle<()>,
 }
@@ -40,18 +40,18 @@ impl Service {
     pub(crate) async fn stop(self) -> TempDir {
         self.server.abort();
         self.node.shutdown().await;
-        self.folder
+        self.dir
     }
 
-    async fn open(folder: TempDir) -> Self {
-        let node = kinds(Node::builder(folder.path())).leader_handler(who_leads(1));
+    async fn open(dir: TempDir) -> Self {
+        let node = kinds(Node::builder(dir.path())).leader_handler(who_leads(1));
         let node = node.start().await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let book = Book::new(folder.path().join("invoices.txt"));
+        let book = Book::new(dir.path().join("invoices.txt"));
         let app = router(node.clone(), shop::routes(node.clone(), Some(book)));
         let server = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
-        Self { node, folder, address, server }
+        Self { node, dir, address, server }
     }
 
     pub(crate) async fn get(&self, path: &str) -> Reply {
@@ -82,15 +82,15 @@ impl Service {
     pub(crate) async fn raw(&self, request: &str) -> Reply {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.unwrap();
-        let answer = String::from_utf8(answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.unwrap();
+        let response = String::from_utf8(response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
         let dated = |line: &&str| !line.starts_with("date:");
         let head: Vec<_> = head.lines().filter(dated).collect();
-        let json =
-            serde_json::from_str(body).unwrap_or_else(|_| panic!("the body is not JSON: {answer}"));
+        let json = serde_json::from_str(body)
+            .unwrap_or_else(|_| panic!("the body is not JSON: {response}"));
         Reply { status, json, head: head.join("\n") }
     }
 }

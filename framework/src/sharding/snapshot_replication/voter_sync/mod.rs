@@ -21,45 +21,45 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, ShardId, Term, transport::Class};
+use duractor_journal::{Member, ShardId, Term, transport::Priority};
 use tokio::time::{Instant, timeout};
 
-use super::{Answer, Inner, Replicas, wire::Frame};
+use super::{Inner, Response, SnapshotReplicator, wire::Frame};
 use crate::support::task::until;
 
 /// How long an attempt waits for responses. It must be short, because the group's leadership cannot
 /// be transferred in the meantime.
-const ANSWERS: Duration = Duration::from_secs(6);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the proposed voters stay registered after a failed attempt, because other groups with
 /// slow copies may take their turn before the next one. If no attempt follows, deletions stay
 /// restricted for this long.
-const BETWEEN: Duration = Duration::from_secs(600);
+const REGISTRATION_TTL: Duration = Duration::from_secs(600);
 
 /// The proposed voters of a group that this node leads, excluding this node, and the request sent
 /// to them.
-pub(super) struct Called {
+pub(super) struct ProposedVoters {
     members: BTreeSet<Member>,
     /// This node's leadership term. Other leaders delete events without consulting these members.
     term: Term,
     /// The id of the request to fetch missing snapshots.
-    question: u64,
+    request: u64,
     /// When the registration expires. `None` while an attempt is in progress.
     until: Option<Instant>,
 }
 
-impl Called {
-    fn counts(&self) -> bool {
+impl ProposedVoters {
+    fn is_active(&self) -> bool {
         self.until.is_none_or(|until| Instant::now() < until)
     }
 }
 
 /// A guard held while a snapshot is replicated and the events that it covers may be deleted.
-pub(crate) struct Sharing<'a> {
-    replicas: &'a Replicas,
+pub(crate) struct ReplicationGuard<'a> {
+    replicas: &'a SnapshotReplicator,
     key: (ShardId, u64),
 }
 
-impl Drop for Sharing<'_> {
+impl Drop for ReplicationGuard<'_> {
     fn drop(&mut self) {
         self.replicas.lock().sharing.remove(&self.key);
         self.replicas.shared.notify_waiters();
@@ -68,19 +68,19 @@ impl Drop for Sharing<'_> {
 
 /// A guard that keeps the proposed voters registered. They stay registered for some time after it
 /// is dropped if they may still be fetching snapshots.
-pub(crate) struct Coming {
-    replicas: Arc<Replicas>,
+pub(crate) struct ProposalGuard {
+    replicas: Arc<SnapshotReplicator>,
     shard: ShardId,
     is_over: bool,
 }
 
-impl Drop for Coming {
+impl Drop for ProposalGuard {
     fn drop(&mut self) {
         let mut inner = self.replicas.lock();
         if self.is_over {
-            inner.coming.remove(&self.shard);
-        } else if let Some(called) = inner.coming.get_mut(&self.shard) {
-            called.until = Some(Instant::now() + BETWEEN);
+            inner.proposed.remove(&self.shard);
+        } else if let Some(proposal) = inner.proposed.get_mut(&self.shard) {
+            proposal.until = Some(Instant::now() + REGISTRATION_TTL);
         }
     }
 }
@@ -88,32 +88,32 @@ impl Drop for Coming {
 impl Inner {
     /// Registers the proposed voters, and returns the id of the request to send them. The previous
     /// attempt's id is reused if they have been registered continuously since then.
-    fn call(&mut self, shard: ShardId, term: Term, members: BTreeSet<Member>) -> u64 {
+    fn register_proposed(&mut self, shard: ShardId, term: Term, members: BTreeSet<Member>) -> u64 {
         let last = self
-            .coming
+            .proposed
             .get(&shard)
-            .filter(|last| last.counts() && last.term == term && last.members == members);
-        let last = last.map(|last| last.question);
-        let question = last.unwrap_or_else(|| self.number());
-        self.coming.insert(shard, Called { members, term, question, until: None });
-        question
+            .filter(|last| last.is_active() && last.term == term && last.members == members);
+        let last = last.map(|last| last.request);
+        let request = last.unwrap_or_else(|| self.number());
+        self.proposed.insert(shard, ProposedVoters { members, term, request, until: None });
+        request
     }
 }
 
-impl Replicas {
-    pub(super) fn sharing(&self, shard: ShardId) -> Sharing<'_> {
+impl SnapshotReplicator {
+    pub(super) fn sharing(&self, shard: ShardId) -> ReplicationGuard<'_> {
         let mut inner = self.lock();
         let key = (shard, inner.number());
         inner.sharing.insert(key);
         drop(inner);
-        Sharing { replicas: self, key }
+        ReplicationGuard { replicas: self, key }
     }
 
     /// Returns the proposed voters of a group that this node leads, excluding this node.
-    pub(super) fn coming(&self, shard: ShardId) -> BTreeSet<Member> {
+    pub(super) fn proposed(&self, shard: ShardId) -> BTreeSet<Member> {
         let inner = self.lock();
-        let called = inner.coming.get(&shard).filter(|called| called.counts());
-        called.map(|called| called.members.clone()).unwrap_or_default()
+        let proposal = inner.proposed.get(&shard).filter(|proposal| proposal.is_active());
+        proposal.map(|proposal| proposal.members.clone()).unwrap_or_default()
     }
 
     /// Makes all proposed voters fetch their missing snapshots, for a group that this node leads in
@@ -130,19 +130,19 @@ impl Replicas {
         term: Term,
         voters: &BTreeSet<Member>,
         joining: &BTreeSet<Member>,
-    ) -> Result<Coming, String> {
-        let mut coming = voters.clone();
-        coming.remove(&self.transport.me());
-        let (question, before) = {
+    ) -> Result<ProposalGuard, String> {
+        let mut proposed = voters.clone();
+        proposed.remove(&self.transport.me());
+        let (request, before) = {
             let mut inner = self.lock();
-            let question = inner.call(shard, term, coming);
+            let request = inner.register_proposed(shard, term, proposed);
             let of_shard = inner.sharing.iter().filter(|(of, _)| *of == shard);
-            (question, of_shard.copied().collect::<BTreeSet<_>>())
+            (request, of_shard.copied().collect::<BTreeSet<_>>())
         };
-        let mut guard = Coming { replicas: self.clone(), shard, is_over: false };
+        let mut guard = ProposalGuard { replicas: self.clone(), shard, is_over: false };
         // Replications that started earlier may delete events without consulting the new voters.
         until(&self.shared, || self.lock().sharing.is_disjoint(&before).then_some(())).await;
-        let complete = self.all_complete(shard, question, voters).await;
+        let complete = self.all_complete(shard, request, voters).await;
         for member in joining {
             match complete.get(member) {
                 Some(None) => {}
@@ -165,8 +165,8 @@ impl Replicas {
     }
 
     /// Deregisters the proposed voters, because the group keeps its current ones.
-    pub(crate) fn nobody_comes(&self, shard: ShardId) {
-        self.lock().coming.remove(&shard);
+    pub(crate) fn cancel_preparation(&self, shard: ShardId) {
+        self.lock().proposed.remove(&shard);
     }
 
     /// Asks the reachable members whether they have all snapshots. Members that do not respond are
@@ -177,26 +177,26 @@ impl Replicas {
         id: u64,
         members: &BTreeSet<Member>,
     ) -> BTreeMap<Member, Option<String>> {
-        let mut question = self.wait_for(id);
+        let mut request = self.wait_for(id);
         let (me, frame) = (self.transport.me(), Frame::Complete { id, shard });
         if members.contains(&me) {
-            self.look((me, id), shard);
+            self.backfill((me, id), shard);
         }
-        let is_asked = |m: &Member| *m == me || self.send(*m, Class::Control, &frame);
+        let is_asked = |m: &Member| *m == me || self.send(*m, Priority::Control, &frame);
         let asked: BTreeSet<Member> = members.iter().copied().filter(is_asked).collect();
-        let mut heard = BTreeMap::new();
-        let hear = async {
-            while heard.len() < asked.len() {
-                let Some((from, answer)) = question.answers.recv().await else { return };
-                if let Answer::Completed(problem) = answer
+        let mut results = BTreeMap::new();
+        let collect_responses = async {
+            while results.len() < asked.len() {
+                let Some((from, response)) = request.responses.recv().await else { return };
+                if let Response::Completed(problem) = response
                     && asked.contains(&from)
                 {
-                    heard.insert(from, problem);
+                    results.insert(from, problem);
                 }
             }
         };
         // Members that have not responded by then are absent from the result.
-        let _ = timeout(ANSWERS, hear).await;
-        heard
+        let _ = timeout(RESPONSE_TIMEOUT, collect_responses).await;
+        results
     }
 }

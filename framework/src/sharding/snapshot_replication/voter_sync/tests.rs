@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::{
-    sharding::snapshot_replication::{AT_ONCE, Fetched},
+    sharding::snapshot_replication::{Fetched, MAX_CONCURRENCY},
     support::task::AbortOnDrop,
 };
 
@@ -31,7 +31,7 @@ struct Nodes {
     changing: Arc<AtomicBool>,
     journal: Arc<MemoryJournal>,
     snapshots: Vec<Arc<Store>>,
-    replicas: Vec<Arc<Replicas>>,
+    replicas: Vec<Arc<SnapshotReplicator>>,
     tasks: Vec<AbortOnDrop>,
 }
 
@@ -155,11 +155,11 @@ async fn nodes_of(shards: u16, takes: Duration) -> Nodes {
 }
 
 impl Nodes {
-    fn start(&self, n: u32) -> (Arc<Replicas>, AbortOnDrop) {
+    fn start(&self, n: u32) -> (Arc<SnapshotReplicator>, AbortOnDrop) {
         let transport = self.network.start(Member::new(n, 1), &n.to_string());
         transport.reach("1");
         let (voters, changing) = (self.voters.clone(), self.changing.clone());
-        Replicas::start(
+        SnapshotReplicator::start(
             transport,
             Arc::new(move |_| (voters.lock().unwrap().clone(), changing.load(Relaxed))),
             self.journal.clone(),
@@ -174,15 +174,15 @@ impl Nodes {
         found.map(|snapshot| snapshot.seq.0)
     }
 
-    async fn prepare(&self) -> Result<Coming, String> {
+    async fn prepare(&self) -> Result<ProposalGuard, String> {
         self.replicas[0].prepare(SHARD, Term(1), &members(&[1, 2]), &members(&[2])).await
     }
 
     /// Retries the preparation, as the cluster does.
-    async fn prepare_in_the_end(&self) {
+    async fn prepare_with_retries(&self) {
         for _ in 0..5 {
-            let Err(refused) = self.prepare().await.map(drop) else { return };
-            assert!(refused.contains("has not confirmed"), "{refused}");
+            let Err(error) = self.prepare().await.map(drop) else { return };
+            assert!(error.contains("has not confirmed"), "{error}");
             sleep(Duration::from_secs(1)).await;
         }
         panic!("no attempt succeeded");
@@ -219,7 +219,7 @@ async fn late_snapshot_is_saved_for_next_attempt() {
     sleep(Duration::from_millis(1)).await;
     assert_eq!(nodes.has(2).await, Some(5));
     let unasked = Frame::Fetched { id: 7, snapshot: Some(snapshot(9)) };
-    assert!(nodes.replicas[0].send(Member::new(2, 1), Class::Bulk, &unasked));
+    assert!(nodes.replicas[0].send(Member::new(2, 1), Priority::Bulk, &unasked));
     sleep(Duration::from_millis(1)).await;
     assert_eq!(nodes.has(2).await, Some(5), "the unrequested snapshot is ignored");
 }
@@ -228,8 +228,8 @@ async fn late_snapshot_is_saved_for_next_attempt() {
 async fn member_without_snapshots_cannot_become_voter() {
     let nodes = nodes().await;
     nodes.network.hold("2");
-    let refused = nodes.prepare().await.map(drop).unwrap_err();
-    assert!(refused.contains("has not confirmed"), "{refused}");
+    let error = nodes.prepare().await.map(drop).unwrap_err();
+    assert!(error.contains("has not confirmed"), "{error}");
     nodes.network.release("2");
     nodes.prepare().await.map(drop).unwrap();
 }
@@ -286,9 +286,9 @@ async fn all_voters_need_snapshot_during_membership_change() {
 /// backfill ever finished. Fix: backfills run in their own tasks.
 #[tokio::test(start_paused = true)]
 async fn many_shards_backfill_concurrently() {
-    let nodes = nodes_of(4 * AT_ONCE as u16, Duration::ZERO).await;
+    let nodes = nodes_of(4 * MAX_CONCURRENCY as u16, Duration::ZERO).await;
     let (voters, joining) = (members(&[1, 2]), members(&[2]));
-    let all = (0..4 * AT_ONCE as u16)
+    let all = (0..4 * MAX_CONCURRENCY as u16)
         .map(|shard| nodes.replicas[0].prepare(ShardId(shard), Term(1), &voters, &joining));
     for prepared in futures_util::future::join_all(all).await {
         prepared.map(drop).unwrap();
@@ -302,7 +302,7 @@ async fn many_shards_backfill_concurrently() {
 #[tokio::test(start_paused = true)]
 async fn backfill_may_outlast_one_attempt() {
     let nodes = nodes_of(1, LONG).await;
-    nodes.prepare_in_the_end().await;
+    nodes.prepare_with_retries().await;
     assert_eq!(nodes.has(2).await, Some(5));
     assert_eq!(nodes.snapshots[1].loads.load(Relaxed), 1, "one backfill serves all attempts");
 }
@@ -313,7 +313,7 @@ async fn restarted_voter_repeats_backfill() {
     nodes.prepare().await.map(drop).unwrap_err();
     (nodes.replicas[1], nodes.tasks[1]) = nodes.start(2);
     sleep(Duration::from_millis(1)).await;
-    nodes.prepare_in_the_end().await;
+    nodes.prepare_with_retries().await;
     assert_eq!(nodes.has(2).await, Some(5));
 }
 
@@ -324,7 +324,7 @@ async fn deletion_stays_restricted_between_attempts() {
     nodes.network.hold("2");
     nodes.prepare().await.map(drop).unwrap_err();
     assert_eq!(nodes.share(6).await, None);
-    sleep(BETWEEN).await;
+    sleep(REGISTRATION_TTL).await;
     assert_eq!(
         nodes.share(7).await,
         Some(Seq(7)),

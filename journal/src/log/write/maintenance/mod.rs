@@ -15,32 +15,32 @@ use tokio::{
 };
 
 use super::{
-    preallocate::Spares,
-    stalled_groups::{Stuck, renew},
+    preallocate::PreallocatedSegments,
+    stalled_groups::{StalledGroups, renew},
 };
 use crate::{
     error::JournalError,
     id::ShardId,
     log::{
-        read::damage::Damages,
+        read::damage::DamagedFiles,
         segment::{active::Live, file_set::FileSet},
         state::{
             group_state::Obstacle,
-            shared::{Shared, SharedLock, Task},
+            shared::{LogContext, SharedLock, Task},
         },
     },
 };
 
 /// Delay before retrying after a failure, unless new work arrives first. Work that failed on a full
 /// disk backs off for longer.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a maintenance request waits for groups to release their entries.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for asking the groups again during that wait.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The factor by which the number of unsealed segments may exceed its target for the sake of
 /// lagging replicas.
-const FOR_OTHERS: usize = 4;
+const LAGGING_REPLICA_FACTOR: usize = 4;
 
 /// A request to seal, merge and compact everything now.
 pub(crate) type Request = oneshot::Sender<Result<(), JournalError>>;
@@ -51,36 +51,37 @@ pub(crate) struct Maintenance {
     /// seen closed.
     #[expect(dead_code, reason = "held, not used")]
     lock: SharedLock,
-    shared: Arc<Shared>,
-    spares: Arc<Mutex<Spares>>,
+    shared: Arc<LogContext>,
+    spares: Arc<Mutex<PreallocatedSegments>>,
     requests: mpsc::UnboundedReceiver<Request>,
-    wishes: mpsc::UnboundedSender<Wish>,
+    log_requests: mpsc::UnboundedSender<LogRequest>,
     queue: mpsc::WeakUnboundedSender<Task>,
-    damages: Damages,
-    stuck: Mutex<Stuck>,
+    damages: DamagedFiles,
+    stuck: Mutex<StalledGroups>,
     /// When the groups were last asked to release entries during a rewrite.
-    asked: Mutex<Option<Instant>>,
+    last_requested: Mutex<Option<Instant>>,
 }
 
 /// A request from the log to the Raft layer.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum LogRequest {
     /// A group's entries are blocking sealing. Release those up to index `upto` once no member
     /// needs them, and those up to `must` immediately.
     Release { shard: ShardId, upto: u64, must: u64 },
     /// A shard's files are damaged.
-    Mend(ShardId, JournalError),
+    Repair(ShardId, JournalError),
 }
 
 impl Maintenance {
     pub(crate) fn new(
-        shared: Arc<Shared>,
-        spares: Arc<Mutex<Spares>>,
+        shared: Arc<LogContext>,
+        spares: Arc<Mutex<PreallocatedSegments>>,
         (requests, lock): (mpsc::UnboundedReceiver<Request>, SharedLock),
-        (wishes, queue): (mpsc::UnboundedSender<Wish>, mpsc::WeakUnboundedSender<Task>),
+        (log_requests, queue): (mpsc::UnboundedSender<LogRequest>, mpsc::WeakUnboundedSender<Task>),
     ) -> Self {
-        let (damages, stuck, asked) = (Damages::default(), Mutex::default(), Mutex::default());
-        Self { lock, shared, spares, requests, wishes, queue, damages, stuck, asked }
+        let (damages, stuck, last_requested) =
+            (DamagedFiles::default(), Mutex::default(), Mutex::default());
+        Self { lock, shared, spares, requests, log_requests, queue, damages, stuck, last_requested }
     }
 
     /// Runs until the log stops.
@@ -89,30 +90,30 @@ impl Maintenance {
         while !self.shared.is_stopped() {
             let done = self.work(false);
             // Any remaining work must wait for a retry or for groups to release their entries.
-            self.shared.sealing_stuck.store(true, Ordering::Release);
+            self.shared.sealing_stalled.store(true, Ordering::Release);
             self.shared.sealed_one.notify_one();
             let delay = match &done {
                 Ok(()) => Duration::from_secs(3600),
                 Err(_) if self.shared.is_stopped() => return,
                 Err(error) => {
                     tracing::warn!(%error, "log maintenance failed and will be retried");
-                    RETRY
+                    RETRY_DELAY
                 }
             };
             // Damage that was found earlier may have been repaired since.
             self.damages.review(&self.shared.files.now());
             for (shard, error) in self.damages.report() {
-                self.wish(Wish::Mend(shard, error));
+                self.log_request(LogRequest::Repair(shard, error));
             }
-            let waits = self.ask_groups(self.shared.config.unsealed_segments);
-            let delay = if waits.is_some() { RETRY } else { delay };
-            let delay = self.shared.full.left().map_or(delay, |left| left.min(delay));
+            let waits = self.request_release(self.shared.config.unsealed_segments);
+            let delay = if waits.is_some() { RETRY_DELAY } else { delay };
+            let delay = self.shared.full.remaining().map_or(delay, |left| left.min(delay));
             self.renew_entries();
             tokio::select! {
                 biased;
                 request = self.requests.recv() => match request {
                     Some(request) => {
-                        let done = self.work_through().await;
+                        let done = self.run_full_maintenance().await;
                         drop(request.send(done));
                     }
                     None => return,
@@ -120,7 +121,7 @@ impl Maintenance {
                 () = self.shared.work.notified() => {}
                 () = tokio::time::sleep(delay) => {}
             }
-            self.shared.sealing_stuck.store(false, Ordering::Release);
+            self.shared.sealing_stalled.store(false, Ordering::Release);
         }
     }
 
@@ -145,7 +146,7 @@ impl Maintenance {
                 return sealed.and(more).and(spare);
             }
             // Files were removed, which frees disk space.
-            self.shared.full.sealing.ends();
+            self.shared.full.sealing.reset();
         }
     }
 
@@ -158,40 +159,43 @@ impl Maintenance {
     }
 
     /// Seals all full segments, and then performs all deferrable work.
-    async fn work_through(&self) -> Result<(), JournalError> {
-        let deadline = Instant::now() + PATIENCE;
+    async fn run_full_maintenance(&self) -> Result<(), JournalError> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         // The requester may have freed disk space.
-        self.shared.full.ends();
+        self.shared.full.reset();
         loop {
             let worked = self.work(false);
             self.shared.sealed_one.notify_one();
             worked?;
-            let waits = self.ask_groups(0);
+            let waits = self.request_release(0);
             let Some(shard) = waits.filter(|_| !self.shared.is_stopped()) else { break };
             if Instant::now() >= deadline {
                 let reason = "its entries were not released for sealing in time".into();
                 return Err(JournalError::Unavailable { shard, reason });
             }
-            let _ = tokio::time::timeout(ASK_AGAIN, self.shared.work.notified()).await;
+            let _ = tokio::time::timeout(RELEASE_POLL_INTERVAL, self.shared.work.notified()).await;
         }
         self.shared.check_open()?;
         self.work(true)?;
         self.damages.check()
     }
 
-    fn wish(&self, wish: Wish) {
+    fn log_request(&self, log_request: LogRequest) {
         // Sending fails only if the node is shutting down.
-        let _ = self.wishes.send(wish);
+        let _ = self.log_requests.send(log_request);
     }
 
     /// If more than `allowed` full segments are waiting, asks the groups to release entries and the
     /// writer to write markers, so that the excess can be sealed. Returns a group that is blocking
     /// sealing, if any.
-    fn ask_groups(&self, allowed: usize) -> Option<ShardId> {
+    fn request_release(&self, allowed: usize) -> Option<ShardId> {
         let set = self.shared.files.now();
-        let newest = newest_of_too_many(&set, allowed)?;
-        let last = newest_of_too_many(&set, FOR_OTHERS * self.shared.config.unsealed_segments);
-        let must = |shard| match self.shared.group(shard).replica().stands_in_the_way(last?.id)? {
+        let newest = newest_excess_segment(&set, allowed)?;
+        let last = newest_excess_segment(
+            &set,
+            LAGGING_REPLICA_FACTOR * self.shared.config.unsealed_segments,
+        );
+        let must = |shard| match self.shared.group(shard).replica().sealing_obstacle(last?.id)? {
             Obstacle::Entries(id) => Some(id.index),
             Obstacle::Mark => None,
         };
@@ -201,13 +205,13 @@ impl Maintenance {
             match obstacle {
                 Obstacle::Entries(id) => {
                     let (upto, must) = (id.index, must(shard).unwrap_or(0));
-                    self.wish(Wish::Release { shard, upto, must });
+                    self.log_request(LogRequest::Release { shard, upto, must });
                 }
                 Obstacle::Mark => {
                     let (shared, segment) = (self.shared.clone(), newest.id);
                     let done = Box::new(move |written: Result<(), JournalError>| {
                         // If the marker did not help, leave the retry to the next round.
-                        let obstacle = shared.group(shard).replica().stands_in_the_way(segment);
+                        let obstacle = shared.group(shard).replica().sealing_obstacle(segment);
                         if written.is_ok() && obstacle != Some(Obstacle::Mark) {
                             shared.work.notify_one();
                         }
@@ -222,15 +226,15 @@ impl Maintenance {
         waits
     }
 
-    /// Like `ask_groups`, at most once per second, for use during a rewrite, which may take hours.
-    fn ask_meanwhile(&self) {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        if asked.is_none_or(|at| at.elapsed() >= RETRY) {
-            self.ask_groups(self.shared.config.unsealed_segments);
+    /// Like `request_release`, at most once per second, for use during a rewrite, which may take hours.
+    fn request_release_periodically(&self) {
+        let mut last_requested = self.last_requested.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_requested.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
+            self.request_release(self.shared.config.unsealed_segments);
             // Call this even if nothing is blocking, because that is how resolved obstacles are
             // forgotten.
             self.renew_entries();
-            *asked = Some(Instant::now());
+            *last_requested = Some(Instant::now());
         }
     }
 
@@ -238,10 +242,10 @@ impl Maintenance {
     /// wait for the result, because it may be called during a rewrite.
     fn renew_entries(&self) {
         let set = self.shared.files.now();
-        let newest = newest_of_too_many(&set, self.shared.config.unsealed_segments);
+        let newest = newest_excess_segment(&set, self.shared.config.unsealed_segments);
         let obstacles = newest.map(|live| self.shared.obstacles(live)).unwrap_or_default();
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
-        for shard in stuck.look(&self.shared, &obstacles) {
+        for shard in stuck.find_stalled(&self.shared, &obstacles) {
             let Some(queue) = self.queue.upgrade() else { return };
             let shared = self.shared.clone();
             let renewal = async move {
@@ -264,7 +268,7 @@ impl Maintenance {
     /// while. Otherwise the writer would have to create the segment, and all commits would stall.
     fn is_stopped(&self) -> bool {
         let stopped = self.shared.is_stopped();
-        if !stopped && self.shared.room.spare.load(Ordering::Acquire) == 0 {
+        if !stopped && self.shared.space.spare.load(Ordering::Acquire) == 0 {
             let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
             // Any error is stored there, and reported when the segment is needed.
             let _ = spares.prepare_for(&self.shared, 0);
@@ -274,7 +278,7 @@ impl Maintenance {
 }
 
 /// Returns the newest full segment that must be sealed if more than `allowed` are waiting.
-fn newest_of_too_many(set: &FileSet, allowed: usize) -> Option<&Arc<Live>> {
+fn newest_excess_segment(set: &FileSet, allowed: usize) -> Option<&Arc<Live>> {
     let full = set.live.len().saturating_sub(1);
     set.live[..full].get(full.checked_sub(allowed + 1)?)
 }
@@ -285,7 +289,7 @@ impl Drop for Maintenance {
             self.shared.panicked("its maintenance");
         }
         // However the worker ended, nothing must keep waiting for it.
-        self.shared.sealing_stuck.store(true, Ordering::Release);
+        self.shared.sealing_stalled.store(true, Ordering::Release);
         self.shared.sealed_one.notify_one();
     }
 }

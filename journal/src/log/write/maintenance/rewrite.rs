@@ -60,13 +60,13 @@ impl Maintenance {
     pub(super) fn seal(&self) -> Result<bool, JournalError> {
         let set = self.shared.files.now();
         let may = |live: &Live| {
-            self.shared.obstacles(live).is_empty() && self.damages.is_sound(&live.path)
+            self.shared.obstacles(live).is_empty() && self.damages.is_intact(&live.path)
         };
         let Some(live) = set.sealable(may) else { return Ok(false) };
         let marked = self.shared.marked();
         let sealed = self.sealing(&set, &marked, &|| self.is_stopped()).segment(live);
         let sealed = match sealed {
-            Err(error) if self.damages.note(&set, &[&live.path], &error) => return Ok(false),
+            Err(error) if self.damages.record(&set, &[&live.path], &error) => return Ok(false),
             sealed => sealed?,
         };
         tracing::debug!(file = %sealed.path.display(), events = sealed.trailer.events, "sealed");
@@ -80,7 +80,7 @@ impl Maintenance {
 
     /// Seals segments while too many are unsealed, and asks the groups to release the next ones.
     fn seal_due(&self) -> Result<(), JournalError> {
-        self.ask_meanwhile();
+        self.request_release_periodically();
         let allowed = self.shared.config.unsealed_segments;
         while self.shared.sealing_is_due(allowed)
             && self.shared.full.sealing.attempt(|| self.seal())?
@@ -100,7 +100,7 @@ impl Maintenance {
         };
         let set = self.shared.files.now();
         let mut done = Ok(false);
-        for stretch in set.neighbours(|sealed| self.damages.is_sound(&sealed.path)) {
+        for stretch in set.mergeable_ranges(|sealed| self.damages.is_intact(&sealed.path)) {
             let files = &set.sealed[stretch];
             let sizes: Vec<u64> = files.iter().map(|sealed| sealed.len).collect();
             let range = if all || buggify("early_merge") {
@@ -122,12 +122,12 @@ impl Maintenance {
     /// minutes with many files, so full segments are sealed in the meantime.
     pub(super) fn count_all_dead(&self) {
         let mut seals = true;
-        let goes_on = || {
+        let should_continue = || {
             // A failed seal is retried after the count.
             seals = seals && self.seal_due().is_ok();
             !self.is_stopped()
         };
-        estimate_all(&self.shared.files.now(), &self.shared.marked(), goes_on);
+        estimate_all(&self.shared.files.now(), &self.shared.marked(), should_continue);
     }
 
     /// Counts the deleted events of one file that has not been counted since it was opened, if any.
@@ -152,16 +152,16 @@ impl Maintenance {
     /// low. The file with the smallest result goes first: if that does not fit, none does.
     fn compact(&self, all: bool) -> Result<bool, JournalError> {
         let shared = &self.shared;
-        let short = shared.room.lack().is_some() || shared.full.copies.lack_room();
+        let short = shared.space.allocation_error().is_some() || shared.full.copies.is_space_low();
         let percent = if all || short { 1 } else { u64::from(shared.config.compact_at_percent) };
         let set = shared.files.now();
         let due = set.sealed.iter().filter(|sealed| {
-            let gone = gone(&set, sealed);
+            let gone = obsolete_events(&set, sealed);
             gone > 0
                 && gone * 100 >= percent * sealed.trailer.events
-                && self.damages.is_sound(&sealed.path)
+                && self.damages.is_intact(&sealed.path)
         });
-        match due.min_by_key(|sealed| left(&set, sealed)) {
+        match due.min_by_key(|sealed| remaining_bytes(&set, sealed)) {
             Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
             None => Ok(false),
         }
@@ -171,25 +171,25 @@ impl Maintenance {
     /// work may be due once that file is excluded.
     fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
         // Without enough disk space, the rewrite would use up the rest and still fail.
-        let bytes = inputs.iter().map(|sealed| left(set, sealed)).sum();
+        let bytes = inputs.iter().map(|sealed| remaining_bytes(set, sealed)).sum();
         let room = self.shared.env.disk.check_room(self.shared.dir(), bytes);
         room.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
         let marked = self.shared.marked();
         // A merge can take minutes, so keep sealing: unsealed segments use memory and delay
         // appends.
-        let (asked, seals) = (Cell::new(0_u64), Cell::new(true));
+        let (checks, seals) = (Cell::new(0_u64), Cell::new(true));
         let stopped = || {
-            if seals.get() && asked.get().is_multiple_of(SEAL_EVERY) {
+            if seals.get() && checks.get().is_multiple_of(SEAL_EVERY) {
                 // A failed seal is retried after the merge.
                 seals.set(self.seal_due().is_ok());
             }
-            asked.set(asked.get() + 1);
+            checks.set(checks.get() + 1);
             self.is_stopped()
         };
         let merged = self.sealing(set, &marked, &stopped).merge(inputs);
         let paths: Vec<_> = inputs.iter().map(|sealed| &sealed.path).collect();
         let merged = match merged {
-            Err(error) if self.damages.note(set, &paths, &error) => return Ok(true),
+            Err(error) if self.damages.record(set, &paths, &error) => return Ok(true),
             merged => merged?,
         };
         tracing::debug!(
@@ -219,11 +219,11 @@ impl Maintenance {
 }
 
 /// Estimates how many of a file's events are deleted or replaced.
-fn gone(set: &FileSet, sealed: &Sealed) -> u64 {
+fn obsolete_events(set: &FileSet, sealed: &Sealed) -> u64 {
     sealed.dead.load(Ordering::Relaxed) + set.replaced_events(sealed)
 }
 
 /// Estimates the size of a file's remaining events.
-fn left(set: &FileSet, sealed: &Sealed) -> u64 {
-    sealed.bytes_of(sealed.trailer.events.saturating_sub(gone(set, sealed)))
+fn remaining_bytes(set: &FileSet, sealed: &Sealed) -> u64 {
+    sealed.bytes_of(sealed.trailer.events.saturating_sub(obsolete_events(set, sealed)))
 }

@@ -25,7 +25,7 @@ use crate::{
             sealed::Sealed,
         },
         state::shared::Flushed,
-        write::preallocate::Spares,
+        write::preallocate::PreallocatedSegments,
     },
 };
 
@@ -84,7 +84,7 @@ impl Writer {
         if !self.parked.is_empty() {
             let full =
                 JournalError::DiskFull { message: "log entries are waiting for disk space".into() };
-            return Err(self.shared.room.lack().unwrap_or(full));
+            return Err(self.shared.space.allocation_error().unwrap_or(full));
         }
         let cut = staged.cut.at;
         let diverges = self.shared.group(shard).replica().entries.diverges_after(cut);
@@ -92,7 +92,7 @@ impl Writer {
             true => Vec::new(),
             false => self.entries_before(shard, u64::MAX, Some(cut))?,
         };
-        let carried = self.what_to_carry(self.active.id);
+        let carried = self.carried_state(self.active.id);
         let members = staged.membership.as_ref().map_or(0, |(_, members)| members.len());
         // The shard's own carried-over state may grow by what the checkpoint brings.
         let room = carried.iter().map(|(_, frame, _)| frame.len()).sum::<usize>() + members + 256;
@@ -120,7 +120,7 @@ impl Writer {
             set.sealed.push(sealed);
             set.live.push(next);
         });
-        self.note_room();
+        self.publish_space();
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl Writer {
     fn place(
         &mut self,
         staged: StagedCheckpoint,
-        spares: &mut Spares,
+        spares: &mut PreallocatedSegments,
         room: u64,
     ) -> Result<(Arc<Sealed>, Live), JournalError> {
         let shared = self.shared.clone();
@@ -136,7 +136,7 @@ impl Writer {
         let failed = |error: io::Error| JournalError::io("installing a checkpoint in", dir, &error);
         self.control_frame(Kind::End);
         self.write_buffer().map_err(failed)?;
-        self.note_room();
+        self.publish_space();
         let sealed = staged.publish(dir)?;
         // Until now, the preallocated segment had the checkpoint's id.
         let mut next = spares.take(&shared, room)?;

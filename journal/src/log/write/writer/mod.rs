@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::preallocate::{RETRY, Spares};
+use super::preallocate::{PreallocatedSegments, RETRY};
 use crate::{
     buggify::buggify,
     error::JournalError,
@@ -32,10 +32,10 @@ use crate::{
             layout::{FILE_HEADER_BYTES, RESERVED_BYTES},
             markers::{encode_applied, encode_begin, encode_carried, encode_vote},
         },
-        segment::{active::Live, entries::Spot},
+        segment::{active::Live, entries::EntryLocation},
         state::{
             group_state::{Mark, Marked},
-            shared::{Flushed, Shared, SharedLock, State, Task},
+            shared::{Flushed, LogContext, SharedLock, State, Task},
         },
     },
 };
@@ -45,14 +45,26 @@ const MAX_TASKS: usize = 8192;
 /// Maximum size of one group commit, excluding its last entry.
 const MAX_COMMIT_BYTES: usize = 4 << 20;
 /// How long a group commit waits for sealing: a fraction of the heartbeat interval.
-const SEALING_PATIENCE: Duration = Duration::from_millis(10);
+const SEALING_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A buffered write and its completion callback.
 enum Staged {
-    Entries { shard: ShardId, spots: Vec<(LogId, Spot)>, bytes: usize, done: Option<Flushed> },
-    Vote { shard: ShardId, vote: Bytes, done: Flushed },
-    Marked { shard: ShardId, marked: Marked },
-    Told(Flushed),
+    Entries {
+        shard: ShardId,
+        spots: Vec<(LogId, EntryLocation)>,
+        bytes: usize,
+        done: Option<Flushed>,
+    },
+    Vote {
+        shard: ShardId,
+        vote: Bytes,
+        done: Flushed,
+    },
+    Marked {
+        shard: ShardId,
+        marked: Marked,
+    },
+    Callback(Flushed),
 }
 
 /// State of the writer task.
@@ -60,8 +72,8 @@ pub(crate) struct Writer {
     /// Dropped before the queue, so that the directory is unlocked once the queue is closed.
     #[expect(dead_code, reason = "held only to keep the directory locked")]
     lock: SharedLock,
-    shared: Arc<Shared>,
-    spares: Arc<Mutex<Spares>>,
+    shared: Arc<LogContext>,
+    spares: Arc<Mutex<PreallocatedSegments>>,
     queue: UnboundedReceiver<Task>,
     /// Tasks taken from the queue for this group commit.
     tasks: VecDeque<Task>,
@@ -79,8 +91,8 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(
-        shared: Arc<Shared>,
-        spares: Arc<Mutex<Spares>>,
+        shared: Arc<LogContext>,
+        spares: Arc<Mutex<PreallocatedSegments>>,
         (queue, lock): (UnboundedReceiver<Task>, SharedLock),
         (active, end): (Arc<Live>, u64),
     ) -> Self {
@@ -98,7 +110,7 @@ impl Writer {
             staged: Vec::new(),
             closed: false,
         };
-        writer.note_room();
+        writer.publish_space();
         writer
     }
 
@@ -117,7 +129,7 @@ impl Writer {
             self.commit();
         }
         self.shared.stop(State::Closed);
-        self.refuse_all(&JournalError::Closed);
+        self.reject_all(&JournalError::Closed);
         self.shared.wake_all();
     }
 
@@ -139,10 +151,10 @@ impl Writer {
 
     fn perform(&mut self, task: Task) {
         if let Err(failed) = self.shared.check_not_failed() {
-            return self.refuse(task, &failed);
+            return self.reject(task, &failed);
         }
         if self.closed {
-            return self.refuse(task, &JournalError::Closed);
+            return self.reject(task, &JournalError::Closed);
         }
         match task {
             // Preserve the order of each group's entries.
@@ -155,7 +167,7 @@ impl Writer {
             vote @ Task::Vote { shard, .. } if self.is_parked(shard) => self.parked.push(vote),
             Task::Vote { shard, vote, done } => self.vote(shard, vote, done),
             Task::Mark(done) => match self.mark_all() {
-                Ok(()) => self.staged.push(Staged::Told(done)),
+                Ok(()) => self.staged.push(Staged::Callback(done)),
                 Err(error) => done(Err(error)),
             },
             Task::Roll(done) => {
@@ -165,11 +177,11 @@ impl Writer {
                 drop(done.send(rolled.and_then(|()| self.shared.check_not_failed())));
             }
             Task::Install(staged, done) => self.install(*staged, done),
-            Task::BringOver(shard, done) => match self.left_behind(shard) {
+            Task::CarryOver(shard, done) => match self.left_behind(shard) {
                 Ok(entries) => self.bring_over(shard, entries, done),
                 Err(error) => drop(done.send(Err(error))),
             },
-            Task::Renew(shard, done) => self.renew(shard, done),
+            Task::RewriteUnapplied(shard, done) => self.renew(shard, done),
             Task::Close => self.close(),
             Task::Stop => self.closed = true,
         }
@@ -191,10 +203,10 @@ impl Writer {
     /// The writer does not wait if sealing is itself waiting for groups to release their entries.
     /// It also never waits long, because votes and heartbeat responses are delayed too: a merge can
     /// take seconds, and a leader whose followers were silent for that long would be deposed.
-    pub(crate) async fn wait_for_sealing(shared: &Shared) {
-        let until = Instant::now() + SEALING_PATIENCE;
+    pub(crate) async fn wait_for_sealing(shared: &LogContext) {
+        let until = Instant::now() + SEALING_TIMEOUT;
         while shared.sealing_is_due(shared.config.unsealed_segments + 1)
-            && !shared.sealing_stuck.load(Ordering::Acquire)
+            && !shared.sealing_stalled.load(Ordering::Acquire)
             && !shared.is_stopped()
         {
             tracing::trace!("appends are waiting for segments to be sealed");
@@ -219,7 +231,7 @@ impl Writer {
                 // The entries staged so far go into the current segment.
                 let staged = std::mem::take(&mut spots);
                 self.staged.push(Staged::Entries { shard, spots: staged, bytes: 0, done: None });
-                if let Err(error) = self.make_room(len, true) {
+                if let Err(error) = self.make_space(len, true) {
                     return self.park(error, (shard, entries.into(), bytes, done));
                 }
             }
@@ -236,21 +248,27 @@ impl Writer {
         error: JournalError,
         (shard, entries, bytes, done): (ShardId, Vec<Entry>, usize, Flushed),
     ) {
-        let under_way = |error: JournalError| match error {
+        let in_flight = |error: JournalError| match error {
             JournalError::FailedUnderWay { cause } => JournalError::FailedUnderWay { cause },
             error => JournalError::FailedUnderWay { cause: error.to_string() },
         };
-        let done: Flushed = Box::new(move |result| done(result.map_err(under_way)));
+        let done: Flushed = Box::new(move |result| done(result.map_err(in_flight)));
         let task = Task::Append { shard, entries, bytes, done };
         if self.shared.check_not_failed().is_err() {
-            return self.refuse(task, &error);
+            return self.reject(task, &error);
         }
         tracing::debug!(%error, "log entries are waiting for disk space");
         self.parked.push(task);
     }
 
-    fn stage_entry(&mut self, shard: ShardId, entry: &Entry, begin: Vec<u8>, len: usize) -> Spot {
-        let spot = Spot {
+    fn stage_entry(
+        &mut self,
+        shard: ShardId,
+        entry: &Entry,
+        begin: Vec<u8>,
+        len: usize,
+    ) -> EntryLocation {
+        let spot = EntryLocation {
             segment: self.active.id,
             offset: self.end + self.buffer.len() as u64,
             len: len as u32,
@@ -278,7 +296,7 @@ impl Writer {
     fn vote(&mut self, shard: ShardId, vote: Bytes, done: Flushed) {
         let frame = encode_vote(&vote);
         if !self.fits(frame.len(), false)
-            && let Err(error) = self.make_room(frame.len(), false)
+            && let Err(error) = self.make_space(frame.len(), false)
         {
             tracing::error!(%error, "no disk space to write a Raft vote");
             return done(Err(error));
@@ -288,7 +306,7 @@ impl Writer {
     }
 
     /// Returns whether the segment has space for `bytes` of frames.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_space(&self, bytes: usize) -> bool {
         let used = self.end + (self.buffer.len() + bytes) as u64 + RESERVED_BYTES;
         used <= self.active.capacity
     }
@@ -296,20 +314,20 @@ impl Writer {
     /// Returns whether `bytes` of frames can be staged in the current segment. Entries must leave
     /// the reserve free unless the next segment is ready.
     fn fits(&self, bytes: usize, entries: bool) -> bool {
-        let next_is_here = self.shared.room.spare.load(Ordering::Acquire) > 0;
-        let kept = if entries && !next_is_here { self.shared.reserve() as usize } else { 0 };
-        if entries && next_is_here && buggify("early_segment") {
+        let next_is_ready = self.shared.space.spare.load(Ordering::Acquire) > 0;
+        let kept = if entries && !next_is_ready { self.shared.reserve() as usize } else { 0 };
+        if entries && next_is_ready && buggify("early_segment") {
             return false;
         }
-        self.carried && self.has_room(bytes + kept)
+        self.carried && self.has_space(bytes + kept)
     }
 
     /// Makes space for `bytes` of frames in this segment or the next.
-    fn make_room(&mut self, bytes: usize, entries: bool) -> Result<(), JournalError> {
+    fn make_space(&mut self, bytes: usize, entries: bool) -> Result<(), JournalError> {
         if !self.carried && !self.carry_here() {
             self.commit();
             return match self.roll(bytes as u64) {
-                Err(_) if !entries && self.has_room(bytes) => Ok(()),
+                Err(_) if !entries && self.has_space(bytes) => Ok(()),
                 rolled => rolled,
             };
         }
@@ -323,14 +341,14 @@ impl Writer {
         self.roll(bytes as u64)
     }
 
-    fn spares(&self) -> std::sync::MutexGuard<'_, Spares> {
+    fn spares(&self) -> std::sync::MutexGuard<'_, PreallocatedSegments> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stages the carried-over state in this segment. Returns `false` if it does not fit.
     fn carry_here(&mut self) -> bool {
-        let carried = self.what_to_carry(self.active.id);
-        self.carried = self.has_room(carried.iter().map(|(_, frame, _)| frame.len()).sum());
+        let carried = self.carried_state(self.active.id);
+        self.carried = self.has_space(carried.iter().map(|(_, frame, _)| frame.len()).sum());
         if self.carried {
             self.stage_carried(carried);
         }
@@ -347,10 +365,10 @@ impl Writer {
         self.roll(0)
     }
 
-    fn what_to_carry(&self, segment: u64) -> Vec<(ShardId, Vec<u8>, Mark<()>)> {
+    fn carried_state(&self, segment: u64) -> Vec<(ShardId, Vec<u8>, Mark<()>)> {
         let of = |group: &Arc<crate::log::state::group_state::Group>| {
             let mark = group.replica().carry(segment)?;
-            let frame = encode_carried(&mark.what);
+            let frame = encode_carried(&mark.payload);
             Some((group.shard, frame, mark.done()))
         };
         self.shared.groups.iter().filter_map(of).collect()
@@ -375,8 +393,8 @@ impl Writer {
             }
             let mut replica = group.replica();
             let Some(mark) = replica.mark(self.active.id) else { continue };
-            let frame = encode_applied(&mark.what);
-            if !self.has_room(frame.len()) {
+            let frame = encode_applied(&mark.payload);
+            if !self.has_space(frame.len()) {
                 group.unmarked.store(true, Ordering::Release);
                 all = false;
                 continue;
@@ -402,17 +420,17 @@ impl Writer {
         {
             return self.fail(&error);
         }
-        self.note_room();
+        self.publish_space();
         let mut staged = std::mem::take(&mut self.staged);
         for what in &mut staged {
             self.publish(what);
         }
-        self.shared.pace.ends(|| self.shared.queued_bytes.load(Ordering::Relaxed) > 0);
+        self.shared.pace.commit_finished(|| self.shared.queued_bytes.load(Ordering::Relaxed) > 0);
         for what in staged.drain(..) {
             match what {
                 Staged::Entries { done: Some(done), .. }
                 | Staged::Vote { done, .. }
-                | Staged::Told(done) => done(Ok(())),
+                | Staged::Callback(done) => done(Ok(())),
                 Staged::Entries { .. } | Staged::Marked { .. } => {}
             }
         }
@@ -436,16 +454,17 @@ impl Writer {
                 self.shared.group(*shard).replica().vote = Some(std::mem::take(vote));
             }
             Staged::Marked { shard, marked } => {
-                let deletions = self.shared.group(*shard).replica().is_marked(marked.clone());
+                let deletions =
+                    self.shared.group(*shard).replica().on_marker_durable(marked.clone());
                 self.shared.count_dead(deletions);
             }
-            Staged::Told(_) => {}
+            Staged::Callback(_) => {}
         }
     }
 
-    fn note_room(&self) {
+    fn publish_space(&self) {
         let room = self.active.capacity.saturating_sub(self.end + RESERVED_BYTES);
-        self.shared.room.active.store(room, Ordering::Release);
+        self.shared.space.active.store(room, Ordering::Release);
         self.active.written.store(self.end, Ordering::Release);
     }
 
@@ -458,29 +477,29 @@ impl Writer {
             match staged {
                 Staged::Entries { done: Some(done), .. }
                 | Staged::Vote { done, .. }
-                | Staged::Told(done) => {
+                | Staged::Callback(done) => {
                     done(Err(JournalError::FailedUnderWay { cause: cause.clone() }));
                 }
                 Staged::Entries { .. } | Staged::Marked { .. } => {}
             }
         }
-        self.refuse_all(&JournalError::Failed { cause: cause.clone() });
+        self.reject_all(&JournalError::Failed { cause: cause.clone() });
         self.shared.wake_all();
         // Log last, because this panics if the logger cannot write to the same disk.
         tracing::error!(%cause, "the log has failed and accepts no more writes");
     }
 
     /// Rejects all waiting tasks.
-    fn refuse_all(&mut self, error: &JournalError) {
+    fn reject_all(&mut self, error: &JournalError) {
         let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
         let tasks: Vec<_> =
             self.parked.drain(..).chain(self.tasks.drain(..)).chain(queued).collect();
         for task in tasks {
-            self.refuse(task, error);
+            self.reject(task, error);
         }
     }
 
-    fn refuse(&mut self, task: Task, error: &JournalError) {
+    fn reject(&mut self, task: Task, error: &JournalError) {
         match task {
             Task::Append { bytes, done, .. } => {
                 self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -489,8 +508,8 @@ impl Writer {
             Task::Vote { done, .. } | Task::Mark(done) => done(Err(error.clone())),
             Task::Roll(done)
             | Task::Install(_, done)
-            | Task::BringOver(_, done)
-            | Task::Renew(_, done) => {
+            | Task::CarryOver(_, done)
+            | Task::RewriteUnapplied(_, done) => {
                 drop(done.send(Err(error.clone())));
             }
             Task::Close | Task::Stop => self.closed = true,
@@ -503,7 +522,7 @@ impl Writer {
         self.shared.check_not_failed()?;
         let taken = {
             let mut spares = self.spares();
-            let carried = self.what_to_carry(spares.next_id());
+            let carried = self.carried_state(spares.next_id());
             let room = carried.iter().map(|(_, frame, _)| frame.len() as u64).sum::<u64>() + bytes;
             spares.take(&self.shared, room).map(|next| (next, carried))
         };
@@ -516,14 +535,14 @@ impl Writer {
             self.fail(&error);
             return Err(JournalError::Failed { cause: error.to_string() });
         }
-        self.note_room();
+        self.publish_space();
         let next = Arc::new(next);
         self.active = next.clone();
         self.end = FILE_HEADER_BYTES;
         self.carried = true;
         self.stage_carried(carried);
         self.shared.files.change(|set| set.live.push(next));
-        self.note_room();
+        self.publish_space();
         let full = self.shared.files.now().live.len() - 1;
         if full > self.shared.config.unsealed_segments + 1 {
             tracing::warn!(
@@ -561,7 +580,7 @@ impl Writer {
         }
         self.control_frame(Kind::Mark);
         self.write_buffer()?;
-        self.note_room();
+        self.publish_space();
         Ok(())
     }
 

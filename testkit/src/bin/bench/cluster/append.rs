@@ -22,7 +22,7 @@ pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
     }
     let (nodes, groups) = (args.cluster.nodes, &args.cluster.groups);
     for &writers in &args.writers {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let load = Load::new(args, writers)?;
         let cluster = start_gathered(run, &dir, nodes, groups).await?;
         let before = run.probes(args.event_bytes, nodes).await?;

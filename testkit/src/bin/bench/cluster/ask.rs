@@ -17,17 +17,17 @@ use crate::{
 /// The node whose callers are remote from the entities.
 const OTHER: u32 = 2;
 /// Timeout for starting a node and activating the entities.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the event that a persisting command writes.
 const EVENT_BYTES: usize = 256;
 
 pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
     let (nodes, groups) = (args.cluster.nodes, &args.cluster.groups);
     for &callers in &args.callers {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let cluster = start_gathered(run, &dir, nodes, groups).await?;
         for node in 1..=nodes {
-            ask::<()>(&cluster, node, &Order::Host { callers }, READY).await?;
+            ask::<()>(&cluster, node, &Order::Host { callers }, READY_TIMEOUT).await?;
         }
         for (persist, what) in [(false, "read"), (true, "persist")] {
             for (node, at) in [(LEADER, "owner"), (OTHER, "other")] {
@@ -37,7 +37,7 @@ pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
                 let order = Order::Ask(Load { callers, entities, seconds, bytes });
                 let time = Duration::from_secs_f64(seconds);
                 let cpu = cpu_seconds(&cluster)?;
-                let work = ask::<Summary>(&cluster, node, &order, time + READY);
+                let work = ask::<Summary>(&cluster, node, &order, time + READY_TIMEOUT);
                 let calls =
                     run.timed(&format!("{what} at {at}, {callers} callers"), time, work).await?;
                 let cpu = cpu_seconds(&cluster)? - cpu;

@@ -18,12 +18,12 @@ use crate::{
 /// The node that falls behind.
 const LATE: u32 = 3;
 /// Timeout for catching up.
-const CAUGHT_UP: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The node has caught up once it has applied what the leader had applied this long ago.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let cluster = start_gathered(run, &dir, 3, &args.groups).await?;
     let flow = Flow::start(&cluster, args.writers, args.event_bytes).await?;
     for lag in ["missed", "empty"] {
@@ -42,7 +42,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
             cluster.restart(LATE).await?;
         } else {
             cluster.wipe(LATE).await?;
-            cluster.adopt(CAUGHT_UP).await?;
+            cluster.adopt(CATCH_UP_TIMEOUT).await?;
         }
         caught_up(&cluster).await?;
         let (took, meanwhile) = (began.elapsed(), flow.rate_since(mark).await?);
@@ -68,7 +68,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
 
 /// Waits until the lagging node has applied what the leader had applied one tick earlier.
 async fn caught_up(cluster: &Cluster) -> Result<(), Failure> {
-    let end = Instant::now() + CAUGHT_UP;
+    let end = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let leader = cluster.status(LEADER).await?;
         sleep(TICK).await;

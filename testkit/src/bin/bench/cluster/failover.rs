@@ -25,13 +25,13 @@ use crate::{
 };
 
 /// Timeout for a group to accept writes again.
-const SERVED: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Duration of undisturbed load before each trial and after a restart.
 const QUIET: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_millis(2);
 
 pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let before = run.probes(args.event_bytes, 3).await?;
     let cluster = start(run, &dir, 3, &args.groups).await?;
     let load = Load::start(&cluster, args)?;
@@ -93,7 +93,7 @@ async fn kill(
     let of_shard = led.iter().zip(&took).find(|(group, _)| **group == shard);
     let of_shard = *of_shard.ok_or("the leader changed before it was killed")?.1;
     cluster.restart(victim).await?;
-    back(cluster, victim).await?;
+    wait_caught_up(cluster, victim).await?;
     sleep(QUIET).await;
     Ok((of_shard, took))
 }
@@ -108,18 +108,18 @@ async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration,
     for group in &led {
         // Alternate its groups between the other two nodes.
         let to = (node + u32::from(*group) % 2) % 3 + 1;
-        cluster.hand_over(*group, to, SERVED).await?;
+        cluster.hand_over(*group, to, RECOVERY_TIMEOUT).await?;
     }
     cluster.stop(node).await?;
     cluster.restart(node).await?;
-    back(cluster, node).await?;
+    wait_caught_up(cluster, node).await?;
     sleep(QUIET).await;
     let end = Instant::now();
     Ok(led.iter().map(|group| load.longest_gap(*group, began, end)).max().unwrap_or_default())
 }
 
 async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32, Failure> {
-    cluster.wait_led(SERVED).await?;
+    cluster.wait_led(RECOVERY_TIMEOUT).await?;
     let leader = cluster.leader(shard).await;
     leader.map(|(node, _)| node).ok_or_else(|| format!("shard {shard} has no leader").into())
 }
@@ -130,8 +130,8 @@ async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>, Failure> {
 }
 
 /// Waits until a restarted node has applied what the leaders had applied when it came back.
-async fn back(cluster: &Cluster, node: u32) -> Result<(), Failure> {
-    let end = Instant::now() + SERVED;
+async fn wait_caught_up(cluster: &Cluster, node: u32) -> Result<(), Failure> {
+    let end = Instant::now() + RECOVERY_TIMEOUT;
     for shard in 0..cluster.setup().shards {
         let (_, there) = cluster.leader(shard).await.ok_or("a group has no leader")?;
         while cluster.status(node).await?[usize::from(shard)].applied_index < there.applied_index {
@@ -229,10 +229,11 @@ impl Load {
             if let Some(first) = first {
                 return Ok(first.at);
             }
-            if began.elapsed() > SERVED {
-                return Err(
-                    format!("shard {shard} still accepts no writes after {SERVED:?}").into()
-                );
+            if began.elapsed() > RECOVERY_TIMEOUT {
+                return Err(format!(
+                    "shard {shard} still accepts no writes after {RECOVERY_TIMEOUT:?}"
+                )
+                .into());
             }
             sleep(TICK).await;
         }
@@ -250,7 +251,7 @@ impl Load {
 
     /// Stops all writers and returns how many seconds they ran.
     async fn stop(mut self) -> Result<f64, Failure> {
-        self.stop.set(SERVED);
+        self.stop.set(RECOVERY_TIMEOUT);
         let seconds = self.began.elapsed().as_secs_f64();
         while let Some(writer) = self.writers.join_next().await {
             writer??;

@@ -12,7 +12,7 @@ use super::{
 use crate::run::Failure;
 
 /// Timeout for requests to the node.
-const ANSWER: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval.
 const TICK: Duration = Duration::from_millis(20);
 
@@ -34,12 +34,12 @@ impl<'a> Flow<'a> {
         writers: usize,
         event_bytes: usize,
     ) -> Result<Self, Failure> {
-        ask::<()>(cluster, LEADER, &Order::Flow { writers, event_bytes }, ANSWER).await?;
+        ask::<()>(cluster, LEADER, &Order::Flow { writers, event_bytes }, REQUEST_TIMEOUT).await?;
         Ok(Self { cluster })
     }
 
     pub(crate) async fn mark(&self) -> Result<Mark, Failure> {
-        let events = ask(self.cluster, LEADER, &Order::Flown, ANSWER).await?;
+        let events = ask(self.cluster, LEADER, &Order::Flown, REQUEST_TIMEOUT).await?;
         Ok(Mark { at: Instant::now(), events })
     }
 

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{
     start::{setup, start_with},
-    whole::{Callers, Order, Saw, ask, now_us},
+    whole::{Callers, Observations, Order, ask, now_us},
 };
 use crate::{
     cli::Handoff,
@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_millis(500);
 /// Number of baseline samples without handoffs, each twice as long as `QUIET`. A disk that stalls
 /// does so every few seconds.
-const UNMOVED: usize = 15;
+const BASELINE_SAMPLES: usize = 15;
 /// Time after a handoff in which commands may still be on their way to the new owner, in
 /// microseconds.
 const AFTER_US: u64 = 100_000;
@@ -29,7 +29,7 @@ const AFTER_US: u64 = 100_000;
 const NEVER_MS: u64 = 3_600_000;
 
 pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let before = run.probes(args.event_bytes, 3).await?;
     let mut setup = setup(&dir, 3, &args.groups)?;
     setup.whole = Some(vec![("timing.settle_ms".into(), NEVER_MS.to_string())]);
@@ -43,31 +43,31 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
     };
     for node in cluster.nodes() {
         let load = Callers { name: node.to_string(), ..load.clone() };
-        ask::<Saw>(&cluster, node, &Order::Start(load)).await?;
+        ask::<Observations>(&cluster, node, &Order::Start(load)).await?;
     }
     let bar = run.progress("handoff", Some(args.moves as u64));
     // Warm up, and discard those observations.
     sleep(2 * QUIET).await;
-    look(&cluster).await?;
-    let quiet = unmoved(&cluster, args.groups.shards).await?;
+    collect_observations(&cluster).await?;
+    let quiet = baseline(&cluster, args.groups.shards).await?;
     let mut moves = Moves::default();
     while moves.gaps.len() < args.moves {
         for node in cluster.nodes() {
             let began = now_us();
-            let moved = empty(&cluster, node).await?;
+            let moved = hand_off_all(&cluster, node).await?;
             sleep(QUIET).await;
             bar.inc(moved.len() as u64);
-            moves.add(&moved, look(&cluster).await?, began);
+            moves.add(&moved, collect_observations(&cluster).await?, began);
         }
     }
     bar.finish_and_clear();
     for node in cluster.nodes() {
-        ask::<Saw>(&cluster, node, &Order::Stop).await?;
+        ask::<Observations>(&cluster, node, &Order::Stop).await?;
     }
     cluster.shutdown().await?;
     std::fs::remove_dir_all(&dir)?;
     let probe = before.and(run.probes(args.event_bytes, 3).await?);
-    let asks_per_s = moves.answers as f64 / moves.seconds;
+    let asks_per_s = moves.replies as f64 / moves.seconds;
     let times = |gaps: &[u64]| gaps.iter().map(|us| Duration::from_micros(*us)).collect::<Vec<_>>();
     let row = Row::new("handoff")
         .with("nodes", 3)
@@ -96,7 +96,7 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
 struct Moves {
     gaps: Vec<u64>,
     worst_us: u64,
-    answers: usize,
+    replies: usize,
     errors: u64,
     error: Option<String>,
     seconds: f64,
@@ -104,12 +104,12 @@ struct Moves {
 
 impl Moves {
     /// Adds a round of handoffs. `saw` holds the callers' observations since `began`.
-    fn add(&mut self, moved: &[Move], mut saw: Saw, began: u64) {
+    fn add(&mut self, moved: &[Move], mut saw: Observations, began: u64) {
         let ended = now_us();
         saw.answers_us.values_mut().for_each(|times| times.sort_unstable());
         self.gaps.extend(moved.iter().map(|one| gap(&saw, one, ended)));
         self.worst_us = self.worst_us.max(saw.worst_us);
-        self.answers += saw.answers_us.values().map(Vec::len).sum::<usize>();
+        self.replies += saw.answers_us.values().map(Vec::len).sum::<usize>();
         self.errors += saw.errors;
         self.error = self.error.take().or(saw.error);
         self.seconds += (ended - began) as f64 / 1e6;
@@ -117,15 +117,15 @@ impl Moves {
 }
 
 /// Measures the baseline without handoffs, which reflects the load and any disk stalls.
-async fn unmoved(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure> {
+async fn baseline(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure> {
     let mut none = Moves::default();
-    for _ in 0..UNMOVED {
+    for _ in 0..BASELINE_SAMPLES {
         let began = now_us();
         sleep(QUIET).await;
         let at = now_us();
         sleep(QUIET).await;
         let all: Vec<_> = (0..shards).map(|shard| Move { shard, began: at, done: at }).collect();
-        none.add(&all, look(cluster).await?, began);
+        none.add(&all, collect_observations(cluster).await?, began);
     }
     Ok(none)
 }
@@ -138,7 +138,7 @@ struct Move {
 }
 
 /// Hands off all shards that a node leads, one by one, alternating between the other two nodes.
-async fn empty(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> {
+async fn hand_off_all(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> {
     let groups = cluster.status(node).await?.into_iter().zip(0..);
     let led: Vec<u16> = groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect();
     let members: Vec<_> = cluster.members().into_iter().collect();
@@ -154,15 +154,15 @@ async fn empty(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> 
 }
 
 /// Collects the observations of all nodes' callers.
-async fn look(cluster: &Arc<Cluster>) -> Result<Saw, Failure> {
-    let mut all = Saw::default();
+async fn collect_observations(cluster: &Arc<Cluster>) -> Result<Observations, Failure> {
+    let mut all = Observations::default();
     for node in cluster.nodes() {
-        let saw: Saw = ask(cluster, node, &Order::Look).await?;
+        let saw: Observations = ask(cluster, node, &Order::Look).await?;
         all.worst_us = all.worst_us.max(saw.worst_us);
         all.errors += saw.errors;
         all.error = all.error.or(saw.error);
-        for (shard, answers) in saw.answers_us {
-            all.answers_us.entry(shard).or_default().extend(answers);
+        for (shard, replies) in saw.answers_us {
+            all.answers_us.entry(shard).or_default().extend(replies);
         }
     }
     Ok(all)
@@ -170,9 +170,9 @@ async fn look(cluster: &Arc<Cluster>) -> Result<Saw, Failure> {
 
 /// Returns the longest gap between replies, in microseconds, that overlaps a shard's handoff or the
 /// period just after it. `answers_us` must be sorted and end at `ended`.
-fn gap(saw: &Saw, one: &Move, ended: u64) -> u64 {
-    let answers = saw.answers_us.get(&one.shard).map_or(&[][..], Vec::as_slice);
-    let (before, after) = answers.split_at(answers.partition_point(|at| *at < one.began));
+fn gap(saw: &Observations, one: &Move, ended: u64) -> u64 {
+    let replies = saw.answers_us.get(&one.shard).map_or(&[][..], Vec::as_slice);
+    let (before, after) = replies.split_at(replies.partition_point(|at| *at < one.began));
     let (mut last, mut longest) = (before.last().copied().unwrap_or(one.began), 0);
     for at in after.iter().copied().chain([ended]) {
         if last > one.done + AFTER_US {

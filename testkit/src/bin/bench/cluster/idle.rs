@@ -16,7 +16,7 @@ const SETTLED: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(run: &Run, args: &Idle) -> Result<(), Failure> {
     for &shards in &args.shards {
-        let dir = run.new_folder()?;
+        let dir = run.new_dir()?;
         let groups = GroupArgs { shards, insecure: args.insecure };
         let probe = run.probes(0, args.nodes).await?;
         let cluster = start(run, &dir, args.nodes, &groups).await?;

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Batches in flight while filling a log.
-const FILL_AT_ONCE: usize = 1024;
+const FILL_CONCURRENCY: usize = 1024;
 
 /// A request from the parent process to a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ pub(crate) async fn run(config: &str) -> Result<(), Failure> {
 #[derive(Default)]
 struct Worker {
     host: Mutex<Option<duractor::Node>>,
-    flown: Arc<AtomicU64>,
+    events_written: Arc<AtomicU64>,
     flow: Mutex<JoinSet<Result<(), Failure>>>,
 }
 
@@ -119,7 +119,7 @@ impl Worker {
                 if let Some(ended) = flow.try_join_next() {
                     ended??;
                 }
-                self.flown.load(Ordering::Relaxed).into()
+                self.events_written.load(Ordering::Relaxed).into()
             }
             Order::Host { callers } => {
                 let host = host(node, callers).await?;
@@ -142,11 +142,12 @@ impl Worker {
     fn start_flow(&self, log: &Log, writers: usize, event_bytes: usize) -> Result<(), Failure> {
         let events = Events::new(event_bytes, 1);
         for entity in load::entities("flow", writers)? {
-            let (log, events, flown) = (log.clone(), events.clone(), self.flown.clone());
+            let (log, events, events_written) =
+                (log.clone(), events.clone(), self.events_written.clone());
             let mut flow = self.flow.lock().unwrap_or_else(PoisonError::into_inner);
             flow.spawn(async move {
                 let note = |_| {
-                    flown.fetch_add(1, Ordering::Relaxed);
+                    events_written.fetch_add(1, Ordering::Relaxed);
                     true
                 };
                 append::write(log, vec![(entity, Seq::ZERO)], &events, note).await
@@ -173,17 +174,17 @@ pub(crate) fn entity_of(number: usize) -> Result<EntityId, Failure> {
 
 async fn fill(log: &Log, entities: usize, each: usize, events: &Events) -> Result<(), Failure> {
     let entities = load::entities("bench", entities)?;
-    let mut under_way = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     for round in 0..each {
         for entity in &entities {
-            if under_way.len() == FILL_AT_ONCE {
-                under_way.try_next().await?;
+            if in_flight.len() == FILL_CONCURRENCY {
+                in_flight.try_next().await?;
             }
             let batch = log.batch(entity, Seq(round as u64), events);
-            under_way.push_back(log.journal.append(batch));
+            in_flight.push_back(log.journal.append(batch));
         }
     }
-    while under_way.try_next().await?.is_some() {}
+    while in_flight.try_next().await?.is_some() {}
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     start::{setup, start_with},
-    whole::{Callers, Order, Saw, ask},
+    whole::{Callers, Observations, Order, ask},
 };
 use crate::{
     cli::Rebalance,
@@ -18,12 +18,12 @@ use crate::{
 /// Initial number of nodes.
 const NODES: u32 = 3;
 /// Timeout for the cluster to become balanced.
-const BALANCED: Duration = Duration::from_secs(600);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Polling interval.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
-    let dir = run.new_folder()?;
+    let dir = run.new_dir()?;
     let probe = run.probes(args.event_bytes, 3).await?;
     let mut setup = setup(&dir, NODES + 1, &args.groups)?;
     (setup.spare, setup.whole) = (1, Some(Vec::new()));
@@ -36,13 +36,13 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
             event_bytes: args.event_bytes,
             deadline_ms: 5_000,
         };
-        ask::<Saw>(&cluster, node, &Order::Start(load)).await?;
+        ask::<Observations>(&cluster, node, &Order::Start(load)).await?;
     }
     let bar = run.progress("rebalance: writing events", Some(args.events as u64));
     let mut seen = Seen::default();
     while seen.events < args.events as u64 {
         sleep(TICK).await;
-        seen.look(&cluster).await?;
+        seen.collect_observations(&cluster).await?;
         bar.set_position(seen.events);
     }
     bar.finish_and_clear();
@@ -63,7 +63,7 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
     let groups = cluster.status(NODES + 1).await?;
     let led = groups.iter().filter(|group| group.leads).count();
     for node in 1..=NODES {
-        ask::<Saw>(&cluster, node, &Order::Stop).await?;
+        ask::<Observations>(&cluster, node, &Order::Stop).await?;
     }
     cluster.shutdown().await?;
     std::fs::remove_dir_all(&dir)?;
@@ -100,9 +100,9 @@ struct Seen {
 }
 
 impl Seen {
-    async fn look(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+    async fn collect_observations(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         for node in 1..=NODES {
-            let saw: Saw = ask(cluster, node, &Order::Look).await?;
+            let saw: Observations = ask(cluster, node, &Order::Look).await?;
             self.events += saw.answers_us.values().map(|times| times.len() as u64).sum::<u64>();
             self.worst_us = self.worst_us.max(saw.worst_us);
             self.errors += saw.errors;
@@ -113,31 +113,31 @@ impl Seen {
 
     /// Measures events per second over `time`.
     async fn rate(&mut self, cluster: &Cluster, time: Duration) -> Result<f64, Failure> {
-        self.look(cluster).await?;
+        self.collect_observations(cluster).await?;
         let (began, events) = (Instant::now(), self.events);
         sleep(time).await;
-        self.look(cluster).await?;
+        self.collect_observations(cluster).await?;
         Ok((self.events - events) as f64 / began.elapsed().as_secs_f64())
     }
 }
 
 /// Waits until no moves are pending, accumulating the callers' observations in `seen`.
 async fn balanced(cluster: &Cluster, seen: &mut Seen) -> Result<(), Failure> {
-    let end = Instant::now() + BALANCED;
+    let end = Instant::now() + BALANCE_TIMEOUT;
     while ask::<usize>(cluster, 1, &Order::Unbalanced).await? > 0 {
         if Instant::now() > end {
             return Err("timed out waiting for the cluster to balance".into());
         }
         sleep(TICK).await;
-        seen.look(cluster).await?;
+        seen.collect_observations(cluster).await?;
     }
-    seen.look(cluster).await
+    seen.collect_observations(cluster).await
 }
 
 /// Waits until the new node has a replica. Before that, the plan may be empty because the node is
 /// not known yet.
 async fn joined(cluster: &Arc<Cluster>) -> Result<(), Failure> {
-    let (end, new) = (Instant::now() + BALANCED, NODES + 1);
+    let (end, new) = (Instant::now() + BALANCE_TIMEOUT, NODES + 1);
     loop {
         let groups = cluster.status(1).await?;
         let of_new = |member: &duractor_journal::Member| member.node.0 == new;

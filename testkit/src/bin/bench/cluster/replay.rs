@@ -15,7 +15,7 @@ use crate::{
 /// The node whose log is read.
 const FOLLOWER: u32 = 2;
 /// Timeout for filling and replicating the log.
-const FILLED: Duration = Duration::from_secs(1800);
+const FILL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {
     let kinds = args.streams.map_or(vec![Streams::One, Streams::Many], |streams| vec![streams]);
@@ -30,12 +30,12 @@ async fn measure(run: &Run, args: &Replay, streams: Streams) -> Result<(), Failu
         Streams::One => (1, args.events),
         Streams::Many => (args.events.div_ceil(args.stream_events), args.stream_events),
     };
-    let (nodes, groups, dir) = (args.cluster.nodes, &args.cluster.groups, run.new_folder()?);
+    let (nodes, groups, dir) = (args.cluster.nodes, &args.cluster.groups, run.new_dir()?);
     let cluster = start_gathered(run, &dir, nodes, groups).await?;
     let bar = run.progress("filling the log", None);
     let fill = Order::Fill { entities, each, event_bytes: args.event_bytes };
-    ask::<()>(&cluster, LEADER, &fill, FILLED).await?;
-    ask::<()>(&cluster, FOLLOWER, &Order::Barrier, FILLED).await?;
+    ask::<()>(&cluster, LEADER, &fill, FILL_TIMEOUT).await?;
+    ask::<()>(&cluster, FOLLOWER, &Order::Barrier, FILL_TIMEOUT).await?;
     bar.finish_and_clear();
     for cold in [false, true] {
         let before = run.probe(args.event_bytes).await?;

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Timeout for moving all leaderships to one node.
-const GATHERED: Duration = Duration::from_secs(60);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The node that leads all groups, in benchmarks that use a single leader.
 pub(crate) const LEADER: u32 = 1;
@@ -43,7 +43,7 @@ pub(crate) async fn start_gathered(
     let mut setup = setup(dir, nodes, groups)?;
     setup.timing = Some(STEADY_MS);
     let cluster = start_with(run, setup).await?;
-    cluster.gather(LEADER, GATHERED).await?;
+    cluster.gather(LEADER, GATHER_TIMEOUT).await?;
     Ok(cluster)
 }
 
@@ -70,8 +70,8 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     longest: Duration,
 ) -> Result<T, Failure> {
     let request = Request::Own(serde_json::to_value(order)?);
-    let answer = async { cluster.running(node)?.call(&request, longest).await };
-    answer.await.map_err(|error: CallError| format!("node {node}: {error}").into())
+    let response = async { cluster.running(node)?.call(&request, longest).await };
+    response.await.map_err(|error: CallError| format!("node {node}: {error}").into())
 }
 
 /// Returns the total CPU time of all nodes, in seconds.

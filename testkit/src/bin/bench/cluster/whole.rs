@@ -33,7 +33,7 @@ const MAILBOX: usize = 1 << 16;
 pub(crate) enum Order {
     /// Send commands from this node to the entities, wherever they run, until stopped.
     Start(Callers),
-    /// Responds with the callers' observations ([`Saw`]) since the previous request.
+    /// Responds with the callers' observations ([`Observations`]) since the previous request.
     Look,
     /// Stop the callers. Responds with their remaining observations.
     Stop,
@@ -54,7 +54,7 @@ pub(crate) struct Callers {
 
 /// The callers' observations.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Saw {
+pub(crate) struct Observations {
     /// Reply times per shard, in microseconds of the machine's monotonic clock.
     pub answers_us: BTreeMap<u16, Vec<u64>>,
     /// Latency of the slowest call, in microseconds.
@@ -71,12 +71,12 @@ pub(crate) async fn run(config: &str) -> Result<(), Failure> {
 
 #[derive(Default)]
 struct Hosted {
-    seen: Arc<Mutex<Saw>>,
+    seen: Arc<Mutex<Observations>>,
     callers: Mutex<JoinSet<()>>,
 }
 
-impl Saw {
-    fn answered(&mut self, shard: u16, took: Duration) {
+impl Observations {
+    fn record_reply(&mut self, shard: u16, took: Duration) {
         self.answers_us.entry(shard).or_default().push(now_us());
         self.worst_us = self.worst_us.max(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
@@ -118,7 +118,7 @@ impl Application for Hosted {
                 }
                 Order::Start(callers) => {
                     self.start(&node, &callers)?;
-                    Saw::default()
+                    Observations::default()
                 }
                 Order::Look => std::mem::take(&mut *lock(&self.seen)),
                 Order::Stop => {
@@ -147,11 +147,11 @@ impl Hosted {
                     let note = Note { data: data.clone(), times: 1 };
                     let began = Instant::now();
                     let asked = entity.ask(note).request_id(id).timeout(deadline).into_future();
-                    let answer = asked.await;
+                    let reply = asked.await;
                     let mut seen = lock(&seen);
-                    match answer {
+                    match reply {
                         Ok(_) => {
-                            seen.answered(entity.id().shard(shards).0, began.elapsed());
+                            seen.record_reply(entity.id().shard(shards).0, began.elapsed());
                         }
                         Err(error) => seen.failed(error.to_string()),
                     }

@@ -66,13 +66,13 @@ impl Load {
         longest: std::time::Duration,
     ) -> Result<(Vec<Line>, Vec<String>), Failure> {
         self.stop.set(longest);
-        let (mut lines, mut troubles) = (Vec::new(), Vec::new());
+        let (mut lines, mut errors) = (Vec::new(), Vec::new());
         while let Some(writer) = self.writers.join_next().await {
             let (written, done) = writer?;
             lines.extend(written);
-            troubles.extend(done.err().map(|failure| failure.to_string()));
+            errors.extend(done.err().map(|failure| failure.to_string()));
         }
-        Ok((lines, troubles))
+        Ok((lines, errors))
     }
 }
 

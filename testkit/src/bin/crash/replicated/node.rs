@@ -29,7 +29,7 @@ use crate::{
 /// A planted bug affects one batch in this many.
 const PLANT_EVERY: u64 = 20;
 /// The sequence number reported for a batch that was never written.
-const NOWHERE: u64 = 1 << 40;
+const FAKE_SEQ: u64 = 1 << 40;
 
 /// Serves requests until the parent process exits.
 pub(crate) async fn run(config: &str) -> Result<(), Failure> {
@@ -94,7 +94,7 @@ impl Worker {
         }
         let written = node.owner.write(&entity(number)?, batches).await;
         let seq_at =
-            |place: Option<usize>| place.map_or(Some(NOWHERE), |at| written.first_seqs[at]);
+            |place: Option<usize>| place.map_or(Some(FAKE_SEQ), |at| written.first_seqs[at]);
         let first_seqs = places.into_iter().map(seq_at).collect();
         Ok(Written { first_seqs, ..written })
     }

@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// Timeout after healing for every entity to accept writes again.
-const HEALED: Duration = Duration::from_secs(15);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a replica to receive and read all committed entries.
-const READ: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is reused for several trials, and its expected contents.
 pub(crate) struct JournalCluster {
@@ -56,15 +56,15 @@ impl Fixture for JournalCluster {
         let leader = self.client.leader(self.rng.below(u64::from(shards)) as u16);
         let fault = Fault::choose(self.cluster.setup().nodes, leader, &mut self.rng);
         *results.faults.entry(fault.name()).or_default() += 1;
-        let happened = fault.happen(&self.cluster, &mut self.rng).await;
+        let injected = fault.inject(&self.cluster, &mut self.rng).await;
         let healed = Instant::now();
-        let (printed, troubles) = load.finish(HEALED).await?;
+        let (printed, errors) = load.finish(RECOVERY_TIMEOUT).await?;
         results.slowest = results.slowest.max(healed.elapsed());
         self.streams.printed(&printed, &mut results.findings);
         let after = |failure: Failure| format!("after {fault:?}: {failure}");
-        happened.map_err(after)?;
-        if let Some(trouble) = troubles.first() {
-            return Err(after(trouble.as_str().into()).into());
+        injected.map_err(after)?;
+        if let Some(error) = errors.first() {
+            return Err(after(error.as_str().into()).into());
         }
         self.verify(run, results).await.map_err(|failure| after(failure).into())
     }
@@ -106,9 +106,9 @@ impl JournalCluster {
     /// to find the leader first.
     async fn read(&self, node: u32, whole: bool) -> Result<Image, Failure> {
         let request = Request::Own(serde_json::to_value(Order::Read { whole })?);
-        let end = Instant::now() + READ;
+        let end = Instant::now() + READ_TIMEOUT;
         loop {
-            match self.cluster.running(node)?.call(&request, READ).await {
+            match self.cluster.running(node)?.call(&request, READ_TIMEOUT).await {
                 Ok(image) => return Ok(image),
                 Err(error) if Instant::now() > end => {
                     return Err(format!("reading node {node}: {error}").into());

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// The lock's name.
 const LOCK: &str = "counter";
 /// Delay between the holder's read and its write.
-const THINKS: Duration = Duration::from_millis(2);
+const WRITE_DELAY: Duration = Duration::from_millis(2);
 
 /// The outcome of an attempt to increment the counter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,13 +44,13 @@ pub(super) async fn count(
     };
     let token = guard.token();
     let failed = |error: io::Error| Counted::NotHeld(error.to_string());
-    let value = match shown(path, token) {
+    let value = match present_token(path, token) {
         Ok(Some(value)) => value,
         Ok(None) => return Ok(Counted::FencedOff),
         Err(error) => return Ok(failed(error)),
     };
-    tokio::time::sleep(THINKS).await;
-    let counted = match written(path, token, value + 1) {
+    tokio::time::sleep(WRITE_DELAY).await;
+    let counted = match write_value(path, token, value + 1) {
         Ok(true) => Counted::Done,
         Ok(false) => Counted::FencedOff,
         Err(error) => failed(error),
@@ -63,8 +63,8 @@ pub(super) async fn count(
 
 /// Presents a token to the file. Returns the counter, or `None` if a higher token was presented
 /// before.
-fn shown(path: &Path, token: u64) -> io::Result<Option<u64>> {
-    at(path, |state, file| {
+fn present_token(path: &Path, token: u64) -> io::Result<Option<u64>> {
+    with_file(path, |state, file| {
         if token < state.highest {
             return Ok(None);
         }
@@ -74,8 +74,8 @@ fn shown(path: &Path, token: u64) -> io::Result<Option<u64>> {
 }
 
 /// Writes the counter. Returns `false` if a higher token was presented before.
-fn written(path: &Path, token: u64, value: u64) -> io::Result<bool> {
-    at(path, |state, file| {
+fn write_value(path: &Path, token: u64, value: u64) -> io::Result<bool> {
+    with_file(path, |state, file| {
         if token < state.highest {
             return Ok(false);
         }
@@ -93,7 +93,7 @@ struct State {
 
 /// Runs `act` with exclusive access to the file. Each action uses a single write, so a killed
 /// process leaves no partial line.
-fn at<T>(path: &Path, act: impl FnOnce(State, &mut File) -> io::Result<T>) -> io::Result<T> {
+fn with_file<T>(path: &Path, act: impl FnOnce(State, &mut File) -> io::Result<T>) -> io::Result<T> {
     let mut file = OpenOptions::new().create(true).read(true).append(true).open(path)?;
     // The lock is held until the file is closed.
     flock(&file, FlockOperation::LockExclusive)?;
@@ -155,12 +155,12 @@ mod tests {
     fn superseded_holder_is_fenced_off() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("counter");
-        assert_eq!(shown(&path, 7).expect("a file"), Some(0));
-        assert_eq!(shown(&path, 9).expect("a file"), Some(0));
-        assert!(!written(&path, 7, 1).expect("a file"), "token 9 was already presented");
-        assert!(written(&path, 9, 1).expect("a file"));
-        assert_eq!(shown(&path, 8).expect("a file"), None);
-        assert_eq!(shown(&path, 11).expect("a file"), Some(1));
+        assert_eq!(present_token(&path, 7).expect("a file"), Some(0));
+        assert_eq!(present_token(&path, 9).expect("a file"), Some(0));
+        assert!(!write_value(&path, 7, 1).expect("a file"), "token 9 was already presented");
+        assert!(write_value(&path, 9, 1).expect("a file"));
+        assert_eq!(present_token(&path, 8).expect("a file"), None);
+        assert_eq!(present_token(&path, 11).expect("a file"), Some(1));
         check(&path, 1, 0).expect("exact");
         check(&path, 0, 1).expect("an unknown outcome may have taken effect");
         assert!(check(&path, 2, 0).is_err(), "a lost increment");

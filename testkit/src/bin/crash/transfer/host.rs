@@ -9,7 +9,7 @@ use std::{
 };
 
 use duractor::{
-    EntityRef, EntitySettings, NodeBuilder, RequestId, Session, SessionOptions, TookEffect,
+    CommitStatus, EntityRef, EntitySettings, NodeBuilder, RequestId, Session, SessionOptions,
     TransactionError,
     cluster::{Cluster, DrainMode},
 };
@@ -126,7 +126,7 @@ impl Host {
             }
             Order::Look { purses, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                serde_json::to_value(look(entities, purses, timeout).await?)?
+                serde_json::to_value(read_balances(entities, purses, timeout).await?)?
             }
             Order::List { purse, timeout_ms } => {
                 let ask = purse_of(entities, purse)?.ask(Listing);
@@ -189,22 +189,24 @@ async fn transfer(
     Ok(match transaction.run().await {
         Ok(_) => Ended::Done,
         Err(TransactionError::Vetoed(_)) => Ended::Vetoed,
-        Err(error) if error.effect() == TookEffect::None => Ended::Nothing(error.to_string()),
+        Err(error) if error.commit_status() == CommitStatus::None => {
+            Ended::Nothing(error.to_string())
+        }
         Err(error) => Ended::Unknown(error.to_string()),
     })
 }
 
-async fn look(
+async fn read_balances(
     entities: &duractor::Node,
     purses: usize,
     timeout: Duration,
 ) -> Result<Vec<i64>, Failure> {
-    let mut looks = entities.transaction().timeout(timeout);
+    let mut transaction = entities.transaction().timeout(timeout);
     let mut tickets = Vec::new();
     for purse in 0..purses {
-        tickets.push(looks.ask(&purse_of(entities, purse)?, Weigh));
+        tickets.push(transaction.ask(&purse_of(entities, purse)?, Weigh));
     }
-    let done = looks.run().await?;
+    let done = transaction.run().await?;
     let gains = tickets.iter().map(|ticket| done.reply(ticket));
     Ok(gains.collect::<Result<_, _>>()?)
 }

@@ -24,9 +24,9 @@ use crate::{
 };
 
 /// Number of concurrent clients.
-const TELLERS: usize = 6;
+const CLIENTS: usize = 6;
 /// Extra time allowed for a response beyond the transaction's own timeout.
-const LATER: Duration = Duration::from_secs(3);
+const RESPONSE_GRACE: Duration = Duration::from_secs(3);
 
 /// State shared by the clients.
 pub(super) struct Bank {
@@ -47,52 +47,53 @@ pub(super) struct Counts {
 
 /// The running clients.
 pub(super) struct Load {
-    tellers: JoinSet<Result<(), String>>,
+    clients: JoinSet<Result<(), String>>,
     stop: Arc<Deadline>,
 }
 
 impl Load {
     pub(super) fn start(bank: &Arc<Bank>, rng: &mut Rng) -> Self {
-        let (mut tellers, stop) = (JoinSet::new(), Arc::new(Deadline::default()));
-        for _ in 0..TELLERS {
-            let mut teller = Teller { bank: bank.clone(), rng: rng.fork(), stop: stop.clone() };
-            tellers.spawn(async move { teller.run().await });
+        let (mut clients, stop) = (JoinSet::new(), Arc::new(Deadline::default()));
+        for _ in 0..CLIENTS {
+            let mut client =
+                TransferWorkload { bank: bank.clone(), rng: rng.fork(), stop: stop.clone() };
+            clients.spawn(async move { client.run().await });
         }
-        Self { tellers, stop }
+        Self { clients, stop }
     }
 
     /// Lets each client finish within `longest`, and returns their errors.
     pub(super) async fn finish(mut self, longest: Duration) -> Result<Vec<String>, Failure> {
         self.stop.set(longest);
-        let mut wrong = Vec::new();
-        while let Some(teller) = self.tellers.join_next().await {
-            wrong.extend(teller?.err());
+        let mut errors = Vec::new();
+        while let Some(client) = self.clients.join_next().await {
+            errors.extend(client?.err());
         }
-        Ok(wrong)
+        Ok(errors)
     }
 }
 
-struct Teller {
+struct TransferWorkload {
     bank: Arc<Bank>,
     rng: Rng,
     stop: Arc<Deadline>,
 }
 
-impl Teller {
+impl TransferWorkload {
     async fn run(&mut self) -> Result<(), String> {
         while !self.stop.is_set() {
             match self.rng.below(10) {
                 0..5 => self.transfer(true).await?,
                 5..7 => self.transfer(false).await?,
                 7 => drop(self.count().await),
-                _ => self.look().await?,
+                _ => self.audit().await?,
             }
         }
         // Check that the cluster is available again.
         self.transfer(true).await?;
-        while let Err(trouble) = self.count().await {
+        while let Err(error) = self.count().await {
             if self.stop.is_over() {
-                return Err(format!("failed to increment the counter: {trouble}"));
+                return Err(format!("failed to increment the counter: {error}"));
             }
         }
         Ok(())
@@ -109,10 +110,10 @@ impl Teller {
                 Ok(())
             }
             Ok(Counted::FencedOff) => Err("fenced off by another lock holder".to_owned()),
-            Ok(Counted::NotHeld(trouble)) => Err(trouble),
-            Err(trouble) => {
+            Ok(Counted::NotHeld(error)) => Err(error),
+            Err(error) => {
                 counts.unknown.fetch_add(1, Relaxed);
-                Err(trouble)
+                Err(error)
             }
         }
     }
@@ -123,23 +124,23 @@ impl Teller {
         let (number, parts) = self.bank.book.begin(self.bank.purses, &mut self.rng);
         loop {
             let ended = self.try_once(number, &parts, named).await;
-            let trouble = match ended {
+            let error = match ended {
                 Ok(Ended::Done) => {
                     self.bank.book.acked(number);
                     return Ok(());
                 }
                 Ok(Ended::Vetoed) => return Ok(()),
-                Ok(Ended::Nothing(trouble)) => trouble,
-                Ok(Ended::Unknown(trouble)) | Err(trouble) => {
+                Ok(Ended::Nothing(error)) => error,
+                Ok(Ended::Unknown(error)) | Err(error) => {
                     self.bank.book.unknown(number);
-                    trouble
+                    error
                 }
             };
             if !named {
                 return Ok(());
             }
             if self.stop.is_over() {
-                return Err(format!("transfer {number} did not complete: {trouble}"));
+                return Err(format!("transfer {number} did not complete: {error}"));
             }
             sleep(Duration::from_millis(5 + self.rng.below(20))).await;
         }
@@ -151,7 +152,7 @@ impl Teller {
         self.at_any(order, timeout_ms).await
     }
 
-    async fn look(&mut self) -> Result<(), String> {
+    async fn audit(&mut self) -> Result<(), String> {
         let timeout_ms = 300 + self.rng.below(1_500);
         let order = Order::Look { purses: self.bank.purses, timeout_ms };
         // A failed read leaves nothing to check.
@@ -182,7 +183,7 @@ pub(super) async fn ask<T: serde::de::DeserializeOwned>(
 ) -> Result<T, String> {
     let order = crate::order::Order::Transfers(order);
     let order = serde_json::to_value(order).map_err(|error| error.to_string())?;
-    let longest = Duration::from_millis(timeout_ms) + LATER;
+    let longest = Duration::from_millis(timeout_ms) + RESPONSE_GRACE;
     let child = cluster.running(node).map_err(|error| error.to_string())?;
     let done = child.call(&Request::Own(order), longest).await;
     done.map_err(|error| format!("node {node}: {error}"))

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Timeout after healing for transfers to succeed and all purses to be unlocked.
-const HEALED: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for reading a purse.
 const LIST_MS: u64 = 2_000;
 
@@ -83,15 +83,15 @@ impl TransferCluster {
             false => Fault::choose(nodes, leader, &mut self.rng),
         };
         *results.faults.entry(fault.name()).or_default() += 1;
-        let happened = fault.happen(&cluster, &mut self.rng).await;
+        let injected = fault.inject(&cluster, &mut self.rng).await;
         let healed = Instant::now();
-        let wrong = load.finish(HEALED).await?;
+        let wrong = load.finish(RECOVERY_TIMEOUT).await?;
         let after = |failure: Failure| format!("after {fault:?}: {failure}");
-        happened.map_err(after)?;
+        injected.map_err(after)?;
         if let Some(wrong) = wrong.first() {
             return Err(after(wrong.as_str().into()).into());
         }
-        self.verify(healed + HEALED).await.map_err(after)?;
+        self.verify(healed + RECOVERY_TIMEOUT).await.map_err(after)?;
         results.slowest = results.slowest.max(healed.elapsed());
         Ok(())
     }
@@ -106,8 +106,8 @@ impl TransferCluster {
                 let order = Order::List { purse, timeout_ms: LIST_MS };
                 match ask(&self.bank.cluster, node, order, LIST_MS).await {
                     Ok(shifts) => break shifts,
-                    Err(trouble) if Instant::now() > end => {
-                        return Err(format!("purse {purse} cannot be read: {trouble}").into());
+                    Err(error) if Instant::now() > end => {
+                        return Err(format!("purse {purse} cannot be read: {error}").into());
                     }
                     Err(_) => sleep(Duration::from_millis(20)).await,
                 }

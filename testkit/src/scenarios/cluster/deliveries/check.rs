@@ -14,11 +14,11 @@ const SOON: Duration = Duration::from_secs(15);
 
 /// The events of all senders and receivers.
 #[derive(Default)]
-pub(super) struct All {
+pub(super) struct AllEvents {
     /// Per operation: the sender, the receiver, and whether the outcome is reported back.
     sent: BTreeMap<u64, (usize, u32, bool)>,
-    told: BTreeSet<u64>,
-    took: BTreeMap<u64, u32>,
+    reported: BTreeSet<u64>,
+    received: BTreeMap<u64, u32>,
     set: BTreeMap<u64, (usize, Timestamp)>,
     rung: BTreeMap<u64, Timestamp>,
     /// Per sender and receiver: the operations in the order sent.
@@ -26,7 +26,7 @@ pub(super) struct All {
     arrived: BTreeMap<u32, Vec<u64>>,
 }
 
-impl All {
+impl AllEvents {
     pub(super) fn add_sender(&mut self, sender: usize, events: Vec<Noted>) -> Result<(), String> {
         for event in events {
             match event {
@@ -34,7 +34,7 @@ impl All {
                     self.sent.insert(op, (sender, to, tells));
                     self.order.entry((sender, to)).or_default().push(op);
                 }
-                Noted::Told { op } if !self.told.insert(op) => {
+                Noted::Told { op } if !self.reported.insert(op) => {
                     return Err(format!(
                         "L: sender {sender} received the outcome of delivery {op} twice"
                     ));
@@ -59,7 +59,7 @@ impl All {
         events: Vec<Took>,
     ) -> Result<(), String> {
         for Took { op } in events {
-            if self.took.insert(op, receiver as u32).is_some() {
+            if self.received.insert(op, receiver as u32).is_some() {
                 return Err(format!("L: delivery {op} took effect twice"));
             }
             self.arrived.entry(receiver as u32).or_default().push(op);
@@ -73,7 +73,7 @@ impl All {
                 return Err(format!("A: operation {op} of sender {sender} is lost"));
             }
         }
-        for (op, receiver) in &self.took {
+        for (op, receiver) in &self.received {
             if self.sent.get(op).is_none_or(|(_, to, _)| to != receiver) {
                 return Err(format!("A: no sender sent delivery {op} to receiver {receiver}"));
             }
@@ -105,12 +105,12 @@ impl All {
     }
 
     pub(super) fn open(&self, now: Timestamp) -> Option<String> {
-        let untaken = self.sent.keys().find(|op| !self.took.contains_key(op));
+        let untaken = self.sent.keys().find(|op| !self.received.contains_key(op));
         if let Some(op) = untaken {
             return Some(format!("V: delivery {op} never arrived"));
         }
         let mut wants = self.sent.iter().filter(|(_, (_, _, tells))| *tells);
-        if let Some((op, _)) = wants.find(|(op, _)| !self.told.contains(op)) {
+        if let Some((op, _)) = wants.find(|(op, _)| !self.reported.contains(op)) {
             return Some(format!("V: the outcome of delivery {op} was never reported"));
         }
         // The clock may have been ahead when a reminder was set, so ignore those due much later.
@@ -125,8 +125,8 @@ impl All {
 mod tests {
     use super::*;
 
-    fn all(sender: Vec<Noted>, receiver: &[u64]) -> Result<All, String> {
-        let mut all = All::default();
+    fn all(sender: Vec<Noted>, receiver: &[u64]) -> Result<AllEvents, String> {
+        let mut all = AllEvents::default();
         all.add_sender(0, sender)?;
         all.add_receiver(1, receiver.iter().map(|op| Took { op: *op }).collect())?;
         all.check(&BTreeMap::from([(1, 0)]))?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::entities::register;
 use self::{
-    check::All,
+    check::AllEvents,
     entities::{Begin, Receiver, Send, Sender, Set, Watch},
 };
 use super::{clients::failed, world::World};
@@ -27,12 +27,12 @@ const WATCHES: usize = 4;
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
 /// A client of this workload.
-pub(crate) struct Errander {
+pub(crate) struct DeliveryWorkload {
     world: Arc<World>,
     rng: Rng,
 }
 
-impl Errander {
+impl DeliveryWorkload {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         Self { rng: world.fork_rng(), world: world.clone() }
     }
@@ -89,14 +89,14 @@ impl Errander {
         let id = self.world.any_node(&mut self.rng);
         let Some((process, host)) = self.world.process(id) else { return false };
         let Some(entity) = find::<E>(&self.world, &host, key) else { return false };
-        let patience = self.world.plan.settings.ask_timeout + Duration::from_secs(2);
-        let asked = self.world.call(&process, patience, entity.ask(command).into_future()).await;
+        let time_limit = self.world.plan.settings.ask_timeout + Duration::from_secs(2);
+        let asked = self.world.call(&process, time_limit, entity.ask(command).into_future()).await;
         let (node, kind) = (process.node, E::KIND);
         self.world.say(50 ^ (key as u64) << 8, || {
             format!("{} at {kind} {key} by node {node}: {asked:?}", C::NAME)
         });
         match &asked {
-            Some(Ok(_)) => self.world.heard(),
+            Some(Ok(_)) => self.world.on_ack(),
             Some(Err(error)) => failed(&self.world, &process, error),
             None => {}
         }
@@ -134,7 +134,7 @@ pub(crate) async fn settled(world: &Arc<World>) {
 ///
 /// Returns a description of a violation.
 async fn look(world: &Arc<World>) -> Result<Option<String>, String> {
-    let mut all = All::default();
+    let mut all = AllEvents::default();
     for sender in 0..SENDERS {
         let Some(events) = history::<Sender>(world, sender).await else {
             return Ok(Some(format!("V: sender {sender} cannot be read")));

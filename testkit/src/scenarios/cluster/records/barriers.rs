@@ -16,10 +16,10 @@ pub(crate) struct Barriers {
 /// One arrival at the barrier.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Party {
-    pub(crate) came: Moment,
+    pub(crate) arrived: Moment,
     /// When the party got its result, its generation, and whether it passed. `None` if the outcome
     /// is unknown, in which case it may have been counted.
-    pub(crate) heard: Option<(Moment, u64, bool)>,
+    pub(crate) outcome: Option<(Moment, u64, bool)>,
 }
 
 impl Barriers {
@@ -27,15 +27,15 @@ impl Barriers {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn come(&self, came: Moment) -> usize {
+    pub(crate) fn arrive(&self, arrived: Moment) -> usize {
         let mut all = self.lock();
-        all.push(Party { came, heard: None });
+        all.push(Party { arrived, outcome: None });
         all.len() - 1
     }
 
-    pub(crate) fn heard(&self, party: usize, now: Moment, generation: u64, passed: bool) {
+    pub(crate) fn outcome(&self, party: usize, now: Moment, generation: u64, passed: bool) {
         if let Some(party) = self.lock().get_mut(party) {
-            party.heard = Some((now, generation, passed));
+            party.outcome = Some((now, generation, passed));
         }
     }
 }
@@ -43,23 +43,23 @@ impl Barriers {
 /// Checks that all parties' results are consistent.
 pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
     let mut opened: BTreeMap<u64, Vec<(Moment, Moment)>> = BTreeMap::new();
-    let mut heard = Vec::new();
+    let mut outcome = Vec::new();
     for party in all {
-        let Some((at, generation, passed)) = party.heard else { continue };
-        heard.push((at, generation));
+        let Some((at, generation, passed)) = party.outcome else { continue };
+        outcome.push((at, generation));
         if passed {
-            opened.entry(generation).or_default().push((party.came, at));
+            opened.entry(generation).or_default().push((party.arrived, at));
         }
     }
-    heard.sort_unstable();
+    outcome.sort_unstable();
     for party in all {
-        let Some((_, generation, passed)) = party.heard else { continue };
+        let Some((_, generation, passed)) = party.outcome else { continue };
         if !passed && opened.contains_key(&generation) {
             return Err(format!(
                 "W: generation {generation} of a barrier was both broken and passed"
             ));
         }
-        let before = heard.iter().take_while(|(at, _)| *at < party.came);
+        let before = outcome.iter().take_while(|(at, _)| *at < party.arrived);
         if let Some((_, last)) =
             before.max_by_key(|(_, of)| *of).filter(|(_, of)| *of >= generation)
         {
@@ -67,13 +67,14 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
         }
     }
     // A party with an unknown outcome was counted at most once.
-    let mut unclear = 0;
+    let mut unknown = 0;
     for (generation, passed) in &opened {
         let first = passed.iter().map(|(_, at)| *at).min().unwrap_or_default();
-        let late = passed.iter().any(|(came, _)| *came > first);
-        unclear += parties.saturating_sub(passed.len());
-        let may = all.iter().filter(|party| party.heard.is_none() && party.came < first).count();
-        if passed.len() > parties || late || unclear > may {
+        let late = passed.iter().any(|(arrived, _)| *arrived > first);
+        unknown += parties.saturating_sub(passed.len());
+        let may =
+            all.iter().filter(|party| party.outcome.is_none() && party.arrived < first).count();
+        if passed.len() > parties || late || unknown > may {
             return Err(format!(
                 "W: {passed:?} pass as generation {generation} of a barrier for {parties} \
                  parties, and {may} others with unknown outcome arrived earlier"
@@ -87,17 +88,17 @@ pub(crate) fn check(all: &[Party], parties: usize) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn party(came: Moment, heard: Option<(Moment, u64, bool)>) -> Party {
-        Party { came, heard }
+    fn party(arrived: Moment, outcome: Option<(Moment, u64, bool)>) -> Party {
+        Party { arrived, outcome }
     }
 
     #[test]
     fn detects_each_violation() {
-        let pass = |came, at, generation| party(came, Some((at, generation, true)));
-        let broken = |came, at, generation| party(came, Some((at, generation, false)));
-        let well = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
+        let pass = |arrived, at, generation| party(arrived, Some((at, generation, true)));
+        let broken = |arrived, at, generation| party(arrived, Some((at, generation, false)));
+        let valid = [pass(1, 4, 0), pass(2, 3, 0), broken(5, 8, 1), party(6, None), pass(9, 11, 2)];
         assert_eq!(
-            check(&well, 2),
+            check(&valid, 2),
             Ok(()),
             "the party with unknown outcome may have been the second one"
         );

@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use duractor::TookEffect;
+use duractor::CommitStatus;
 
 /// The recorded state of all calls.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Call {
     pub(crate) begun: bool,
     pub(crate) ended: bool,
     /// Whether the caller received an error that reported no effect.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
 }
 
 impl Calls {
@@ -39,7 +39,7 @@ impl Calls {
         if std::mem::replace(&mut call.begun, true) {
             return Err(format!("L: call {number} to the leader was executed twice"));
         }
-        if call.refused {
+        if call.rejected {
             return Err(format!("L: call {number} to the leader was rejected, but executed later"));
         }
         Ok(())
@@ -50,15 +50,15 @@ impl Calls {
     }
 
     /// Records that the caller received a reply (`None`) or an error with this commit status.
-    pub(crate) fn answer(&self, number: u64, effect: Option<TookEffect>) -> Result<(), String> {
+    pub(crate) fn answer(&self, number: u64, effect: Option<CommitStatus>) -> Result<(), String> {
         let mut all = self.lock();
         let call = all.entry(number).or_default();
-        call.refused = effect == Some(TookEffect::None);
+        call.rejected = effect == Some(CommitStatus::None);
         match effect {
             None if !call.ended => {
                 Err(format!("L: call {number} got a reply but was not executed"))
             }
-            Some(TookEffect::None) if call.begun => {
+            Some(CommitStatus::None) if call.begun => {
                 Err(format!("L: call {number} to the leader was rejected, but had already started"))
             }
             _ => Ok(()),
@@ -73,21 +73,21 @@ mod tests {
     #[test]
     fn detects_each_violation() {
         let calls = Calls::default();
-        let (done, refused, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
+        let (done, rejected, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
         assert!(calls.answer(done, None).expect_err("not executed").contains("was not executed"));
         assert_eq!(calls.begin(done), Ok(()));
         calls.end(done);
         assert_eq!(calls.answer(done, None), Ok(()));
         assert!(calls.begin(done).expect_err("again").contains("executed twice"));
-        assert_eq!(calls.answer(refused, Some(TookEffect::None)), Ok(()));
+        assert_eq!(calls.answer(rejected, Some(CommitStatus::None)), Ok(()));
         assert!(
-            calls.begin(refused).expect_err("late").contains("was rejected, but executed later")
+            calls.begin(rejected).expect_err("late").contains("was rejected, but executed later")
         );
         assert_eq!(calls.begin(lost), Ok(()));
-        assert_eq!(calls.answer(lost, Some(TookEffect::Unknown)), Ok(()));
+        assert_eq!(calls.answer(lost, Some(CommitStatus::Unknown)), Ok(()));
         assert!(
             calls
-                .answer(lost, Some(TookEffect::None))
+                .answer(lost, Some(CommitStatus::None))
                 .expect_err("no")
                 .contains("had already started")
         );

@@ -7,12 +7,12 @@ use std::{
 
 /// The acknowledgements that clients received.
 #[derive(Default)]
-pub(crate) struct Errands {
-    pub(crate) inner: Mutex<Heard>,
+pub(crate) struct BackgroundWork {
+    pub(crate) inner: Mutex<Acknowledged>,
 }
 
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct Acknowledged {
     pub(crate) next: u64,
     /// Maps each acknowledged operation to its sender.
     pub(crate) acked: BTreeMap<u64, usize>,
@@ -20,8 +20,8 @@ pub(crate) struct Heard {
     pub(crate) watches: BTreeSet<usize>,
 }
 
-impl Errands {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Heard> {
+impl BackgroundWork {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Acknowledged> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,15 +16,15 @@ use crate::{
 /// Recorded state of all locks and the resources that they protect.
 #[derive(Default)]
 pub(crate) struct Locks {
-    pub(crate) inner: Mutex<BTreeMap<String, One>>,
+    pub(crate) inner: Mutex<BTreeMap<String, LockState>>,
     /// Maps a held lock's number and token to the lock that its holder is waiting for.
     pub(crate) nested: Mutex<BTreeMap<(usize, u64), usize>>,
 }
 
 #[derive(Default)]
-pub(crate) struct One {
+pub(crate) struct LockState {
     /// The tokens granted, with the time at which each client received its token.
-    pub(crate) given: BTreeMap<u64, Moment>,
+    pub(crate) granted: BTreeMap<u64, Moment>,
     pub(crate) holders: BTreeMap<u64, (Arc<Guard>, Boot)>,
     /// The highest token that the resource has seen.
     pub(crate) highest: u64,
@@ -32,13 +32,13 @@ pub(crate) struct One {
 
 /// A lock or semaphore that a client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Thing {
+pub(crate) struct LockId {
     pub(crate) number: usize,
     /// Number of permits; 1 for a lock.
     pub(crate) permits: u32,
 }
 
-impl Thing {
+impl LockId {
     pub(crate) fn draw(locks: usize, rng: &mut Rng) -> Self {
         let number = rng.index(locks);
         Self { number, permits: if rng.chance(0.8) { 1 } else { 3 } }
@@ -62,61 +62,61 @@ impl Thing {
 }
 
 impl Locks {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, One>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, LockState>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a grant to a client that requested it at `begun`.
-    pub(crate) fn given(
+    pub(crate) fn granted(
         &self,
-        thing: Thing,
+        target: LockId,
         guard: &Arc<Guard>,
         boot: Boot,
         (begun, now): (Moment, Moment),
     ) -> Result<(), String> {
-        let (name, token) = (thing.name(), guard.token());
+        let (name, token) = (target.name(), guard.token());
         let mut all = self.lock();
         let one = all.entry(name.clone()).or_default();
-        let later = one.given.range(token..).find(|(_, heard)| **heard < begun);
+        let later = one.granted.range(token..).find(|(_, granted_at)| **granted_at < begun);
         if let Some((later, _)) = later {
             return Err(format!(
                 "W: {name} was granted with token {token} after being granted with token {later}"
             ));
         }
-        if one.given.insert(token, now).is_some() {
+        if one.granted.insert(token, now).is_some() {
             return Err(format!("W: {name} was granted twice with token {token}"));
         }
         one.holders.insert(token, (guard.clone(), boot));
-        Self::alone(thing, one)
+        Self::check_exclusive(target, one)
     }
 
     /// Checks that the current holders do not exceed the permits.
-    pub(crate) fn alone(thing: Thing, one: &One) -> Result<(), String> {
+    pub(crate) fn check_exclusive(target: LockId, one: &LockState) -> Result<(), String> {
         let held = one.holders.values().filter(|(guard, _)| guard.is_held());
         let held: Vec<_> =
             held.map(|(guard, boot)| (guard.token(), guard.permits(), *boot)).collect();
         let permits: u32 = held.iter().map(|(_, permits, _)| permits).sum();
-        if permits <= thing.permits {
+        if permits <= target.permits {
             return Ok(());
         }
         Err(format!(
             "W: {} has too many holders at once (token, permits, process): {held:?}",
-            thing.name()
+            target.name()
         ))
     }
 
     /// Writes as a holder and returns whether the resource accepted the write.
-    pub(crate) fn write(&self, thing: Thing, guard: &Guard) -> Result<bool, String> {
+    pub(crate) fn write(&self, target: LockId, guard: &Guard) -> Result<bool, String> {
         let mut all = self.lock();
-        let one = all.entry(thing.name()).or_default();
-        Self::alone(thing, one)?;
+        let one = all.entry(target.name()).or_default();
+        Self::check_exclusive(target, one)?;
         let (token, highest) = (guard.token(), one.highest);
         one.highest = highest.max(token);
-        if token < highest && thing.permits == 1 && guard.is_held() {
+        if token < highest && target.permits == 1 && guard.is_held() {
             return Err(format!(
                 "W: {} is reported as held with token {token}, but the resource has seen token \
                  {highest}",
-                thing.name()
+                target.name()
             ));
         }
         Ok(token >= highest)
@@ -127,7 +127,7 @@ impl Locks {
     }
 
     /// Returns whether a lock's holder is part of a wait-for cycle.
-    pub(crate) fn is_circle(&self, held: (usize, u64)) -> bool {
+    pub(crate) fn is_cycle(&self, held: (usize, u64)) -> bool {
         let nested = self.nested();
         let Some(wanted) = nested.get(&held) else { return false };
         let mut reached = std::collections::BTreeSet::from([*wanted]);
@@ -154,8 +154,8 @@ impl Locks {
         }
     }
 
-    pub(crate) fn gone(&self, thing: Thing, token: u64) {
-        if let Some(one) = self.lock().get_mut(&thing.name()) {
+    pub(crate) fn remove_holder(&self, target: LockId, token: u64) {
+        if let Some(one) = self.lock().get_mut(&target.name()) {
             one.holders.remove(&token);
         }
     }
@@ -173,9 +173,9 @@ mod tests {
         let locks = Locks::default();
         locks.nested().extend([((0, 1), 1), ((1, 2), 0)]);
         locks.waited((1, 2), Some(&Err(CoordinationError::SessionEnded)));
-        assert!(locks.is_circle((0, 1)));
+        assert!(locks.is_cycle((0, 1)));
         let cycle = Vec::new();
         locks.waited((1, 2), Some(&Err(CoordinationError::Deadlock { cycle })));
-        assert!(!locks.is_circle((0, 1)));
+        assert!(!locks.is_cycle((0, 1)));
     }
 }

@@ -54,8 +54,8 @@ impl Schedules {
     }
 
     /// Records the end of a run.
-    pub(crate) fn end(&self, name: &str, at: u64, well: bool) {
-        self.lock().insert(name.to_owned(), Last { at, ended: Some(well) });
+    pub(crate) fn end(&self, name: &str, at: u64, succeeded: bool) {
+        self.lock().insert(name.to_owned(), Last { at, ended: Some(succeeded) });
     }
 
     /// Describes a schedule's outstanding work, if any. If `after` is given, an occurrence later

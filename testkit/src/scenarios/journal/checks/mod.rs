@@ -76,10 +76,10 @@ fn retained(replica: &Replica) -> Vec<&Record> {
 ///
 /// Returns a description of an event that was lost, duplicated, changed or fabricated.
 pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Found {
-    let mut there: BTreeMap<(usize, Seq), &super::history::Seen> = BTreeMap::new();
+    let mut present: BTreeMap<(usize, Seq), &super::history::Seen> = BTreeMap::new();
     let mut places: BTreeMap<(usize, u32), Seq> = BTreeMap::new();
     for (entity, seq, seen) in &end.records {
-        if there.insert((*entity, *seq), seen).is_some() {
+        if present.insert((*entity, *seq), seen).is_some() {
             return Err(format!("A: {} {seq} is duplicated", history.entities[*entity]));
         }
         if let Some(other) = places.insert((seen.request, seen.part), *seq) {
@@ -96,31 +96,31 @@ pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Foun
         }
     }
     for (entity, last, deleted) in &end.heads {
-        heads_fit(history, &there, (*entity, *last, *deleted))?;
+        heads_fit(history, &present, (*entity, *last, *deleted))?;
     }
     requests_fit(history, shard, end, &places)
 }
 
 fn heads_fit(
     history: &History,
-    there: &BTreeMap<(usize, Seq), &super::history::Seen>,
+    present: &BTreeMap<(usize, Seq), &super::history::Seen>,
     (entity, last, deleted): (usize, Seq, Seq),
 ) -> Found {
     let id = &history.entities[entity];
-    let wishes = || history.deletions.iter().filter(move |d| d.entity == entity);
-    let wished = wishes().filter(|d| !d.refused).map(|d| d.to).max().unwrap_or_default();
-    let acked = wishes().filter(|d| d.acked.is_some()).map(|d| d.to).max().unwrap_or_default();
-    if deleted > wished || deleted < acked {
+    let deletions = || history.deletions.iter().filter(move |d| d.entity == entity);
+    let requested = deletions().filter(|d| !d.refused).map(|d| d.to).max().unwrap_or_default();
+    let acked = deletions().filter(|d| d.acked.is_some()).map(|d| d.to).max().unwrap_or_default();
+    if deleted > requested || deleted < acked {
         return Err(format!(
-            "A: {id} is deleted up to {deleted}, but {acked} was acknowledged and {wished} was \
+            "A: {id} is deleted up to {deleted}, but {acked} was acknowledged and {requested} was \
              requested"
         ));
     }
-    let missing = (deleted.0 + 1..=last.0).find(|n| !there.contains_key(&(entity, Seq(*n))));
+    let missing = (deleted.0 + 1..=last.0).find(|n| !present.contains_key(&(entity, Seq(*n))));
     if let Some(missing) = missing {
         return Err(format!("A: {id} {missing} is missing (head {last}, deleted up to {deleted})"));
     }
-    match there.range((entity, last.next())..=(entity, Seq::MAX)).next() {
+    match present.range((entity, last.next())..=(entity, Seq::MAX)).next() {
         Some(((_, seq), _)) => Err(format!("A: {id} has {seq}, but its head is {last}")),
         None => Ok(()),
     }
@@ -143,8 +143,8 @@ fn requests_fit(
         if let (Some((_, last, position)), false) = (request.acked, request.lossy) {
             let first = (last.0 + 1).saturating_sub(u64::from(request.events));
             for (seq, place) in (first..).map(Seq).zip(&found) {
-                let gone = deleted.get(&request.entity).is_some_and(|to| seq <= *to);
-                if *place != Some(seq) && !(gone && place.is_none()) {
+                let is_deleted = deleted.get(&request.entity).is_some_and(|to| seq <= *to);
+                if *place != Some(seq) && !(is_deleted && place.is_none()) {
                     return Err(format!(
                         "A: request {number} was acknowledged as {id} {seq}, but is at {place:?}"
                     ));
@@ -301,15 +301,15 @@ fn in_order(history: &History, entity: usize, mut calls: Vec<Placed>) -> Found {
         }
         let Some(before) = latest else { continue };
         if call.place < before.place || (call.write && call.place == before.place) {
-            let say = |call: Placed| {
+            let describe = |call: Placed| {
                 let what = if call.write { "request" } else { "read" };
                 format!("{what} {} (at {})", call.number, call.place)
             };
             return Err(format!(
                 "L: {} of {} started after {} had ended",
-                say(call),
+                describe(call),
                 history.entities[entity],
-                say(before)
+                describe(before)
             ));
         }
     }
@@ -332,10 +332,10 @@ fn reflects(history: &History, end: &Replica, number: usize) -> Found {
         ));
     }
     let Some(first) = read.first.filter(|first| first.0 > 1) else { return Ok(()) };
-    let wished = |d: &&super::history::Deletion| {
+    let requested = |d: &&super::history::Deletion| {
         d.entity == read.entity && d.start < read.end && !d.refused && d.to.next() >= first
     };
-    match history.deletions.iter().find(wished) {
+    match history.deletions.iter().find(requested) {
         Some(_) => Ok(()),
         None => Err(format!(
             "A: read {number} of {id} starts at {first}, but no such deletion was requested"

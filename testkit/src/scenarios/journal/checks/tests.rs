@@ -9,7 +9,7 @@ const SHARD: ShardId = ShardId(0);
 
 /// Builds a valid history: one entity, epochs 1 and 2, acknowledged requests of one or two events
 /// with reads in between, and a deletion of the first event.
-fn sound() -> (History, Replica) {
+fn valid_history() -> (History, Replica) {
     let id = EntityId::new("account", "1").expect("an id");
     let mut history = History::new(1, vec![id]);
     let mut records = Vec::new();
@@ -59,14 +59,14 @@ fn claim(history: &mut History, term: u64) {
     history.claims.push(Claim { shard: SHARD, start, granted: Some((end, Term(term))) });
 }
 
-fn found(spoil: impl FnOnce(&mut History, &mut Replica)) -> String {
-    let (mut history, mut end) = sound();
-    spoil(&mut history, &mut end);
+fn found(mutate: impl FnOnce(&mut History, &mut Replica)) -> String {
+    let (mut history, mut end) = valid_history();
+    mutate(&mut history, &mut end);
     shard(&history, SHARD, &[end]).err().unwrap_or_default()
 }
 
-fn assert_found(letter: &str, spoil: impl FnOnce(&mut History, &mut Replica)) {
-    let found = found(spoil);
+fn assert_found(letter: &str, mutate: impl FnOnce(&mut History, &mut Replica)) {
+    let found = found(mutate);
     assert!(found.starts_with(letter), "expected a violation of {letter}, found: {found:?}");
 }
 
@@ -74,7 +74,7 @@ fn assert_found(letter: &str, spoil: impl FnOnce(&mut History, &mut Replica)) {
 fn valid_history_passes() {
     assert_eq!(found(|_, _| {}), "");
     // Deleted events may still be present.
-    let (history, end) = sound();
+    let (history, end) = valid_history();
     let mut other = end.clone();
     other.records.insert(
         0,
@@ -191,30 +191,30 @@ fn detects_stale_and_future_reads() {
 
 #[test]
 fn unacknowledged_write_is_optional_but_invisible_before_it_is_sent() {
-    let unanswered = |history: &mut History| {
+    let drop_response = |history: &mut History| {
         history.requests[5].acked = None;
         history.requests[5].attempts[0].answer = None;
         history.reads.pop();
     };
-    assert_eq!(found(|history, _| unanswered(history)), "");
+    assert_eq!(found(|history, _| drop_response(history)), "");
     assert_eq!(
         found(|history, end| {
-            unanswered(history);
+            drop_response(history);
             end.records.truncate(end.records.len() - 2);
             end.heads[0].1 = Seq(7);
         }),
         ""
     );
     assert_found("L", |history, _| {
-        unanswered(history);
+        drop_response(history);
         history.reads[4].last = Seq(9);
     });
 }
 
 #[test]
 fn detects_diverging_replicas() {
-    let (history, end) = sound();
-    let spoils: [fn(&mut Replica); 4] = [
+    let (history, end) = valid_history();
+    let mutations: [fn(&mut Replica); 4] = [
         |other| {
             other.records.pop();
         },
@@ -222,9 +222,9 @@ fn detects_diverging_replicas() {
         |other| other.heads[0].1 = Seq(3),
         |other| other.records[2].2.epoch = Term(7),
     ];
-    for spoil in spoils {
+    for mutate in mutations {
         let mut other = end.clone();
-        spoil(&mut other);
+        mutate(&mut other);
         let found = shard(&history, SHARD, &[end.clone(), other]);
         assert!(found.as_ref().is_err_and(|what| what.starts_with('C')), "{found:?}");
     }

@@ -83,11 +83,11 @@ async fn build_log(rng: &mut Rng, config: &LogConfig, env: &Env) -> Checked<Cont
     let maintained = 60 + rng.index(60);
     for number in 0..maintained + rng.index(60) {
         let index = rng.index(ids.len());
-        let (id, expected) = (&ids[index], model.kept_to(index));
+        let (id, expected) = (&ids[index], model.committed_to(index));
         let epoch = epochs[usize::from(id.shard(config.shards).0)];
         let batch = content::batch(rng, number, (id, epoch, expected), 4 << 10);
         model.send(index, batch.clone());
-        model.answered(number, &Ok(journal.append(batch).await.map_err(unexpected)?))?;
+        model.record_response(number, &Ok(journal.append(batch).await.map_err(unexpected)?))?;
         if rng.chance(0.03) {
             let to = Seq(rng.below(expected.0 / 2 + 1));
             journal.delete_to(id, to, epoch).await.map_err(unexpected)?;

@@ -30,7 +30,7 @@ pub(super) struct Trial<'a> {
 
 impl Trial<'_> {
     /// Corrupts files whose paths start with `of`, and returns the affected bytes.
-    pub(super) fn spoil(&mut self, of: &str) -> Vec<(PathBuf, usize)> {
+    pub(super) fn corrupt_files(&mut self, of: &str) -> Vec<(PathBuf, usize)> {
         let files: Vec<_> = self
             .disk
             .files()
@@ -38,7 +38,7 @@ impl Trial<'_> {
             .filter(|(path, len)| path.to_string_lossy().starts_with(of) && *len > 0)
             .map(|(path, _)| path)
             .collect();
-        let spoilt = match self.rng.below(100) {
+        let corrupted = match self.rng.below(100) {
             0..55 => self.flip(&files, 1),
             55..75 => {
                 let several = 2 + self.rng.index(7);
@@ -47,8 +47,8 @@ impl Trial<'_> {
             75..90 => self.zero(&files),
             _ => self.misplace(&files),
         };
-        self.trace.line(|| format!("  corrupted: {spoilt:?}"));
-        spoilt
+        self.trace.line(|| format!("  corrupted: {corrupted:?}"));
+        corrupted
     }
 
     /// Picks a byte of a file, usually outside its unused (zeroed) regions.
@@ -67,14 +67,14 @@ impl Trial<'_> {
     }
 
     fn flip(&mut self, files: &[PathBuf], bits: usize) -> Vec<(PathBuf, usize)> {
-        let mut spoilt = Vec::new();
+        let mut corrupted = Vec::new();
         for _ in 0..bits {
             let Some((path, at)) = self.place(files) else { break };
             let bit = self.rng.below(8) as u32;
             self.disk.flip_bit(&path, at as u64, bit);
-            spoilt.push((path, at));
+            corrupted.push((path, at));
         }
-        spoilt
+        corrupted
     }
 
     fn zero(&mut self, files: &[PathBuf]) -> Vec<(PathBuf, usize)> {

@@ -63,16 +63,16 @@ impl Trial<'_> {
     async fn log(&mut self) -> Checked {
         let early = self.rng.chance(0.75);
         let tail = self.tail();
-        let mut spoilt = if early { self.spoil(LOG) } else { Vec::new() };
+        let mut corrupted = if early { self.corrupt_files(LOG) } else { Vec::new() };
         let opened = LogJournal::open(self.base.config.clone(), self.env.clone()).await;
         let journal = match opened {
             Ok(journal) => journal,
-            Err(error) => return self.noticed(&error),
+            Err(error) => return self.expect_corruption(&error),
         };
         if !early {
-            spoilt = self.spoil(LOG);
+            corrupted = self.corrupt_files(LOG);
         }
-        let beyond = early && tail.is_some_and(|tail| tail.is_beyond(&spoilt));
+        let beyond = early && tail.is_some_and(|tail| tail.looks_torn(&corrupted));
         for _ in 0..1 + self.rng.below(2) {
             if let Err(violation) = self.read_log(&*journal).await {
                 if beyond {
@@ -83,7 +83,7 @@ impl Trial<'_> {
             }
             // Maintenance must rewrite only data that verifies.
             if let Err(error) = journal.maintain().await {
-                self.noticed(&error)?;
+                self.expect_corruption(&error)?;
             }
         }
         journal.shutdown().await;
@@ -102,25 +102,25 @@ impl Trial<'_> {
                         "{id} reads back incorrectly: its head is {is:?}, expected {was:?}"
                     ));
                 }
-                Err(error) => self.noticed(&error)?,
+                Err(error) => self.expect_corruption(&error)?,
             }
         }
         for (shard, expected) in (0..).map(ShardId).zip(&self.base.tails) {
             match read::tail(journal.tail(shard, Position::ZERO)).await {
                 // Compaction may have left deleted events behind.
-                Ok(records) if self.same_but_deleted(&records, expected) => {}
+                Ok(records) if self.equal_except_deleted(&records, expected) => {}
                 Ok(_) => {
                     return violated(format!(
                         "records of {shard} differ from the original commit order"
                     ));
                 }
-                Err(error) => self.noticed(&error)?,
+                Err(error) => self.expect_corruption(&error)?,
             }
         }
         Ok(())
     }
 
-    fn same_but_deleted(&self, records: &[EventRecord], expected: &[EventRecord]) -> bool {
+    fn equal_except_deleted(&self, records: &[EventRecord], expected: &[EventRecord]) -> bool {
         let deleted = |record: &EventRecord| {
             let entity = self.base.entities.iter().find(|(id, _)| *id == record.entity);
             entity.is_some_and(|(_, seen)| record.seq <= seen.head.deleted_to)
@@ -133,7 +133,7 @@ impl Trial<'_> {
     }
 
     /// Checks that `error` is one of the typed errors that report corruption.
-    fn noticed(&mut self, error: &JournalError) -> Checked {
+    fn expect_corruption(&mut self, error: &JournalError) -> Checked {
         match error {
             JournalError::Corrupt(_) | JournalError::Incompatible { .. } => {
                 self.trace.line(|| format!("  {error}"));
@@ -147,7 +147,7 @@ impl Trial<'_> {
     async fn snapshots(&mut self) -> Checked {
         let early = self.rng.chance(0.75);
         if early {
-            self.spoil(SNAPSHOTS);
+            self.corrupt_files(SNAPSHOTS);
         }
         // With the planted bug, skip verification on open too, or it would detect the damage first.
         let verify_on_open = self.planted != Some(Planted::UncheckedSnapshot);
@@ -162,7 +162,7 @@ impl Trial<'_> {
             }
         };
         if !early {
-            self.spoil(SNAPSHOTS);
+            self.corrupt_files(SNAPSHOTS);
         }
         for ((entity, seq), expected) in &self.base.snapshots {
             let found = store.load(entity, Criteria::at(*seq)).await;
@@ -172,7 +172,7 @@ impl Trial<'_> {
                 Ok(Some(_)) => {
                     return violated(format!("snapshot of {entity} at {seq} has the wrong state"));
                 }
-                Ok(None) if store.damaged() > 0 || self.is_aside() => {
+                Ok(None) if store.damaged() > 0 || self.was_set_aside() => {
                     self.report.count("absent_reported");
                 }
                 Ok(None) => self.report.count("absent_unreported"),
@@ -192,7 +192,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn is_aside(&self) -> bool {
+    fn was_set_aside(&self) -> bool {
         self.disk.files().iter().any(|(path, _)| path.to_string_lossy().contains(".damaged-"))
     }
 }

@@ -29,7 +29,7 @@ impl Life<'_, '_> {
         let id = self.lives.model.entities[index].id.clone();
         match read::entity(&*self.journal, &id, ReplayRange::ALL).await {
             Ok(seen) => {
-                self.take_answers()?;
+                self.process_results()?;
                 self.lives.model.entity(index, &seen, false)
             }
             Err(error) => self.reads().failed(&error),

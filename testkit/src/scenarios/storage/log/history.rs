@@ -15,11 +15,11 @@ use crate::{
 
 /// A call that takes longer than this is considered hung: nothing in the log waits for more than a
 /// second.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The driver's state for one entity.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Use {
+pub(super) struct EntityUsage {
     /// Last sequence number, including accepted writes. `None` until it has been read.
     pub(super) accepted: Option<Seq>,
     /// Number of pending calls.
@@ -35,7 +35,7 @@ pub(super) struct Lives<'a> {
     pub(super) config: LogConfig,
     pub(super) model: Model,
     pub(super) trace: Trace,
-    pub(super) uses: Vec<Use>,
+    pub(super) uses: Vec<EntityUsage>,
     /// Per shard, whether the latest claim succeeded, so that its epoch is known.
     pub(super) claimed: Vec<bool>,
     /// Whether this seed targets torn tails. Its workload is mostly group commits of equal-sized
@@ -73,7 +73,7 @@ impl<'a> Lives<'a> {
         let trace = Trace::new(trace);
         trace.line(|| format!("{config:?}, {} entities", ids.len()));
         Self {
-            uses: vec![Use::default(); ids.len()],
+            uses: vec![EntityUsage::default(); ids.len()],
             claimed: vec![false; usize::from(config.shards)],
             model: Model::new(config.shards, ids),
             torn_tails,
@@ -97,11 +97,11 @@ impl<'a> Lives<'a> {
     }
 
     /// Returns whether a disk fault may make an operation fail.
-    pub(super) fn trouble(&self, plan: &Plan) -> bool {
-        plan.failing() || plan.room.is_some() || self.sim.disk().is_down()
+    pub(super) fn fault_active(&self, plan: &Plan) -> bool {
+        plan.failing() || plan.free_bytes.is_some() || self.sim.disk().is_down()
     }
 
-    pub(super) fn not_opened(&mut self, plan: &Plan, error: &JournalError) -> Checked {
+    pub(super) fn check_open_error(&mut self, plan: &Plan, error: &JournalError) -> Checked {
         self.trace.line(|| format!("  failed to open: {error}"));
         match error {
             // Opening also writes the group's membership and votes.
@@ -111,7 +111,7 @@ impl<'a> Lives<'a> {
             | JournalError::Failed { .. }
             | JournalError::FailedUnderWay { .. }
             | JournalError::Unavailable { .. }
-                if self.trouble(plan) =>
+                if self.fault_active(plan) =>
             {
                 Ok(())
             }

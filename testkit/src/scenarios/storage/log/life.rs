@@ -11,7 +11,7 @@ use duractor_journal::{
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
-use super::history::{Lives, Use};
+use super::history::{EntityUsage, Lives};
 use crate::{
     scenarios::storage::{plan::Plan, read::Reads},
     simulator::{
@@ -21,24 +21,24 @@ use crate::{
 };
 
 /// The result of a call, tagged with the call.
-pub(super) enum Answer {
+pub(super) enum CallResult {
     Append(usize, Result<Appended, JournalError>),
     Delete(usize, Seq, Result<(), JournalError>),
     Maintain(Result<(), JournalError>),
 }
 
-pub(super) type Answers = Arc<Mutex<Vec<Answer>>>;
+pub(super) type CallResults = Arc<Mutex<Vec<CallResult>>>;
 
 /// One process lifetime, while the log is open.
 pub(super) struct Life<'l, 'a> {
     pub(super) lives: &'l mut Lives<'a>,
     pub(super) plan: &'l Plan,
     pub(super) journal: Arc<LogJournal>,
-    pub(super) answers: Answers,
+    pub(super) results: CallResults,
     /// Live tail of a shard that is being written to.
     pub(super) tail: Option<(RecordChunks, Position)>,
     /// Whether the plan's disk capacity limit is in force.
-    pub(super) tight: bool,
+    pub(super) space_limited: bool,
     /// Whether shutdown has started.
     pub(super) closing: bool,
 }
@@ -65,8 +65,8 @@ impl Life<'_, '_> {
         });
         lives.model.send(index, batch.clone());
         lives.uses[index].waiting += 1;
-        let answers = self.answers.clone();
-        let done = move |result| push(&answers, Answer::Append(number, result));
+        let results = self.results.clone();
+        let done = move |result| push(&results, CallResult::Append(number, result));
         self.journal.submit(batch, Box::new(done));
     }
 
@@ -74,26 +74,26 @@ impl Life<'_, '_> {
     pub(super) fn answer<T: Send + 'static>(
         &self,
         call: BoxFuture<'static, Result<T, JournalError>>,
-        as_answer: impl FnOnce(Result<T, JournalError>) -> Answer + Send + 'static,
+        to_result: impl FnOnce(Result<T, JournalError>) -> CallResult + Send + 'static,
     ) {
-        let answers = self.answers.clone();
-        tokio::spawn(async move { push(&answers, as_answer(call.await)) });
+        let results = self.results.clone();
+        tokio::spawn(async move { push(&results, to_result(call.await)) });
     }
 
-    pub(super) fn take_answers(&mut self) -> Checked {
-        let answers = std::mem::take(&mut *lock(&self.answers));
-        for answer in answers {
+    pub(super) fn process_results(&mut self) -> Checked {
+        let results = std::mem::take(&mut *lock(&self.results));
+        for answer in results {
             match answer {
-                Answer::Append(number, result) => self.appended(number, &result)?,
-                Answer::Delete(index, to, result) => {
+                CallResult::Append(number, result) => self.appended(number, &result)?,
+                CallResult::Delete(index, to, result) => {
                     self.answered(index, result.is_err());
                     self.lives.trace.line(|| format!("  deleted {index} to {to}: {result:?}"));
                     self.lives.model.deleted(index, to, &result);
                     result.or_else(|error| self.failed(&error))?;
                 }
                 // Shutdown interrupts maintenance.
-                Answer::Maintain(Err(JournalError::Closed)) if self.closing => {}
-                Answer::Maintain(result) => result.or_else(|error| self.failed(&error))?,
+                CallResult::Maintain(Err(JournalError::Closed)) if self.closing => {}
+                CallResult::Maintain(result) => result.or_else(|error| self.failed(&error))?,
             }
         }
         Ok(())
@@ -104,7 +104,7 @@ impl Life<'_, '_> {
         let index = self.lives.model.sent[number].entity;
         let position = result.as_ref().map_or(u64::MAX, |appended| appended.position.to_u64());
         self.lives.trace.mix(position ^ number as u64);
-        self.lives.model.answered(number, result)?;
+        self.lives.model.record_response(number, result)?;
         let wrong = self.lives.wrong.contains(&number);
         // Any rejection other than a deliberate one invalidates the entity's pipelined writes.
         let was_broken = self.lives.uses[index].broken;
@@ -127,7 +127,7 @@ impl Life<'_, '_> {
     /// Runs all ready tasks, then resynchronizes entities whose calls failed.
     pub(super) async fn settle(&mut self) -> Checked {
         sleep(Duration::from_millis(1)).await;
-        self.take_answers()?;
+        self.process_results()?;
         for index in 0..self.lives.uses.len() {
             let used = self.lives.uses[index];
             if used.broken && used.waiting == 0 {
@@ -141,12 +141,12 @@ impl Life<'_, '_> {
     pub(super) async fn refresh(&mut self, index: usize) -> Checked {
         let id = self.lives.model.entities[index].id.clone();
         match self.journal.head(&id).await {
-            Ok(head) if head.last_seq < self.lives.model.kept_to(index) => {
+            Ok(head) if head.last_seq < self.lives.model.committed_to(index) => {
                 violated(format!("head of {id} moved back to {}", head.last_seq))
             }
             Ok(head) => {
                 self.lives.uses[index] =
-                    Use { accepted: Some(head.last_seq), waiting: 0, broken: false };
+                    EntityUsage { accepted: Some(head.last_seq), waiting: 0, broken: false };
                 Ok(())
             }
             Err(error) => self.reads().failed(&error),
@@ -156,32 +156,32 @@ impl Life<'_, '_> {
     /// Checks that an active fault explains the failure of a valid call.
     pub(super) fn failed(&self, error: &JournalError) -> Checked {
         let expected = match error {
-            JournalError::DiskFull { .. } => self.plan.room.is_some() || self.plan.failing(),
+            JournalError::DiskFull { .. } => self.plan.free_bytes.is_some() || self.plan.failing(),
             JournalError::Failed { .. }
             | JournalError::FailedUnderWay { .. }
             | JournalError::Read { .. }
             | JournalError::Io { .. }
             | JournalError::NotLeader { .. }
-            | JournalError::Unavailable { .. } => self.lives.trouble(self.plan),
+            | JournalError::Unavailable { .. } => self.lives.fault_active(self.plan),
             // A write that waits for disk space is eventually abandoned. And if entries cannot be
             // applied because one of their entities is unreadable, the replica restarts and does
             // not know their outcome.
             JournalError::OutcomeUnknown { .. } => {
-                self.lives.trouble(self.plan) || (self.closing && self.tight)
+                self.lives.fault_active(self.plan) || (self.closing && self.space_limited)
             }
-            JournalError::Closed => self.closing && self.tight,
+            JournalError::Closed => self.closing && self.space_limited,
             // A failed claim can leave an epoch that no writer holds.
-            JournalError::StaleEpoch { .. } => self.lives.trouble(self.plan),
+            JournalError::StaleEpoch { .. } => self.lives.fault_active(self.plan),
             _ => false,
         };
         if expected { Ok(()) } else { violated(format!("call failed unexpectedly: {error}")) }
     }
 }
 
-fn push(answers: &Answers, answer: Answer) {
-    lock(answers).push(answer);
+fn push(results: &CallResults, answer: CallResult) {
+    lock(results).push(answer);
 }
 
-fn lock(answers: &Answers) -> MutexGuard<'_, Vec<Answer>> {
-    answers.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(results: &CallResults) -> MutexGuard<'_, Vec<CallResult>> {
+    results.lock().unwrap_or_else(PoisonError::into_inner)
 }

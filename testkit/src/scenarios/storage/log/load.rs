@@ -5,8 +5,8 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::{
-    history::PATIENCE,
-    life::{Answer, Life},
+    history::CALL_TIMEOUT,
+    life::{CallResult, Life},
 };
 use crate::{
     scenarios::storage::content::{self, again, batch},
@@ -104,7 +104,7 @@ impl Life<'_, '_> {
             self.lives.model.entities[index].deletions.push(certain);
             self.lives.uses[index].waiting += 1;
             let call = self.journal.delete_to(&id, to, epoch);
-            self.answer(call, move |result| Answer::Delete(index, certain, result));
+            self.answer(call, move |result| CallResult::Delete(index, certain, result));
         }
     }
 
@@ -112,7 +112,7 @@ impl Life<'_, '_> {
         self.lives.trace.line(|| "  maintain".into());
         let journal = self.journal.clone();
         let call = async move { journal.maintain().await };
-        self.answer(call.boxed(), Answer::Maintain);
+        self.answer(call.boxed(), CallResult::Maintain);
     }
 
     /// Retries a lost batch, as a caller would. For torn-tail seeds the batch is shortened so that
@@ -154,11 +154,11 @@ impl Life<'_, '_> {
         self.lives.claimed[at] = false;
         let claim = self.journal.claim(shard);
         let mut claim = std::pin::pin!(claim);
-        let mut claimed = timeout(PATIENCE, &mut claim).await;
-        if claimed.is_err() && self.plan.room.is_some() {
+        let mut claimed = timeout(CALL_TIMEOUT, &mut claim).await;
+        if claimed.is_err() && self.plan.free_bytes.is_some() {
             // Accepted writes are waiting for disk space.
             self.lives.sim.disk().set_capacity(None);
-            claimed = timeout(PATIENCE, claim).await;
+            claimed = timeout(CALL_TIMEOUT, claim).await;
         }
         self.lives.claimed[at] = matches!(claimed, Ok(Ok(_)));
         let down = self.down();
@@ -184,7 +184,7 @@ impl Life<'_, '_> {
         match second {
             Err(JournalError::Locked { .. }) => Ok(()),
             Ok(_) => violated("the log was opened twice"),
-            Err(error) => self.lives.not_opened(self.plan, &error),
+            Err(error) => self.lives.check_open_error(self.plan, &error),
         }
     }
 }

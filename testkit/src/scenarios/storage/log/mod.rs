@@ -22,8 +22,8 @@ use duractor_journal::{Journal, JournalError, LogJournal, Position, ShardId};
 use tokio::time::{error::Elapsed, sleep, timeout};
 
 use self::{
-    history::{Lives, PATIENCE, Use},
-    life::{Answers, Life},
+    history::{CALL_TIMEOUT, EntityUsage, Lives},
+    life::{CallResults, Life},
 };
 use super::{
     Planted, Report,
@@ -67,7 +67,7 @@ impl Lives<'_> {
                 let crash_at = Some(1 + self.rng.below(40));
                 plan = Plan {
                     rules: Vec::new(),
-                    room: None,
+                    free_bytes: None,
                     end: End::Crash,
                     crash_at,
                     early: false,
@@ -78,8 +78,8 @@ impl Lives<'_> {
         }
         // After any faults, the log must be complete and usable, and remain so after another
         // restart.
-        self.life(&Plan::calm()).await?;
-        self.life(&Plan::calm()).await
+        self.life(&Plan::fault_free()).await?;
+        self.life(&Plan::fault_free()).await
     }
 
     /// Opens the log, lifting the faults if that times out.
@@ -90,32 +90,40 @@ impl Lives<'_> {
     async fn open(&self, plan: &Plan) -> Result<Result<Arc<LogJournal>, JournalError>, Elapsed> {
         let open = LogJournal::open(self.config.clone(), self.env());
         let mut open = std::pin::pin!(open);
-        let opened = timeout(PATIENCE, &mut open).await;
+        let opened = timeout(CALL_TIMEOUT, &mut open).await;
         let disk = self.sim.disk();
-        if opened.is_ok() || disk.is_down() || (plan.room.is_none() && plan.rules.is_empty()) {
+        if opened.is_ok() || disk.is_down() || (plan.free_bytes.is_none() && plan.rules.is_empty())
+        {
             return opened;
         }
         // A new leader starts by writing an entry, which needs disk space.
         disk.set_capacity(None);
         disk.heal();
-        timeout(PATIENCE, open).await
+        timeout(CALL_TIMEOUT, open).await
     }
 
     async fn life(&mut self, plan: &Plan) -> Checked {
         self.count += 1;
         self.trace.line(|| format!("lifetime {}: {plan:?}", self.count));
         plan.begin(self.sim.disk());
-        self.uses.fill(Use::default());
+        self.uses.fill(EntityUsage::default());
         let ended = match self.open(plan).await {
             // After a power loss the simulated process retries forever; a real one would be dead.
             Err(_) if self.sim.disk().is_down() => plan.end,
             Err(_) => return violated("opening the log timed out"),
-            Ok(Err(error)) => self.not_opened(plan, &error).map(|()| plan.end)?,
+            Ok(Err(error)) => self.check_open_error(plan, &error).map(|()| plan.end)?,
             Ok(Ok(journal)) => {
                 plan.opened(self.sim.disk());
-                let (answers, tight) = (Answers::default(), plan.room.is_some());
-                let life =
-                    Life { lives: self, plan, journal, answers, tail: None, tight, closing: false };
+                let (answers, tight) = (CallResults::default(), plan.free_bytes.is_some());
+                let life = Life {
+                    lives: self,
+                    plan,
+                    journal,
+                    results: answers,
+                    tail: None,
+                    space_limited: tight,
+                    closing: false,
+                };
                 life.live().await?
             }
         };
@@ -156,11 +164,11 @@ impl Life<'_, '_> {
                 break;
             }
             self.step().await?;
-            self.take_answers()?;
-            if self.tight && step * 2 > self.plan.steps {
+            self.process_results()?;
+            if self.space_limited && step * 2 > self.plan.steps {
                 self.settle().await?;
                 disk.set_capacity(None);
-                self.tight = false;
+                self.space_limited = false;
             }
         }
         if self.plan.end == End::Crash && self.lives.rng.chance(0.5) {
@@ -175,7 +183,7 @@ impl Life<'_, '_> {
         if matches!(self.plan.end, End::Shutdown | End::ShutdownThenCrash) {
             self.shut_down().await?;
         }
-        self.take_answers()?;
+        self.process_results()?;
         Ok(self.plan.end)
     }
 
@@ -188,19 +196,19 @@ impl Life<'_, '_> {
             self.burst();
         }
         let flying = |lives: &Lives<'_>| lives.uses.iter().any(|used| used.waiting > 0);
-        for _ in 0..PATIENCE.as_secs() {
+        for _ in 0..CALL_TIMEOUT.as_secs() {
             self.settle().await?;
             if !flying(self.lives) || self.down() {
                 break;
             }
             sleep(Duration::from_secs(1)).await;
         }
-        let unanswered = self.lives.model.flying().filter(|_| !self.down());
+        let unanswered = self.lives.model.in_flight().filter(|_| !self.down());
         match unanswered {
             // Batches accepted before the disk was found to be full wait for space.
-            Some(_) if self.tight => Ok(()),
+            Some(_) if self.space_limited => Ok(()),
             Some(number) => violated(format!("batch #{number} never completed")),
-            None if !self.tight && !self.plan.failing() && !self.down() => {
+            None if !self.space_limited && !self.plan.failing() && !self.down() => {
                 let broken = self.lives.uses.iter().position(|used| used.broken);
                 broken.map_or(Ok(()), |index| violated(format!("entity {index} is not writable")))
             }
@@ -210,11 +218,11 @@ impl Life<'_, '_> {
 
     async fn shut_down(&mut self) -> Checked {
         self.closing = true;
-        if timeout(PATIENCE, self.journal.shutdown()).await.is_err() && !self.down() {
+        if timeout(CALL_TIMEOUT, self.journal.shutdown()).await.is_err() && !self.down() {
             return violated("shutdown timed out");
         }
-        self.take_answers()?;
-        match self.lives.model.flying() {
+        self.process_results()?;
+        match self.lives.model.in_flight() {
             Some(number) if !self.down() => {
                 violated(format!("batch #{number} was still pending after shutdown"))
             }

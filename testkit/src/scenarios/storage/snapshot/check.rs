@@ -41,7 +41,7 @@ impl Lives<'_> {
             self.report.checked += 1;
             let name = format!("{} at {}", place.0, place.1);
             self.trace.line(|| format!("  {name} is {value:?}, expected one of {may_be:?}"));
-            if reported && !self.trouble(plan) && !self.troubled {
+            if reported && !self.fault_active(plan) && !self.disk_failed {
                 return violated(format!("{name} was reported as damaged, but no fault occurred"));
             }
             match value {
@@ -54,7 +54,7 @@ impl Lives<'_> {
                 _ => {}
             }
         }
-        if !self.trouble(plan) {
+        if !self.fault_active(plan) {
             self.newest(store).await?;
         }
         Ok(())
@@ -74,7 +74,7 @@ impl Lives<'_> {
         for changes in self.model.places.values_mut() {
             changes.push(Change { call: 0, value: None, certain: false });
         }
-        if self.trouble(plan) || self.troubled {
+        if self.fault_active(plan) || self.disk_failed {
             return Ok(());
         }
         violated("the file was set aside, but no fault occurred")

@@ -23,7 +23,7 @@ pub(super) struct Lives<'a> {
     /// Whether the previous lifetime ended in a power loss, so that everything readable is durable.
     pub(super) lost_power: bool,
     /// Whether the disk failed in any lifetime. After a failed sync, durability is unknown.
-    pub(super) troubled: bool,
+    pub(super) disk_failed: bool,
     /// Number of files set aside.
     pub(super) aside: usize,
 }
@@ -35,17 +35,17 @@ impl Lives<'_> {
         env
     }
 
-    pub(super) fn trouble(&self, plan: &Plan) -> bool {
-        plan.failing() || plan.room.is_some() || self.sim.disk().is_down()
+    pub(super) fn fault_active(&self, plan: &Plan) -> bool {
+        plan.failing() || plan.free_bytes.is_some() || self.sim.disk().is_down()
     }
 
     /// Checks that an active fault explains the failure of a valid call.
     pub(super) fn failed(&self, plan: &Plan, error: &SnapshotError) -> Checked {
         let expected = match error {
-            SnapshotError::DiskFull { .. } => plan.room.is_some() || plan.failing(),
+            SnapshotError::DiskFull { .. } => plan.free_bytes.is_some() || plan.failing(),
             SnapshotError::Io { .. }
             | SnapshotError::Failed { .. }
-            | SnapshotError::FailedUnderWay { .. } => self.trouble(plan),
+            | SnapshotError::FailedUnderWay { .. } => self.fault_active(plan),
             // Unreadable pages look damaged.
             SnapshotError::Damaged { .. } => plan.failing() || self.sim.disk().is_down(),
             _ => false,

@@ -15,7 +15,7 @@ use super::{
     states::{id, names, snapshot},
 };
 
-pub(super) type Flying = (u64, BoxFuture<'static, Result<(), SnapshotError>>);
+pub(super) type InFlightCall = (u64, BoxFuture<'static, Result<(), SnapshotError>>);
 
 impl Lives<'_> {
     pub(super) fn options(&mut self) -> SnapshotOptions {
@@ -25,7 +25,7 @@ impl Lives<'_> {
     }
 
     /// Starts one save or delete.
-    pub(super) fn call(&mut self, store: &Arc<RedbSnapshots>, failing: bool) -> Flying {
+    pub(super) fn call(&mut self, store: &Arc<RedbSnapshots>, failing: bool) -> InFlightCall {
         self.model.calls += 1;
         let call = self.model.calls;
         let entity = self.entity();

@@ -23,7 +23,7 @@ use duractor_snapshot::{RedbSnapshots, SnapshotStore};
 use tokio::time::timeout;
 
 pub(super) use self::states::{content, id};
-use self::{history::Lives, load::Flying, model::Model};
+use self::{history::Lives, load::InFlightCall, model::Model};
 use super::{
     Planted, Report,
     plan::{End, Plan, finish},
@@ -38,7 +38,7 @@ use crate::simulator::{
 
 const PATH: &str = "/data/snapshots.redb";
 /// A call that takes longer than this is considered hung.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one seed.
 #[must_use]
@@ -56,7 +56,7 @@ pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
                 model: Model::default(),
                 report,
                 lost_power: false,
-                troubled: false,
+                disk_failed: false,
                 aside: 0,
             };
             let result = lives.all().await;
@@ -74,8 +74,8 @@ impl Lives<'_> {
             let plan = Plan::draw(&mut self.rng);
             self.life(&plan).await?;
         }
-        self.life(&Plan::calm()).await?;
-        self.life(&Plan::calm()).await
+        self.life(&Plan::fault_free()).await?;
+        self.life(&Plan::fault_free()).await
     }
 
     async fn life(&mut self, plan: &Plan) -> Checked {
@@ -83,7 +83,7 @@ impl Lives<'_> {
         self.trace.line(|| format!("lifetime {}: {plan:?}", self.report.lives));
         plan.begin(self.sim.disk());
         let options = self.options();
-        let open = timeout(PATIENCE, RedbSnapshots::open(PATH, options, self.env())).await;
+        let open = timeout(CALL_TIMEOUT, RedbSnapshots::open(PATH, options, self.env())).await;
         let end = match open {
             Err(_) => return violated("opening the snapshot store timed out"),
             Ok(Err(error)) => {
@@ -99,7 +99,7 @@ impl Lives<'_> {
         let down = self.sim.disk().is_down();
         finish(self.sim, end);
         self.lost_power = down || !matches!(end, End::Kill | End::Shutdown);
-        self.troubled |= plan.failing();
+        self.disk_failed |= plan.failing();
         let kind = if self.lost_power { "power_loss" } else { "kill" };
         self.report.fault(kind, u64::from(self.lost_power || end == End::Kill));
         self.trace.mix(self.sim.disk().trace_hash());
@@ -117,22 +117,22 @@ impl Lives<'_> {
             if step * 2 > plan.steps {
                 disk.set_capacity(None);
             }
-            let mut flying: Vec<Flying> = Vec::new();
+            let mut in_flight: Vec<InFlightCall> = Vec::new();
             for _ in 0..1 + self.rng.below(4) {
-                let call = self.call(store, plan.failing() || self.troubled);
-                flying.push(call);
+                let call = self.call(store, plan.failing() || self.disk_failed);
+                in_flight.push(call);
             }
             if plan.end == End::Crash && self.rng.chance(0.05) {
                 return Ok(End::Crash);
             }
-            for (call, answer) in flying {
-                let Ok(answer) = timeout(PATIENCE, answer).await else {
+            for (call, result) in in_flight {
+                let Ok(result) = timeout(CALL_TIMEOUT, result).await else {
                     return violated("a call timed out");
                 };
-                self.trace.line(|| format!("  result {call}: {answer:?}"));
-                self.trace.mix(call ^ u64::from(answer.is_ok()));
-                self.model.answered(call, &answer);
-                match answer {
+                self.trace.line(|| format!("  result {call}: {result:?}"));
+                self.trace.mix(call ^ u64::from(result.is_ok()));
+                self.model.record_result(call, &result);
+                match result {
                     Ok(()) => self.report.acked += 1,
                     Err(error) => self.failed(plan, &error)?,
                 }
@@ -142,7 +142,7 @@ impl Lives<'_> {
             self.read_all(plan, store, false).await?;
         }
         if matches!(plan.end, End::Shutdown | End::ShutdownThenCrash) {
-            let ended = timeout(PATIENCE, store.shutdown()).await;
+            let ended = timeout(CALL_TIMEOUT, store.shutdown()).await;
             if ended.is_err() {
                 return violated("shutdown timed out");
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duractor_journal::{Effect, EntityId, Seq};
+use duractor_journal::{CommitStatus, EntityId, Seq};
 use duractor_snapshot::SnapshotError;
 
 /// One change to one `(entity, seq)` key. Changes are kept in call order.
@@ -45,12 +45,13 @@ impl Model {
     }
 
     /// Records the result of a call.
-    pub(super) fn answered<T>(&mut self, call: u64, answer: &Result<T, SnapshotError>) {
-        let refused = answer.as_ref().is_err_and(|error| error.effect() == Effect::None);
+    pub(super) fn record_result<T>(&mut self, call: u64, result: &Result<T, SnapshotError>) {
+        let rejected =
+            result.as_ref().is_err_and(|error| error.commit_status() == CommitStatus::None);
         for changes in self.places.values_mut() {
-            if refused {
+            if rejected {
                 changes.retain(|change| change.call != call);
-            } else if answer.is_ok() {
+            } else if result.is_ok() {
                 // Calls take effect in order, so this one supersedes all earlier changes to the
                 // key.
                 if let Some(at) = changes.iter().rposition(|change| change.call == call) {
