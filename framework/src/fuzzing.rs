@@ -16,7 +16,7 @@ use crate::{
         state_machine::image,
         system_state::Reserved,
         txn::{Decide, DoTogether, Prepare},
-        txn_coordinator::{Commit, Coordinator, Look, Resolve},
+        txn_coordinator::{Commit, Coordinator, Inspect, Resolve},
     },
     net::link::fuzzing,
 };
@@ -64,7 +64,7 @@ pub fn transaction_step(data: &[u8]) {
         Some((2, payload)) => command::<Decide>(payload),
         Some((3, payload)) => command::<Commit>(payload),
         Some((4, payload)) => command::<Resolve>(payload),
-        Some((5, payload)) => command::<Look>(payload),
+        Some((5, payload)) => command::<Inspect>(payload),
         _ => {}
     }
 }

@@ -204,6 +204,25 @@ pub use duractor_journal::{
 };
 pub use duractor_snapshot::SnapshotStore;
 
+// The former name. A deprecated type alias would break `use TookEffect::*`.
+#[doc(hidden)]
+pub use duractor_journal::CommitStatus as TookEffect;
+
+// Former names.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use self::{
+    entity::{
+        context::SideContext,
+        delivery_outcome::Undelivered,
+        effect::Unanswered,
+        erased_effect::SideError,
+        pending_work::{FollowUps, SetReminder},
+    },
+    runtime::{command_counters::LedgerCounts, history::Recorded},
+    services::transaction::{Done, Ticket},
+};
+
 /// The types and traits needed to define an entity.
 pub mod prelude {
     pub use crate::{

@@ -21,7 +21,7 @@ use crate::{
     codec::{CodecError, command::Command, event::Event},
     entity::{
         context::Context,
-        effect::{Answer, Effect, Handle},
+        effect::{Effect, Handle, ReplySource},
         error::AskError,
         event_sourced::EventSourced,
         settings::EntitySettings,
@@ -29,7 +29,7 @@ use crate::{
         system_state::{Call, Reserved, SystemRequest, SystemState},
     },
     node::NodeBuilder,
-    runtime::{entity_ref::EntityRef, system_commands::look},
+    runtime::{entity_ref::EntityRef, system_commands},
 };
 
 /// Reads the state with a closure that is queued like a command.
@@ -45,13 +45,13 @@ pub async fn inspect<E: EventSourced, T: Send + 'static>(
     entity: &EntityRef<E>,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
 ) -> Result<T, AskError> {
-    look::<E, T>(&entity.kind, &entity.id, read).await
+    system_commands::inspect::<E, T>(&entity.kind, &entity.id, read).await
 }
 
 /// Returns whether the entity is in memory and accepts commands, or is about to.
 #[must_use]
 pub fn is_active<E: EventSourced>(entity: &EntityRef<E>) -> bool {
-    entity.kind.find(&entity.id).is_some_and(|slot| slot.is_active())
+    entity.kind.find(&entity.id).is_some_and(|mailbox| mailbox.is_active())
 }
 
 /// Configures a node for inspection only: its entities do no background work.
@@ -135,19 +135,19 @@ pub fn decide<E: Handle<C>, C: Command>(
     command: C,
     context: &Context,
 ) -> Result<Decided<E>, CodecError> {
-    let Effect { intent, answer } = entity.handle(state, command, context);
-    let follow_ups = !intent.wishes.is_empty();
-    let writes = |wish: &SystemRequest| !matches!(wish, SystemRequest::CancelReminder { .. });
-    let writes = !intent.events.is_empty() || intent.wishes.iter().any(writes);
-    let events = intent.events.into_typed::<E::Event>();
+    let Effect { effect, reply: answer } = entity.handle(state, command, context);
+    let follow_ups = !effect.requests.is_empty();
+    let writes = |request: &SystemRequest| !matches!(request, SystemRequest::CancelReminder { .. });
+    let writes = !effect.events.is_empty() || effect.requests.iter().any(writes);
+    let events = effect.events.into_typed::<E::Event>();
     let reply = match answer {
-        Answer::Ready(reply) => reply,
-        Answer::From(reply) => {
+        ReplySource::Ready(reply) => reply,
+        ReplySource::From(reply) => {
             let mut after = decode_state::<E>(&encode_state::<E>(state)?)?;
             events.iter().for_each(|event| E::apply(&mut after, event));
             reply(&after)
         }
-        Answer::Stashed(_) => {
+        ReplySource::Stashed(_) => {
             return Ok(Decided { events, reply: None, follow_ups, writes });
         }
     };

@@ -91,11 +91,11 @@ fn resident_bytes() -> u64 {
 /// Starts the target node and a recorder of the events it receives.
 async fn start_victim(config: LinkConfig) -> (Arc<Links>, Arc<EventRecorder>) {
     let links = Links::start(config).await.unwrap();
-    let heard = Arc::new(EventRecorder::default());
+    let received = Arc::new(EventRecorder::default());
     for channel in [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities] {
-        links.listen(channel, heard.clone());
+        links.listen(channel, received.clone());
     }
-    (links, heard)
+    (links, received)
 }
 
 async fn connect(to: SocketAddr) -> TcpStream {
@@ -117,7 +117,7 @@ fn garbage(number: usize) -> Vec<u8> {
 
 async fn check_connection_flood(site: Site) {
     watch_log();
-    let (victim, heard) = start_victim(site.config(1)).await;
+    let (victim, received) = start_victim(site.config(1)).await;
     let legitimate = site.start(2).await;
     let before = resident_bytes();
 
@@ -131,7 +131,7 @@ async fn check_connection_flood(site: Site) {
     }
     let begun = Instant::now();
     legitimate.reach(&victim.address().to_string());
-    let session = heard.up(legitimate.me()).await;
+    let session = received.up(legitimate.me()).await;
     let took = begun.elapsed();
     assert!(took < Duration::from_secs(2), "connecting took {took:?}");
 
@@ -145,7 +145,7 @@ async fn check_connection_flood(site: Site) {
         victim.rejections().by_us
     );
     let up = Event::Up { peer: legitimate.me(), session };
-    let events = heard.events.lock().unwrap().clone();
+    let events = received.events.lock().unwrap().clone();
     assert!(events.iter().all(|event| *event == up), "something was delivered: {events:?}");
 
     // All hostile connections were closed.
@@ -174,7 +174,7 @@ async fn connection_flood_does_not_block_node_without_tls() {
 /// Asserts that both sides record the same rejection reason and that nothing is delivered.
 async fn assert_rejected(victim: LinkConfig, intruder: LinkConfig, reason: ConnectionRejectReason) {
     watch_log();
-    let (victim, heard) = start_victim(victim).await;
+    let (victim, received) = start_victim(victim).await;
     let intruder = Links::start(intruder).await.unwrap();
     intruder.reach(&victim.address().to_string());
     let count = |links: &Links| {
@@ -189,7 +189,7 @@ async fn assert_rejected(victim: LinkConfig, intruder: LinkConfig, reason: Conne
     .await;
     assert!(logged(reason) > 0, "{reason} was not logged");
     assert!(victim.peers().is_empty() && intruder.peers().is_empty());
-    assert!(heard.events.lock().unwrap().is_empty(), "something was delivered");
+    assert!(received.events.lock().unwrap().is_empty(), "something was delivered");
     intruder.shutdown().await;
     victim.shutdown().await;
 }
@@ -247,15 +247,15 @@ async fn insecure_links_require_loopback() {
 /// Replays the recorded traffic of a legitimate node on new connections.
 async fn check_replay_is_rejected(site: Site, expected: &[ConnectionRejectReason]) {
     watch_log();
-    let (victim, heard) = start_victim(site.config(1)).await;
+    let (victim, received) = start_victim(site.config(1)).await;
     let legitimate = site.start(2).await;
     let proxy = Proxy::start(victim.address()).await;
     legitimate.reach(&proxy.address.to_string());
-    heard.up(legitimate.me()).await;
+    received.up(legitimate.me()).await;
     wait_until("the link is up on both sides", || legitimate.peers() == [victim.me()]).await;
     let secret = Bytes::from_static(b"an acknowledged frame");
     legitimate.send(victim.me(), Channel::Journal, Priority::Data, secret.clone()).unwrap();
-    heard
+    received
         .until(|events| events.iter().any(|e| matches!(e, Event::Frame { .. })).then_some(()))
         .await;
     let mut tapes = proxy.tapes();
@@ -265,13 +265,13 @@ async fn check_replay_is_rejected(site: Site, expected: &[ConnectionRejectReason
     legitimate.shutdown().await;
     // Each of the four channels reports the link going down.
     let ends = |events: &[Event]| events.iter().filter(|e| matches!(e, Event::Down { .. })).count();
-    heard.until(|events| (ends(events) == 4).then_some(())).await;
-    let before = heard.events.lock().unwrap().len();
+    received.until(|events| (ends(events) == 4).then_some(())).await;
+    let before = received.events.lock().unwrap().len();
     let rejected = |links: &Links| {
         let by_us = links.rejections().by_us;
         expected.iter().filter_map(|reason| by_us.get(reason)).sum::<u64>()
     };
-    let refusals = rejected(&victim);
+    let rejections = rejected(&victim);
 
     for tape in &tapes {
         let mut replay = connect(victim.address()).await;
@@ -279,10 +279,10 @@ async fn check_replay_is_rejected(site: Site, expected: &[ConnectionRejectReason
         let mut response = Vec::new();
         let _ = replay.read_to_end(&mut response).await;
     }
-    wait_until("every replay is rejected", || rejected(&victim) >= refusals + tapes.len() as u64)
+    wait_until("every replay is rejected", || rejected(&victim) >= rejections + tapes.len() as u64)
         .await;
     assert!(victim.peers().is_empty());
-    assert_eq!(heard.events.lock().unwrap().len(), before, "something was delivered");
+    assert_eq!(received.events.lock().unwrap().len(), before, "something was delivered");
     assert!(expected.iter().any(|reason| logged(*reason) > 0));
     victim.shutdown().await;
 }
@@ -324,11 +324,11 @@ async fn clients_are_accepted_up_to_the_limit() {
     assert_rejected(site.config(1), client(&site, 1), ConnectionRejectReason::Clients).await;
     let mut config = site.config(1);
     config.max_clients = 1;
-    let (node, heard) = start_victim(config).await;
+    let (node, received) = start_victim(config).await;
     let mut membership = node.membership();
     let first = Links::start(client(&site, 1)).await.unwrap();
     first.reach(&node.address().to_string());
-    heard.up(first.me()).await;
+    received.up(first.me()).await;
     let second = Links::start(client(&site, 2)).await.unwrap();
     second.reach(&node.address().to_string());
     let rejected =
@@ -341,7 +341,7 @@ async fn clients_are_accepted_up_to_the_limit() {
     let first_event = membership.next().await;
     assert_eq!(first_event, Some(Membership::PeerUp { peer: legitimate.me() }));
     first.shutdown().await;
-    heard.up(second.me()).await;
+    received.up(second.me()).await;
     for links in [second, legitimate, node] {
         links.shutdown().await;
     }
@@ -387,17 +387,17 @@ fn own_ports() -> Vec<u16> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_scan_does_not_drop_links() {
     let site = Site::tls();
-    let (victim, heard) = start_victim(site.config(1)).await;
+    let (victim, received) = start_victim(site.config(1)).await;
     let legitimate = site.start(2).await;
     legitimate.reach(&victim.address().to_string());
-    heard.up(legitimate.me()).await;
+    received.up(legitimate.me()).await;
     let ports = own_ports();
     assert!(ports.len() >= 4, "expected two node ports and two link ports: {ports:?}");
     for port in ports {
         drop(TcpStream::connect(("127.0.0.1", port)).await);
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let events = heard.events.lock().unwrap().clone();
+    let events = received.events.lock().unwrap().clone();
     assert!(!events.iter().any(|event| matches!(event, Event::Down { .. })), "{events:?}");
     legitimate.shutdown().await;
     victim.shutdown().await;

@@ -10,7 +10,7 @@
 //! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
 //! | [`error`] | errors, and whether a failed write may have taken effect |
 //! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail |
-//! | [`check`] | batch validation |
+//! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
 //! | [`log`] | the segmented log and its on-disk format |
 //! | [`raft`] | the Raft groups, and [`LogJournal`], the replicated file-backed journal |
@@ -22,6 +22,7 @@ compile_error!("Duractor does not support Windows. Build and run it under WSL 2 
 
 #[doc(hidden)]
 pub mod buggify;
+#[doc(hidden)]
 pub mod check;
 #[cfg(feature = "contract")]
 pub mod contract;
@@ -62,3 +63,11 @@ pub use memory::MemoryJournal;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use transport::{Member, NodeId, Transport};
+
+// Former names.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use self::{
+    error::Effect,
+    journal::{AllDone, Shortage},
+};

@@ -106,6 +106,10 @@ pub enum Priority {
     Bulk,
 }
 
+// The former name. A deprecated type alias would break `use Class::*`.
+#[doc(hidden)]
+pub use Priority as Class;
+
 /// The subsystem that a frame belongs to. Each subsystem of a node listens on its own channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

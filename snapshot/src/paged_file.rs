@@ -14,7 +14,7 @@
 //!   redb treats that page, and only that page, as damaged. This applies only to loads, because
 //!   redb's writes and repairs depend on what it reads. While it opens the file or writes
 //!   ([`PagedFile::strict`]), it does see read errors. After any failed read, the file is reopened
-//!   before anything is written ([`PagedFile::refuse`]), because redb caches pages.
+//!   before anything is written ([`PagedFile::reject`]), because redb caches pages.
 //! - **A block that has changed since it was read or written**: treated as a failed read. redb
 //!   verifies checksums only on request, so this adapter keeps one for every 4 KiB block (1 MiB per
 //!   GiB). Data that was intact when the file was opened is either still intact or never reaches
@@ -63,7 +63,7 @@ pub(crate) struct PagedFile {
     /// While set, nothing is written to the file.
     held: AtomicBool,
     /// Once set, every operation fails.
-    refused: AtomicBool,
+    rejected: AtomicBool,
     /// If set, the header is presented as if a crash had interrupted the last commit.
     distrusted: AtomicBool,
     /// Checksums of the file's blocks, or [`UNKNOWN`] for blocks not seen yet.
@@ -95,7 +95,7 @@ impl PagedFile {
             read_errors: AtomicU64::new(0),
             strict: AtomicBool::new(true),
             held: AtomicBool::new(false),
-            refused: AtomicBool::new(false),
+            rejected: AtomicBool::new(false),
             distrusted: AtomicBool::new(false),
             sums: Mutex::default(),
         })
@@ -113,8 +113,8 @@ impl PagedFile {
     }
 
     /// Makes every later operation fail, so that nothing more is written.
-    pub(crate) fn refuse(&self) {
-        self.refused.store(true, Ordering::Release);
+    pub(crate) fn reject(&self) {
+        self.rejected.store(true, Ordering::Release);
     }
 
     /// Makes redb verify the last commit when it opens the file, and roll back to the previous one
@@ -136,8 +136,8 @@ impl PagedFile {
         *self.sums() = std::mem::take(&mut *other.sums());
     }
 
-    fn check_refused(&self) -> io::Result<()> {
-        match self.refused.load(Ordering::Acquire) {
+    fn check_rejected(&self) -> io::Result<()> {
+        match self.rejected.load(Ordering::Acquire) {
             true => Err(io::Error::other("the file has been closed to further operations")),
             false => Ok(()),
         }
@@ -158,7 +158,7 @@ impl PagedFile {
         if self.held.load(Ordering::Acquire) {
             return Ok(());
         }
-        if let Err(error) = self.check_refused() {
+        if let Err(error) = self.check_rejected() {
             return Err(Unsettled::Failed(error.to_string()));
         }
         // redb has a single writer, so nothing is added to `sealed` meanwhile. Reads can continue.
@@ -298,7 +298,7 @@ impl redb::StorageBackend for PagedFile {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         // Hold the lock across the file read, so that no epoch is flushed and dropped in between.
         let pending = self.pending();
-        self.check_refused()?;
+        self.check_rejected()?;
         self.read_file(&pending, offset, out)?;
         pending.sealed.iter().for_each(|epoch| epoch.overlay(offset, out));
         pending.open.overlay(offset, out);
@@ -306,7 +306,7 @@ impl redb::StorageBackend for PagedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check_refused()?;
+        self.check_rejected()?;
         let mut pending = self.pending_mut();
         pending.len = len;
         pending.open.resize(len);
@@ -314,7 +314,7 @@ impl redb::StorageBackend for PagedFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.check_refused()?;
+        self.check_rejected()?;
         let mut pending = self.pending_mut();
         pending.len = pending.len.max(offset.saturating_add(data.len() as u64));
         pending.open.write(offset, data);
@@ -322,7 +322,7 @@ impl redb::StorageBackend for PagedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.check_refused()?;
+        self.check_rejected()?;
         let mut pending = self.pending_mut();
         if !pending.open.is_empty() {
             let epoch = std::mem::take(&mut pending.open);

@@ -46,7 +46,7 @@ pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fa
 
 /// Drops a database without the commit that dropping normally makes.
 pub(crate) fn close_without_commit(mut db: Database, paged: &PagedFile) {
-    paged.refuse();
+    paged.reject();
     // redb does not commit after a storage failure. The integrity check triggers such a failure,
     // because it starts with a sync before it reads any page.
     let mut saw_failure = false;

@@ -107,8 +107,8 @@ pub struct Outcome {
 ///
 /// Returns an error if a stage fails or the data directory cannot be written.
 pub async fn run(options: &Options, begun: Instant) -> Result<bool, Failure> {
-    if let (Some(stage), Some(folder)) = (options.stage, &options.folder) {
-        options.task(folder).run(stage, begun).await?;
+    if let (Some(stage), Some(dir)) = (options.stage, &options.folder) {
+        options.task(dir).run(stage, begun).await?;
         return Ok(true);
     }
     let outcome = tokio::select! {
@@ -125,14 +125,14 @@ pub async fn run(options: &Options, begun: Instant) -> Result<bool, Failure> {
 }
 
 impl Options {
-    fn task(&self, folder: &Path) -> Task {
+    fn task(&self, dir: &Path) -> Task {
         let active = self.active.min(self.entities) as usize;
         Task {
             entities: self.entities as usize,
             active,
             sample: self.sample.min(self.entities) as usize,
             silent_after: Duration::from_secs(self.silent_after),
-            folder: folder.to_owned(),
+            folder: dir.to_owned(),
             addresses: self.addresses.clone(),
         }
     }
@@ -140,15 +140,14 @@ impl Options {
     async fn measure(&self) -> Result<Outcome, Failure> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("duractor-devices-");
-        let folder = match &self.data {
+        let dir = match &self.data {
             Some(data) => builder.tempdir_in(data)?,
             None => builder.tempdir()?,
         };
         let addresses =
             if self.nodes > 1 { free_addresses(self.nodes.into())? } else { Vec::new() };
-        let stage = async |stage, name: &str| {
-            self.stage(stage, &folder.path().join(name), &addresses).await
-        };
+        let stage =
+            async |stage, name: &str| self.stage(stage, &dir.path().join(name), &addresses).await;
         let empty = stage(Stage::Empty, "empty").await?;
         let created = stage(Stage::Create, "devices").await?;
         let served = stage(Stage::Serve, "devices").await?;
@@ -185,14 +184,14 @@ impl Options {
     async fn stage(
         &self,
         stage: Stage,
-        folder: &Path,
+        dir: &Path,
         addresses: &[SocketAddr],
     ) -> Result<Measured, Failure> {
         let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
         let value = stage.to_possible_value().ok_or("the stage has no name")?;
         let mut command = Command::new(env::current_exe()?);
         command.args(env::args_os().skip(1)).args(["--stage", value.get_name(), "--folder"]);
-        command.arg(folder);
+        command.arg(dir);
         if !addresses.is_empty() {
             command.args(["--addresses", &addresses.join(",")]);
         }

@@ -111,7 +111,7 @@ pub struct LookAtCheckout;
 
 /// Failure of a step.
 struct StepFailure {
-    why: String,
+    reason: String,
     /// Whether the step was executed anyway, but its reply cannot be decoded.
     done: bool,
 }
@@ -134,10 +134,10 @@ macro_rules! outcomes {
             /// dead-lettered, or if its reply cannot be decoded.
             fn reply(&self) -> Result<<<$step as Command>::Reply as StepReply>::Success, StepFailure> {
                 match self.0.reply() {
-                    Ok(reply) => reply.into_result().map_err(|why| StepFailure { why, done: false }),
+                    Ok(reply) => reply.into_result().map_err(|reason| StepFailure { reason, done: false }),
                     Err(error) => {
                         let done = matches!(error, DeliveryError::Unreadable(_));
-                        Err(StepFailure { why: error.to_string(), done })
+                        Err(StepFailure { reason: error.to_string(), done })
                     }
                 }
             }
@@ -154,7 +154,7 @@ trait StepReply {
 impl<T, E: std::fmt::Display> StepReply for Result<T, E> {
     type Success = T;
     fn into_result(self) -> Result<T, String> {
-        self.map_err(|refusal| refusal.to_string())
+        self.map_err(|rejection| rejection.to_string())
     }
 }
 
@@ -194,12 +194,12 @@ impl EventSourced for Checkouts {
                 Stage::Shipping
             }
             Shipped => Stage::Shipped,
-            Failed { why } => {
-                checkout.why = Some(why.clone());
+            Failed { why: reason } => {
+                checkout.why = Some(reason.clone());
                 Stage::Undoing
             }
-            Refused { why } => {
-                checkout.why = Some(why.clone());
+            Refused { why: reason } => {
+                checkout.why = Some(reason.clone());
                 Stage::Refused
             }
         };
@@ -218,13 +218,13 @@ fn end(event: CheckoutEvent, cx: &Context, text: String) -> Step {
     Checkouts::persist(event).deliver::<Outbox, Put>(OUTBOX, Put { notice }).no_reply()
 }
 
-fn reject(why: String, cx: &Context) -> Step {
-    let text = format!("refused: {why}");
-    end(Refused { why }, cx, text)
+fn reject(reason: String, cx: &Context) -> Step {
+    let text = format!("refused: {reason}");
+    end(Refused { why: reason }, cx, text)
 }
 
 /// Compensates the earlier steps, and the current one if it was executed anyway.
-fn undo(checkout: &Checkout, StepFailure { why, done }: StepFailure, cx: &Context) -> Step {
+fn undo(checkout: &Checkout, StepFailure { reason: why, done }: StepFailure, cx: &Context) -> Step {
     let order = cx.key().to_owned();
     let (paid, dispatched) = match checkout.stage {
         Stage::Paying => (done, false),
@@ -272,7 +272,7 @@ impl Handle<AfterReserve> for Checkouts {
                 .deliver_then::<Orders, Pay, AfterPay>(cx.key(), pay)
                 .no_reply(),
             Err(failure) if failure.done => undo(checkout, failure, cx),
-            Err(failure) => reject(failure.why, cx),
+            Err(failure) => reject(failure.reason, cx),
         }
     }
 }
@@ -317,8 +317,8 @@ impl Handle<AfterShip> for Checkouts {
 
 impl Handle<AfterRelease> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterRelease, cx: &Context) -> Step {
-        let why = checkout.why.clone().unwrap_or_default();
-        if let Err(StepFailure { why: release_error, done: false }) = after.reply() {
+        let reason = checkout.why.clone().unwrap_or_default();
+        if let Err(StepFailure { reason: release_error, done: false }) = after.reply() {
             // This needs an operator's attention: the money is still reserved.
             tracing::error!(
                 order = cx.key(),
@@ -326,7 +326,7 @@ impl Handle<AfterRelease> for Checkouts {
                 "failed to release the money reserved for the order"
             );
         }
-        reject(why, cx)
+        reject(reason, cx)
     }
 }
 

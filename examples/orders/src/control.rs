@@ -209,8 +209,8 @@ async fn remove(
 
 impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
-        if let ClusterError::Refused(refusal) = &error
-            && let Some((status, code)) = permanent_rejection(refusal)
+        if let ClusterError::Refused(rejection) = &error
+            && let Some((status, code)) = permanent_rejection(rejection)
         {
             return Self::new(status, code, error.to_string());
         }
@@ -219,8 +219,8 @@ impl From<ClusterError> for ApiError {
 }
 
 /// Returns the status and code for a permanent rejection, which has had no effect.
-fn permanent_rejection(refusal: &RejectReason) -> Option<(StatusCode, &'static str)> {
-    Some(match refusal {
+fn permanent_rejection(rejection: &RejectReason) -> Option<(StatusCode, &'static str)> {
+    Some(match rejection {
         RejectReason::UnknownNode { .. } => (StatusCode::NOT_FOUND, "no-such-node"),
         RejectReason::UnknownShard { .. } => (StatusCode::NOT_FOUND, "no-such-shard"),
         RejectReason::WouldBreakQuorum { .. } => (StatusCode::CONFLICT, "would-break-quorum"),

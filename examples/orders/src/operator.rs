@@ -114,13 +114,15 @@ pub async fn drain(change: &Change) -> Result<(), OperatorError> {
     let mut begun = false;
     loop {
         // The node now leads no shards, but the others may not yet be able to continue without it.
-        let DrainStatus { node, safe_to_stop, why, .. } = change.begin("drain", begun).await?;
+        let DrainStatus { node, safe_to_stop, why: reason, .. } =
+            change.begin("drain", begun).await?;
         begun = true;
         if safe_to_stop {
             return Ok(());
         }
         if Instant::now() > deadline {
-            let text = format!("node {node} leads no shards, but is not safe to stop yet: {why}");
+            let text =
+                format!("node {node} leads no shards, but is not safe to stop yet: {reason}");
             return Err(OperatorError::Unfinished(text));
         }
         sleep(POLL_INTERVAL).await;
@@ -137,7 +139,7 @@ pub async fn decommission(change: &Change) -> Result<(), OperatorError> {
     let mut begun = false;
     loop {
         // If this takes longer than about a minute, the response reports the progress.
-        let DrainStatus { node, done, keeps, why, .. } =
+        let DrainStatus { node, done, keeps, why: reason, .. } =
             change.begin("decommission", begun).await?;
         begun = true;
         if done {
@@ -146,7 +148,7 @@ pub async fn decommission(change: &Change) -> Result<(), OperatorError> {
         tracing::info!(
             node,
             shards = list(&numbers(&keeps)),
-            why,
+            reason,
             "decommissioning in progress; the node still has replicas"
         );
         sleep(POLL_INTERVAL).await;
@@ -258,7 +260,7 @@ impl Change {
     /// error may claim that nothing was done.
     async fn begin(&self, what: &str, begun: bool) -> Result<DrainStatus, OperatorError> {
         self.send(what).await.map_err(|error| match error {
-            OperatorError::Refused(why) if begun => OperatorError::Unfinished(why),
+            OperatorError::Refused(reason) if begun => OperatorError::Unfinished(reason),
             error => error,
         })
     }
@@ -273,7 +275,7 @@ async fn fetch<T: DeserializeOwned>(url: String) -> Result<T, OperatorError> {
     let response = ask(Request::get(url).body(Body::empty())).await;
     // A read has no effect, so it is never unfinished.
     response.map_err(|error| match error {
-        OperatorError::Unfinished(why) => OperatorError::Refused(why),
+        OperatorError::Unfinished(reason) => OperatorError::Refused(reason),
         error => error,
     })
 }
@@ -350,8 +352,8 @@ impl fmt::Display for Nodes {
             }
             let sights = self.balance.iter().flat_map(|balance| &balance.sights);
             for sight in sights.filter(|sight| sight.member == *member) {
-                if let Some(why) = &sight.sick {
-                    write!(f, "; unhealthy: {why}")?;
+                if let Some(reason) = &sight.sick {
+                    write!(f, "; unhealthy: {reason}")?;
                 }
             }
             writeln!(f)?;
@@ -366,7 +368,7 @@ impl fmt::Display for Nodes {
         };
         writeln!(f, "moving: {}; waiting: {}", list(&balance.moving), list(&balance.waiting))?;
         match &balance.held_back {
-            Some(why) => writeln!(f, "rebalancing is held back: {why}"),
+            Some(reason) => writeln!(f, "rebalancing is held back: {reason}"),
             None => Ok(()),
         }
     }

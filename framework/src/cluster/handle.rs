@@ -21,7 +21,7 @@ use super::{
         execute::{MAX_HOPS, hand_over},
         handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
-        request_handler::{Refused, RequestHandler},
+        request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
     },
     data_dir::identity::Identity,
@@ -193,7 +193,7 @@ impl Cluster {
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
         if !entities {
-            shared.tenancy.nobody();
+            shared.hook_registry.no_members();
         }
         let ticking = Arc::new(AtomicBool::new(false));
         let arguments = (shared.clone(), records, ticking.clone(), rules);
@@ -201,12 +201,12 @@ impl Cluster {
         let (manager, _) = spawned.map_err(|error| ClusterError::Links {
             reason: format!("the cluster manager failed to start: {error}"),
         })?;
-        let desk = RequestHandler {
+        let handler = RequestHandler {
             shared: Arc::downgrade(&shared),
             manager: manager.clone(),
-            rejected: Refused::default(),
+            rejected: Rejected::default(),
         };
-        gate.listen(Channel::Cluster, Arc::new(desk));
+        gate.listen(Channel::Cluster, Arc::new(handler));
         for address in known.iter().filter(|address| **address != shared.address) {
             gate.reach(address);
         }
@@ -252,14 +252,14 @@ impl Cluster {
     /// groups that this node leads therefore keep their members, and their leadership moves to
     /// other nodes.
     pub fn without_entities(&self) {
-        self.shared.tenancy.nobody();
+        self.shared.hook_registry.no_members();
     }
 
-    pub(crate) fn install_hooks(&self, tenant: Weak<dyn HandoffHooks>) {
-        if let Some(tenant) = tenant.upgrade() {
-            tenant.set_mixed(self.shared.state().is_mixed());
+    pub(crate) fn install_hooks(&self, hooks: Weak<dyn HandoffHooks>) {
+        if let Some(hooks) = hooks.upgrade() {
+            hooks.set_mixed(self.shared.state().is_mixed());
         }
-        self.shared.tenancy.take(tenant);
+        self.shared.hook_registry.take(hooks);
     }
 
     /// Transfers a shard's leadership to another of its voters, and returns once that voter leads.
@@ -320,8 +320,8 @@ impl Cluster {
         let until = deadline(timeout);
         loop {
             let Some(last) = not_ready(&self.shared) else { return Ok(()) };
-            if let Some(refusal) = self.shared.rejected() {
-                return Err(refusal.into());
+            if let Some(rejection) = self.shared.rejected() {
+                return Err(rejection.into());
             }
             if Instant::now() >= until {
                 let after_ms = timeout.as_millis() as u64;
@@ -412,8 +412,8 @@ impl Cluster {
     async fn wait_removed(&self, what: &'static str, member: Member) -> Result<(), ClusterError> {
         let until = Instant::now() + self.operation_timeout();
         loop {
-            let reply = self.ask_leader(what, Request::Standing { member }).await?;
-            if reply == (Reply::Standing { present: false }) {
+            let reply = self.ask_leader(what, Request::MembershipStatus { member }).await?;
+            if reply == (Reply::MembershipStatus { present: false }) {
                 return Ok(());
             }
             if self.shared.state().phase_of(member) == Some(Phase::Removed) {
@@ -451,7 +451,7 @@ impl Cluster {
             let known = self.shared.groups.group(ShardId(0)).leader;
             let leader = if tries % 2 == 0 { known.or(other) } else { other.or(known) };
             tries += 1;
-            let answer = match leader {
+            let response = match leader {
                 Some(leader) if leader == self.shared.me => self.ask_self(request.clone()).await?,
                 Some(leader) => {
                     let wait = Duration::from_secs(10);
@@ -459,7 +459,7 @@ impl Cluster {
                 }
                 None => Err(RejectReason::NotNow { reason: "shard 0 has no leader".into() }),
             };
-            match answer {
+            match response {
                 Ok(reply) => return Ok(reply),
                 // Keep the earlier error, because a non-leader does not know what blocks the
                 // request.
@@ -470,10 +470,10 @@ impl Cluster {
                     | RejectReason::NotNow { .. }
                     | RejectReason::Unfinished { .. }),
                 ) => last = transient.to_string(),
-                Err(refusal) => return Err(refusal.into()),
+                Err(rejection) => return Err(rejection.into()),
             }
-            if let Some(refusal) = self.shared.removal() {
-                return Err(refusal.clone().into());
+            if let Some(rejection) = self.shared.removal() {
+                return Err(rejection.clone().into());
             }
             if Instant::now() >= until {
                 return Err(self.timed_out(what, last));
@@ -486,11 +486,11 @@ impl Cluster {
         &self,
         request: Request,
     ) -> Result<Result<Reply, RejectReason>, ClusterError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let asked = self.manager.cast(ManagerMessage::Local { request, reply });
         asked.map_err(|_| ClusterError::Closed)?;
-        match answer.await.map_err(|_| ClusterError::Closed)? {
-            Reply::Refused { refusal } => Ok(Err(refusal)),
+        match response.await.map_err(|_| ClusterError::Closed)? {
+            Reply::Rejected { rejection } => Ok(Err(rejection)),
             reply => Ok(Ok(reply)),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The cluster state is an entity of shard 0, so it is ordered, durable and replicated like any
 //! other entity. Every change is an event with a reason and a timestamp. The leader of shard 0
-//! decides the next steps with a pure planner ([`plan`](mod@plan)), and the groups' leaders execute
+//! decides the next steps with a pure planner, and the groups' leaders execute
 //! them. Every node replicates shard 0, and therefore knows the members, their addresses, and which
 //! nodes were removed.
 //!
@@ -42,11 +42,16 @@ pub mod status;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::protocol::wire::any_bytes;
 
-pub use model::{error, event, properties, state, view};
-pub use planner::{
-    balance, balance_status, dry_run, moves, placement, plan, reachability, safety_checks,
-};
+pub use model::{error, event, properties, state};
+pub use planner::{balance, balance_status, dry_run, moves, reachability};
 pub use protocol::{connect, discovery, groups};
+
+// The planner's internals, which are public only for tests.
+#[doc(hidden)]
+pub use self::{
+    model::view,
+    planner::{placement, plan, safety_checks},
+};
 
 // The former names of four modules.
 #[doc(hidden)]
@@ -73,3 +78,10 @@ pub use planner::{
 pub use protocol::groups::Groups;
 pub use start::ClusterComponents;
 pub use status::ClusterStatus;
+
+// Former names.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use self::{
+    client_connection::ClientParts, model::error::Refusal, planner::dry_run::Forecast, start::Parts,
+};

@@ -173,6 +173,12 @@ impl Cluster {
         }
     }
 
+    /// The former name of [`dry_run`](Self::dry_run).
+    #[deprecated(note = "renamed to `dry_run`")]
+    pub async fn plan_if(&self, what_if: WhatIf) -> Result<RebalancePlan, ClusterError> {
+        self.dry_run(what_if).await
+    }
+
     /// Pauses rebalancing until [`rebalance_resume`](Self::rebalance_resume) is called, even if
     /// nodes restart in the meantime.
     ///
@@ -259,8 +265,16 @@ impl Cluster {
     /// # Errors
     ///
     /// See [`rebalance_pause`](Self::rebalance_pause).
+    #[doc(hidden)]
     pub async fn round_robin_placement(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
         self.operate("setting the placement strategy", Operation::Modulo { on }, reason).await
+    }
+
+    /// The former name of [`round_robin_placement`](Self::round_robin_placement).
+    #[deprecated(note = "renamed to `round_robin_placement`")]
+    #[doc(hidden)]
+    pub async fn place_in_turn(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
+        self.round_robin_placement(on, reason).await
     }
 
     async fn operate(

@@ -112,11 +112,11 @@ fn role(role: Role) -> &'static str {
 
 /// Returns why the node is not ready, or `None` if it is ready.
 pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
-    if let Some(refusal) = shared.removal() {
-        return Some(refusal.to_string());
+    if let Some(rejection) = shared.removal() {
+        return Some(rejection.to_string());
     }
-    if let Some(why) = shared.log_failure() {
-        return Some(format!("the log has stopped and the node must be restarted: {why}"));
+    if let Some(reason) = shared.log_failure() {
+        return Some(format!("the log has stopped and the node must be restarted: {reason}"));
     }
     match shared.state().phase_of(shared.me) {
         None => return Some("the cluster state has not been received yet".into()),
@@ -154,23 +154,24 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         problem: group.problem,
     });
     let groups: Vec<GroupRow> = groups.collect();
-    let (members, why) = (members(shared, &state), not_ready(shared));
-    let ready = why.is_none() && groups.iter().all(|group| group.problem.is_none());
-    let mut problems: Vec<_> = why.map(|why| format!("not ready: {why}")).into_iter().collect();
+    let (members, reason) = (members(shared, &state), not_ready(shared));
+    let ready = reason.is_none() && groups.iter().all(|group| group.problem.is_none());
+    let mut problems: Vec<_> =
+        reason.map(|reason| format!("not ready: {reason}")).into_iter().collect();
     let broken = groups.iter().filter_map(|group| Some((group.shard, group.problem.as_ref()?)));
-    problems.extend(broken.map(|(shard, why)| format!("replica of shard {shard}: {why}")));
+    problems.extend(broken.map(|(shard, reason)| format!("replica of shard {shard}: {reason}")));
     problems.extend(shared.disk_full_error().map(|error| error.to_string()));
     let unreachable_members = members.iter().filter(|member| !member.up);
     problems.extend(unreachable_members.map(|MemberStatus { member, address, .. }| {
-        let why = connect.unreached(address).map(|why| format!(": {why}"));
-        format!("node {member}: unreachable{}", why.unwrap_or_default())
+        let reason = connect.unreached(address).map(|reason| format!(": {reason}"));
+        format!("node {member}: unreachable{}", reason.unwrap_or_default())
     }));
     let balance = shared.overview().map(|balance| with_local_drain_status(shared, balance));
     let sights = balance.iter().flat_map(|balance| &balance.sights);
     problems.extend(sights.filter_map(|sight| {
-        let why = sight.sick.as_ref()?;
+        let reason = sight.sick.as_ref()?;
         Some(format!(
-            "node {}: unhealthy and will not lead shards until it recovers: {why}",
+            "node {}: unhealthy and will not lead shards until it recovers: {reason}",
             sight.member
         ))
     }));

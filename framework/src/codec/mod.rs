@@ -113,6 +113,13 @@ impl CodecError {
     pub fn commit_status(&self) -> CommitStatus {
         CommitStatus::None
     }
+
+    /// The former name of [`commit_status`](Self::commit_status).
+    #[deprecated(note = "renamed to `commit_status`")]
+    #[must_use]
+    pub fn effect(&self) -> CommitStatus {
+        self.commit_status()
+    }
 }
 
 /// An error in a list of schemas, found by [`check_schemas`] or when a node starts.
@@ -156,6 +163,13 @@ impl SchemaError {
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {
         CommitStatus::None
+    }
+
+    /// The former name of [`commit_status`](Self::commit_status).
+    #[deprecated(note = "renamed to `commit_status`")]
+    #[must_use]
+    pub fn effect(&self) -> CommitStatus {
+        self.commit_status()
     }
 }
 

@@ -127,6 +127,10 @@ pub struct SideEffectContext {
     pub(crate) kinds: Weak<Kinds>,
 }
 
+/// The former name of [`SideEffectContext`].
+#[deprecated(note = "renamed to `SideEffectContext`")]
+pub type SideContext = SideEffectContext;
+
 impl SideEffectContext {
     /// Returns the id of the entity whose command produced this side effect.
     #[must_use]

@@ -37,13 +37,13 @@ use crate::codec::{
 /// }
 /// ```
 pub struct Outcome<C: Command> {
-    data: Told,
+    data: OutcomeFields,
     command: PhantomData<fn() -> C>,
 }
 
 /// The contents of an outcome. Stored, so the field order must not change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Told {
+struct OutcomeFields {
     by: EntityId,
     number: u64,
     result: Result<Bytes, String>,
@@ -66,6 +66,10 @@ pub enum DeliveryError {
     #[error("the command was executed, but its reply cannot be read: {0}")]
     Unreadable(CodecError),
 }
+
+// The former name. A deprecated type alias would break `use Undelivered::*`.
+#[doc(hidden)]
+pub use DeliveryError as Undelivered;
 
 impl<C: Command> Outcome<C> {
     /// Returns the id of the receiver.
@@ -94,7 +98,7 @@ impl<C: Command> Outcome<C> {
 
     /// Creates a placeholder outcome, used to check the encoding of the command that carries it.
     pub(crate) fn sample(by: EntityId) -> Self {
-        let data = Told { by, number: 0, result: Err(String::new()) };
+        let data = OutcomeFields { by, number: 0, result: Err(String::new()) };
         Self { data, command: PhantomData }
     }
 }
@@ -105,7 +109,7 @@ pub(crate) fn payload(
     number: u64,
     result: Result<Bytes, String>,
 ) -> Result<Bytes, postcard::Error> {
-    let data = Told { by: by.clone(), number, result };
+    let data = OutcomeFields { by: by.clone(), number, result };
     postcard::to_extend(&data, Vec::new()).map(Bytes::from)
 }
 
@@ -117,12 +121,12 @@ impl<C: Command> Clone for Outcome<C> {
 
 impl<C: Command> fmt::Debug for Outcome<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Told { by, number, result } = &self.data;
-        let answered = result.is_ok();
+        let OutcomeFields { by, number, result } = &self.data;
+        let replied = result.is_ok();
         f.debug_struct("Outcome")
             .field("by", by)
             .field("number", number)
-            .field("answered", &answered)
+            .field("answered", &replied)
             .finish()
     }
 }
@@ -135,6 +139,6 @@ impl<C: Command> Serialize for Outcome<C> {
 
 impl<'de, C: Command> Deserialize<'de> for Outcome<C> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self { data: Told::deserialize(deserializer)?, command: PhantomData })
+        Ok(Self { data: OutcomeFields::deserialize(deserializer)?, command: PhantomData })
     }
 }

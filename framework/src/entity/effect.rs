@@ -33,14 +33,14 @@ pub trait Handle<C: Command>: EventSourced {
 /// The result of a command handler: the events to persist, the reply, and any other actions.
 #[must_use = "an effect does nothing until a handler returns it"]
 pub struct Effect<E: EventSourced, R> {
-    pub(crate) intent: ErasedEffect,
-    pub(crate) answer: Answer<E, R>,
+    pub(crate) effect: ErasedEffect,
+    pub(crate) reply: ReplySource<E, R>,
 }
 
 type ReplyOn<S, R> = dyn FnOnce(&S) -> R + Send;
 
 /// The source of the caller's reply.
-pub(crate) enum Answer<E: EventSourced, R> {
+pub(crate) enum ReplySource<E: EventSourced, R> {
     Ready(R),
     /// Computed from the state after the events.
     From(Box<ReplyOn<E::State, R>>),
@@ -102,7 +102,7 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// Replies without changing anything. The reply is sent once the events that the handler saw
     /// are committed.
     pub fn reply(reply: R) -> Self {
-        Self { intent: ErasedEffect::default(), answer: Answer::Ready(reply) }
+        Self { effect: ErasedEffect::default(), reply: ReplySource::Ready(reply) }
     }
 
     /// Replies without changing anything, like [`reply`](Self::reply), and vetoes the enclosing
@@ -111,8 +111,8 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// No command of a vetoed transaction takes effect. Its caller receives the reply in
     /// [`TransactionError::Vetoed`](crate::TransactionError::Vetoed).
     pub fn veto(reply: R) -> Self {
-        let intent = ErasedEffect { veto: true, ..ErasedEffect::default() };
-        Self { intent, answer: Answer::Ready(reply) }
+        let effect = ErasedEffect { veto: true, ..ErasedEffect::default() };
+        Self { effect, reply: ReplySource::Ready(reply) }
     }
 
     /// Stashes the command until a later effect calls [`unstash`](EffectBuilder::unstash). The command
@@ -128,31 +128,35 @@ impl<E: EventSourced, R> Effect<E, R> {
         C: Command<Reply = R>,
         E: Handle<C>,
     {
-        let intent = ErasedEffect { stash: true, ..ErasedEffect::default() };
-        Self { intent, answer: Answer::Stashed(Box::new(command)) }
+        let effect = ErasedEffect { stash: true, ..ErasedEffect::default() };
+        Self { effect, reply: ReplySource::Stashed(Box::new(command)) }
     }
 }
 
 /// A builder for an [`Effect`] that still needs its reply.
 #[must_use = "finish it with `reply` or `no_reply` and return it"]
 pub struct EffectBuilder<E: EventSourced> {
-    pub(crate) intent: ErasedEffect,
+    pub(crate) effect: ErasedEffect,
     entity: PhantomData<fn() -> E>,
 }
 
+/// The former name of [`EffectBuilder`].
+#[deprecated(note = "renamed to `EffectBuilder`")]
+pub type Unanswered<E> = EffectBuilder<E>;
+
 impl<E: EventSourced> EffectBuilder<E> {
     fn new(events: Events) -> Self {
-        Self { intent: ErasedEffect { events, ..ErasedEffect::default() }, entity: PhantomData }
+        Self { effect: ErasedEffect { events, ..ErasedEffect::default() }, entity: PhantomData }
     }
 
     /// Finishes the effect with a reply computed from the state after the events.
     pub fn reply<R>(self, reply: impl FnOnce(&E::State) -> R + Send + 'static) -> Effect<E, R> {
-        Effect { intent: self.intent, answer: Answer::From(Box::new(reply)) }
+        Effect { effect: self.effect, reply: ReplySource::From(Box::new(reply)) }
     }
 
     /// Finishes the effect with the given reply.
     pub fn reply_with<R>(self, reply: R) -> Effect<E, R> {
-        Effect { intent: self.intent, answer: Answer::Ready(reply) }
+        Effect { effect: self.effect, reply: ReplySource::Ready(reply) }
     }
 
     /// Finishes the effect with the reply `()`, which only acknowledges completion.

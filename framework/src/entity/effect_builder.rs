@@ -14,7 +14,7 @@ use crate::{
         context::SideEffectContext,
         delivery_outcome::{self, Outcome},
         effect::{Effect, EffectBuilder, Handle},
-        envelope::told,
+        envelope::reported,
         erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
@@ -28,13 +28,13 @@ fn delivery<F: Handle<C>, C: Command>(
     command: &C,
     then: Option<Result<Then, AskError>>,
 ) -> SystemRequest {
-    let wish = || {
+    let request = || {
         check_known::<F, C>()?;
         let to = EntityId::new(F::KIND, key)?;
         let call = Call::for_storage(command).map_err(AskError::Codec)?;
         Ok(SystemRequest::Deliver { to, call, then: then.transpose()? })
     };
-    wish().unwrap_or_else(SystemRequest::Invalid)
+    request().unwrap_or_else(SystemRequest::Invalid)
 }
 
 /// Describes the command that returns an outcome. Its payload is built when the outcome arrives, so
@@ -60,12 +60,12 @@ fn reminder<E: Handle<C>, C: Command>(
     period: Duration,
     command: &C,
 ) -> SystemRequest {
-    let wish = || {
+    let request = || {
         check_known::<E, C>()?;
         let call = Call::for_storage(command).map_err(AskError::Codec)?;
         Ok(SystemRequest::Remind { name, when, every_ms: millis(period), call })
     };
-    wish().unwrap_or_else(SystemRequest::Invalid)
+    request().unwrap_or_else(SystemRequest::Invalid)
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -89,7 +89,7 @@ macro_rules! parts {
             F: Future<Output = Result<(), BoxError>> + Send + 'static,
         {
             let task = SideEffect::Task(Box::new(move |context| Box::pin(side(context))));
-            self.intent.after.side(task);
+            self.effect.after.side(task);
             self
         }
 
@@ -105,7 +105,7 @@ macro_rules! parts {
         {
             let key = key.into();
             let call = move |cx: &SideEffectContext| Ok(cx.entity::<F>(&key)?.tell(command)?);
-            self.intent.after.side(SideEffect::Call(Box::new(call)));
+            self.effect.after.side(SideEffect::Call(Box::new(call)));
             self
         }
 
@@ -132,7 +132,7 @@ macro_rules! parts {
             F: Handle<C>,
             C: Command,
         {
-            self.intent.wishes.push(delivery::<F, C>(key.as_ref(), &command, None));
+            self.effect.requests.push(delivery::<F, C>(key.as_ref(), &command, None));
             self
         }
 
@@ -147,7 +147,7 @@ macro_rules! parts {
             T: Command + From<Outcome<C>>,
         {
             let then = then::<E, C, T>(key.as_ref());
-            self.intent.wishes.push(delivery::<F, C>(key.as_ref(), &command, Some(then)));
+            self.effect.requests.push(delivery::<F, C>(key.as_ref(), &command, Some(then)));
             self
         }
 
@@ -169,7 +169,12 @@ macro_rules! parts {
             C: Command,
         {
             let when = When::At(at);
-            self.intent.wishes.push(reminder::<E, C>(name.into(), when, Duration::ZERO, &command));
+            self.effect.requests.push(reminder::<E, C>(
+                name.into(),
+                when,
+                Duration::ZERO,
+                &command,
+            ));
             self
         }
 
@@ -186,7 +191,12 @@ macro_rules! parts {
             C: Command,
         {
             let when = When::After(millis(after));
-            self.intent.wishes.push(reminder::<E, C>(name.into(), when, Duration::ZERO, &command));
+            self.effect.requests.push(reminder::<E, C>(
+                name.into(),
+                when,
+                Duration::ZERO,
+                &command,
+            ));
             self
         }
 
@@ -207,13 +217,13 @@ macro_rules! parts {
         {
             let period = period.max(Duration::from_millis(1));
             let when = When::After(millis(period));
-            self.intent.wishes.push(reminder::<E, C>(name.into(), when, period, &command));
+            self.effect.requests.push(reminder::<E, C>(name.into(), when, period, &command));
             self
         }
 
         /// Cancels a reminder. It does not fire once this effect is committed.
         pub fn cancel_reminder(mut self, name: impl Into<String>) -> Self {
-            self.intent.wishes.push(SystemRequest::CancelReminder { name: name.into() });
+            self.effect.requests.push(SystemRequest::CancelReminder { name: name.into() });
             self
         }
 
@@ -228,29 +238,29 @@ macro_rules! parts {
             E: Handle<C>,
             C: Command,
         {
-            let command = told::<E, C>(command);
+            let command = reported::<E, C>(command);
             let change = TimerChange::Set { name: name.into(), after, command };
-            self.intent.after.timers.push(change);
+            self.effect.after.timers.push(change);
             self
         }
 
         /// Cancels a timer once the events are committed. A command that the timer has already sent
         /// is still handled.
         pub fn cancel_timer(mut self, name: impl Into<String>) -> Self {
-            self.intent.after.timers.push(TimerChange::Cancel { name: name.into() });
+            self.effect.after.timers.push(TimerChange::Cancel { name: name.into() });
             self
         }
 
         /// Handles the stashed commands next, in the order in which they were stashed.
         pub fn unstash(mut self) -> Self {
-            self.intent.unstash = true;
+            self.effect.unstash = true;
             self
         }
 
         /// Passivates the entity once this command completes. Any queued commands are handled by
         /// the next incarnation, which recovers immediately.
         pub fn passivate(mut self) -> Self {
-            self.intent.passivate = true;
+            self.effect.passivate = true;
             self
         }
     };

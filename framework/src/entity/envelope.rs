@@ -13,7 +13,7 @@ use crate::{
     },
     entity::{
         context::Context,
-        effect::{Answer, Effect, Handle, Redo},
+        effect::{Effect, Handle, Redo, ReplySource},
         erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
@@ -45,9 +45,9 @@ impl RemoteReply {
         Self { entity, callback: Some(Box::new(callback)) }
     }
 
-    pub(crate) fn send(mut self, answer: Result<Bytes, AskError>) {
+    pub(crate) fn send(mut self, reply: Result<Bytes, AskError>) {
         if let Some(callback) = self.callback.take() {
-            callback(answer);
+            callback(reply);
         }
     }
 }
@@ -73,7 +73,7 @@ enum Stage<E: Handle<C>, C: Command> {
     /// The command was stashed.
     Stashed(Box<dyn Redo<E, C::Reply>>),
     /// The command was handled; its reply needs the state after the events.
-    Decided(Answer<E, C::Reply>),
+    Decided(ReplySource<E, C::Reply>),
     Settled(Result<C::Reply, AskError>),
     /// The command is a duplicate. Holds the original reply, if known.
     Repeated(Option<Bytes>),
@@ -108,7 +108,7 @@ pub(crate) fn remote<E: Handle<C>, C: Command>(
 }
 
 /// Wraps a command that has no caller waiting for a reply.
-pub(crate) fn told<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
+pub(crate) fn reported<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
     let options = Options::default();
     Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
 }
@@ -148,22 +148,24 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     ) -> ErasedEffect {
         let (entity, state) = (entity.typed::<E>(), state.typed::<E>());
         context.note();
-        let Some(Effect { mut intent, answer }) = self.decide(entity, state, context) else {
+        let Some(Effect { mut effect, reply }) = self.decide(entity, state, context) else {
             return ErasedEffect::default();
         };
-        self.stage = match answer {
-            Answer::Stashed(command) => Stage::Stashed(command),
-            answer => Stage::Decided(answer),
+        self.stage = match reply {
+            ReplySource::Stashed(command) => Stage::Stashed(command),
+            reply => Stage::Decided(reply),
         };
-        intent.stash = matches!(self.stage, Stage::Stashed(_));
-        intent
+        effect.stash = matches!(self.stage, Stage::Stashed(_));
+        effect
     }
 
     fn settle(&mut self, state: &dyn DynState) {
         let state = state.typed::<E>();
         match mem::replace(&mut self.stage, Stage::Empty) {
-            Stage::Decided(Answer::Ready(reply)) => self.stage = Stage::Settled(Ok(reply)),
-            Stage::Decided(Answer::From(reply)) => self.stage = Stage::Settled(Ok(reply(state))),
+            Stage::Decided(ReplySource::Ready(reply)) => self.stage = Stage::Settled(Ok(reply)),
+            Stage::Decided(ReplySource::From(reply)) => {
+                self.stage = Stage::Settled(Ok(reply(state)))
+            }
             other => self.stage = other,
         }
     }
@@ -186,7 +188,7 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         self.stage = Stage::Repeated(reply);
     }
 
-    fn refuse(&mut self, error: AskError) {
+    fn reject(&mut self, error: AskError) {
         self.stage = Stage::Settled(Err(error));
     }
 

@@ -1,7 +1,7 @@
 //! Type-erased entities, states and events.
 //!
 //! The runtime reaches an application's types only through the traits in this module and through
-//! [`Envelope`](crate::intent::Envelope). It is therefore compiled once, with this crate, instead
+//! [`Envelope`](crate::effect::Envelope). It is therefore compiled once, with this crate, instead
 //! of once per entity type. Keep the generic code here small: every entity type pays for it.
 //!
 //! The downcasts cannot fail, because the runtime only combines values of the same entity type.

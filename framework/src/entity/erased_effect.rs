@@ -22,6 +22,10 @@ use crate::{
 /// An error returned by a side effect. It is only logged.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
+/// The former name of [`BoxError`].
+#[deprecated(note = "renamed to `BoxError`")]
+pub type SideError = BoxError;
+
 /// The options that a caller set on a command.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {
@@ -33,7 +37,7 @@ pub(crate) struct Options {
     pub(crate) deadline: Option<Instant>,
     /// Whether it was sent with `tell`. No caller waits, so it must stay ahead of later `tell`
     /// commands.
-    pub(crate) told: bool,
+    pub(crate) reported: bool,
     /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
 }
@@ -60,7 +64,7 @@ pub(crate) enum Step {
 ///
 /// Calls occur in this order: [`handle`](Envelope::handle) any number of times (more than once if
 /// the command is stashed); then [`settle`](Envelope::settle), [`recall`](Envelope::recall) or
-/// [`refuse`](Envelope::refuse) to set the reply; and finally [`send`](Envelope::send) to return it
+/// [`reject`](Envelope::reject) to set the reply; and finally [`send`](Envelope::send) to return it
 /// to the caller.
 pub(crate) trait Envelope: Send {
     /// Returns the command's stable name.
@@ -79,7 +83,7 @@ pub(crate) trait Envelope: Send {
     }
 
     /// Inspects the entity's system state before the command is handled.
-    fn look(&mut self, _: &SystemState) {}
+    fn inspect(&mut self, _: &SystemState) {}
 
     /// Returns whether it is a transaction step. Steps take priority over commands.
     fn is_step(&self) -> bool {
@@ -119,7 +123,7 @@ pub(crate) trait Envelope: Send {
     fn repeat(&mut self, reply: Option<Bytes>);
 
     /// Sets an error as the reply.
-    fn refuse(&mut self, error: AskError);
+    fn reject(&mut self, error: AskError);
 
     /// Sends the reply to the caller and returns the outcome. Returns `None` only if no reply was
     /// set, which is a bug in the runtime.
@@ -144,7 +148,7 @@ pub(crate) enum Sent {
 pub(crate) struct ErasedEffect {
     pub(crate) events: Events,
     /// Changes to the system state, persisted in the same batch as the events.
-    pub(crate) wishes: Vec<SystemRequest>,
+    pub(crate) requests: Vec<SystemRequest>,
     /// Whether to abort the transaction that contains this command.
     pub(crate) veto: bool,
     /// Whether to stash the command, which is back in the envelope.
@@ -159,17 +163,25 @@ pub(crate) struct ErasedEffect {
 impl Default for ErasedEffect {
     fn default() -> Self {
         let after = PostCommit { side_effects: Vec::new(), timers: Vec::new(), kept: None };
-        let (events, wishes) = (Events::default(), Vec::new());
-        Self { events, wishes, veto: false, stash: false, unstash: false, passivate: false, after }
+        let (events, requests) = (Events::default(), Vec::new());
+        Self {
+            events,
+            requests,
+            veto: false,
+            stash: false,
+            unstash: false,
+            passivate: false,
+            after,
+        }
     }
 }
 
 impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
-        let Self { events, wishes, veto: _, stash, unstash, passivate, after } = self;
+        let Self { events, requests, veto: _, stash, unstash, passivate, after } = self;
         let asked = *stash || *unstash || *passivate;
-        events.is_empty() && wishes.is_empty() && !asked && after.is_empty()
+        events.is_empty() && requests.is_empty() && !asked && after.is_empty()
     }
 }
 

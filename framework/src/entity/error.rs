@@ -267,6 +267,13 @@ impl AskError {
         }
     }
 
+    /// The former name of [`commit_status`](Self::commit_status).
+    #[deprecated(note = "renamed to `commit_status`")]
+    #[must_use]
+    pub fn effect(&self) -> CommitStatus {
+        self.commit_status()
+    }
+
     /// Returns whether the error is transient, so that the same command may succeed a little later
     /// on this or another node.
     ///
@@ -290,9 +297,16 @@ impl AskError {
             | AskError::Lost { .. } => true,
             AskError::Journal(JournalError::Corrupt(_)) => false,
             AskError::Journal(error) => !is_batch_rejected(error),
-            AskError::Remote { may_pass, .. } => *may_pass,
+            AskError::Remote { may_pass: is_transient, .. } => *is_transient,
             _ => false,
         }
+    }
+
+    /// The former name of [`is_transient`](Self::is_transient).
+    #[deprecated(note = "renamed to `is_transient`")]
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        self.is_transient()
     }
 }
 

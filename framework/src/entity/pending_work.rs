@@ -21,6 +21,10 @@ pub struct PendingWork {
     pub reminders: Vec<PendingReminder>,
 }
 
+/// The former name of [`PendingWork`].
+#[deprecated(note = "renamed to `PendingWork`")]
+pub type FollowUps = PendingWork;
+
 /// A command that is waiting to be delivered to another entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -47,6 +51,10 @@ pub struct PendingReminder {
     pub command: String,
 }
 
+/// The former name of [`PendingReminder`].
+#[deprecated(note = "renamed to `PendingReminder`")]
+pub type SetReminder = PendingReminder;
+
 impl PendingWork {
     pub(crate) fn of(meta: &SystemState) -> Self {
         let delivery = |number: u64, pending: &Pending| PendingDelivery {
@@ -61,10 +69,10 @@ impl PendingWork {
             all.deliveries = pending.map(|(number, it)| delivery(*number, it)).collect();
             all.dead = outbox.dead();
             let letters = outbox.letters();
-            let letter = |it: &crate::entity::system_state::outbox::DeadLetter| {
+            let encoded = |it: &crate::entity::system_state::outbox::DeadLetter| {
                 (delivery(it.number, &it.pending), it.reason.clone())
             };
-            all.dead_letters = letters.map(letter).collect();
+            all.dead_letters = letters.map(encoded).collect();
         }
         for (name, set) in meta.reminders().into_iter().flat_map(|it| it.by_name()) {
             let (name, due, command) = (name.clone(), set.due, set.call.command.clone());

@@ -104,13 +104,13 @@ pub(crate) struct Resolve {
 /// Requests the replies of the committed attempt, if there is one.
 #[derive(Debug, Clone, Command)]
 #[command(reply = Option<Vec<Bytes>>, name = "look")]
-pub(crate) struct Look {}
+pub(crate) struct Inspect {}
 
 impl EventSourced for Coordinator {
     const KIND: &'static str = COORDINATOR;
     type State = Decisions;
     type Event = Decided;
-    type Commands = (Commit, Resolve, Look);
+    type Commands = (Commit, Resolve, Inspect);
 
     fn apply(state: &mut Decisions, event: &Decided) {
         match event {
@@ -170,8 +170,13 @@ impl Handle<Resolve> for Coordinator {
     }
 }
 
-impl Handle<Look> for Coordinator {
-    fn handle(&self, state: &Decisions, _: Look, _: &Context) -> Effect<Self, Option<Vec<Bytes>>> {
+impl Handle<Inspect> for Coordinator {
+    fn handle(
+        &self,
+        state: &Decisions,
+        _: Inspect,
+        _: &Context,
+    ) -> Effect<Self, Option<Vec<Bytes>>> {
         Effect::reply(state.committed.as_ref().map(|(.., replies)| replies.clone()))
     }
 }

@@ -81,7 +81,7 @@ impl Envelope for StepEnvelope {
         self.answer = Some(Ok(reply.unwrap_or_default()));
     }
 
-    fn refuse(&mut self, error: AskError) {
+    fn reject(&mut self, error: AskError) {
         self.answer = Some(Err(error));
     }
 
@@ -101,9 +101,9 @@ impl Envelope for StepEnvelope {
 }
 
 /// Sets the reply to a step.
-pub(crate) fn answer<C: Command>(envelope: &mut BoxEnvelope, reply: &C::Reply) {
+pub(crate) fn set_reply<C: Command>(envelope: &mut BoxEnvelope, reply: &C::Reply) {
     match encode_reply::<C>(reply) {
         Ok(bytes) => envelope.repeat(Some(bytes)),
-        Err(error) => envelope.refuse(AskError::Codec(error)),
+        Err(error) => envelope.reject(AskError::Codec(error)),
     }
 }

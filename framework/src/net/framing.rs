@@ -18,29 +18,30 @@ const MAX_TEXT: usize = 1024;
 /// The protocol-specific detail comes last as length-prefixed bytes, so a release that does not
 /// understand it can still read the rest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     /// Whether the request may have taken effect.
     unknown: bool,
     /// Whether the error is transient.
-    pub(crate) may_pass: bool,
+    pub(crate) is_transient: bool,
     /// The error message.
     pub(crate) text: String,
     /// The protocol-specific detail, encoded with postcard. Empty if there is none.
-    why: Bytes,
+    reason: Bytes,
 }
 
-impl Refusal {
+impl Rejection {
     pub(crate) fn new(
         effect: CommitStatus,
-        may_pass: bool,
+        is_transient: bool,
         text: impl ToString,
-        why: Option<impl Serialize>,
+        reason: Option<impl Serialize>,
     ) -> Self {
         // The details are plain enums, which always encode. Without them, the other fields are
         // still correct.
-        let why = why.and_then(|why| postcard::to_stdvec(&why).ok()).unwrap_or_default();
+        let reason =
+            reason.and_then(|reason| postcard::to_stdvec(&reason).ok()).unwrap_or_default();
         let unknown = effect == CommitStatus::Unknown;
-        Self { unknown, may_pass, text: short(text), why: why.into() }
+        Self { unknown, is_transient, text: short(text), reason: reason.into() }
     }
 
     pub(crate) fn effect(&self) -> CommitStatus {
@@ -48,8 +49,8 @@ impl Refusal {
     }
 
     /// Returns the protocol-specific detail, if it is present and this release can decode it.
-    pub(crate) fn why<W: DeserializeOwned>(&self) -> Option<W> {
-        unpack(&self.why).ok()
+    pub(crate) fn reason<W: DeserializeOwned>(&self) -> Option<W> {
+        unpack(&self.reason).ok()
     }
 }
 

@@ -122,9 +122,9 @@ pub(super) async fn assemble(
     let mut kinds: Kinds = HashMap::new();
     let mut all: Vec<Arc<dyn DynRegistry>> = Vec::new();
     let mut sweep = IDLE_SWEEP_INTERVAL;
-    let agenda = EntityRegistry::new(erase(Arc::new(WakeupIndex)), shared.clone());
-    kinds.insert(TypeId::of::<WakeupIndex>(), agenda.clone());
-    all.push(agenda.clone());
+    let wakeup_index = EntityRegistry::new(erase(Arc::new(WakeupIndex)), shared.clone());
+    kinds.insert(TypeId::of::<WakeupIndex>(), wakeup_index.clone());
+    all.push(wakeup_index.clone());
     for entry in entries {
         let Registered { typed, any, idle_timeout } = (entry.register)(&shared);
         kinds.insert(entry.id, typed);
@@ -132,7 +132,7 @@ pub(super) async fn assemble(
         sweep = sweep.min(idle_timeout / 4).max(Duration::from_millis(10));
     }
     let (kinds, all) = (Arc::new(kinds), Arc::new(all));
-    let agendas = Wakeups::new(&shared, &agenda, &all)?;
+    let agendas = Wakeups::new(&shared, &wakeup_index, &all)?;
     // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));
     let host: Arc<dyn Host> = Arc::new(CommandDispatcher {
@@ -190,10 +190,10 @@ pub(super) async fn assemble(
 /// group that this node leads.
 fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, kinds: &AllKinds) {
     cluster.measure(Arc::downgrade(&shared.load));
-    let tenant: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, kinds));
-    cluster.install_hooks(Arc::downgrade(&tenant));
+    let hooks: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, kinds));
+    cluster.install_hooks(Arc::downgrade(&hooks));
     // This is set only here.
-    let _ = shared.handoff_hooks.set(tenant);
+    let _ = shared.handoff_hooks.set(hooks);
 }
 
 /// The dispatcher of encoded commands, both from callers on other nodes and from the framework
@@ -214,30 +214,30 @@ impl Host for CommandDispatcher {
         Box::pin(in_background(ready))
     }
 
-    fn arrived(&self, arrived: InboundCommand) {
+    fn inbound(&self, inbound: InboundCommand) {
         let (Some(shared), Some(kinds)) = (self.shared.upgrade(), self.kinds.upgrade()) else {
-            return arrived.reply.send(Err(AskError::ShuttingDown));
+            return inbound.reply.send(Err(AskError::ShuttingDown));
         };
         // Check ownership before decoding, because the shard's owner may run a release that knows
         // commands that this one does not.
-        let shard = arrived.entity.shard(shared.journal.shards());
+        let shard = inbound.entity.shard(shared.journal.shards());
         if let Err(error) = shared.check_accepts(shard) {
-            return arrived.reply.send(Err(error));
+            return inbound.reply.send(Err(error));
         }
-        if arrived.command == DoTogether::NAME {
-            return single_shard::arrived(shared, self.kinds.clone(), arrived);
+        if inbound.command == DoTogether::NAME {
+            return single_shard::inbound(shared, self.kinds.clone(), inbound);
         }
-        if arrived.command == Keys::NAME {
-            return keys::arrived(shared, arrived);
+        if inbound.command == Keys::NAME {
+            return keys::arrived(shared, inbound);
         }
-        match kinds.iter().find(|kind| kind.name() == arrived.entity.kind()) {
-            Some(kind) if remote_inspect::is_known(&arrived.command) => {
-                remote_inspect::arrived(shared, kind.clone(), arrived);
+        match kinds.iter().find(|kind| kind.name() == inbound.entity.kind()) {
+            Some(kind) if remote_inspect::is_known(&inbound.command) => {
+                remote_inspect::inbound(shared, kind.clone(), inbound);
             }
-            Some(kind) => kind.clone().arrived(arrived),
+            Some(kind) => kind.clone().inbound(inbound),
             None => {
-                let (kind, command) = (arrived.entity.kind().to_owned(), arrived.command);
-                arrived.reply.send(Err(AskError::UnknownCommand { kind, command }));
+                let (kind, command) = (inbound.entity.kind().to_owned(), inbound.command);
+                inbound.reply.send(Err(AskError::UnknownCommand { kind, command }));
             }
         }
     }

@@ -204,6 +204,12 @@ impl NodeBuilder {
         Self { recoveries, ..self }
     }
 
+    /// The former name of [`max_concurrent_recoveries`](Self::max_concurrent_recoveries).
+    #[deprecated(note = "renamed to `max_concurrent_recoveries`")]
+    pub fn recoveries(self, recoveries: usize) -> Self {
+        self.max_concurrent_recoveries(recoveries)
+    }
+
     /// Sets the maximum number of accepted commands on the node that are awaiting a reply. Further
     /// commands are rejected with [`AskError::NodeBusy`](crate::AskError::NodeBusy). Defaults to
     /// 262,144.
@@ -212,6 +218,12 @@ impl NodeBuilder {
     /// their mailboxes.
     pub fn max_pending_commands(self, commands: u64) -> Self {
         Self { max_open: commands, ..self }
+    }
+
+    /// The former name of [`max_pending_commands`](Self::max_pending_commands).
+    #[deprecated(note = "renamed to `max_pending_commands`")]
+    pub fn max_open(self, commands: u64) -> Self {
+        self.max_pending_commands(commands)
     }
 
     /// Sets how long [`Node::shutdown`] waits: first for singletons, which get half of this time,

@@ -168,10 +168,10 @@ impl Client {
     ) -> Result<Vec<String>, AskError> {
         let mut search = Search::begin(E::KIND, after, max, self.inner.shards)?;
         let options = Options::default();
-        while let Some((agenda, question)) = search.next_request()? {
+        while let Some((wakeup_index, question)) = search.next_request()? {
             let payload = question.encode().map_err(AskError::Codec)?;
             let outgoing = Outgoing {
-                entity: &agenda,
+                entity: &wakeup_index,
                 command: Keys::NAME,
                 version: Keys::VERSION,
                 payload: &payload,
@@ -250,7 +250,7 @@ impl<E: EventSourced> ClientRef<E> {
         check_known::<E, C>()?;
         let unattended = self.inner.router.unattended()?;
         let mut ask = self.ask(command);
-        ask.options.told = true;
+        ask.options.reported = true;
         send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
         Ok(())
     }
@@ -282,6 +282,12 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     pub fn with_generated_request_id(mut self) -> Self {
         self.options.request_id = generate_request_id(&*self.entity.inner.entropy);
         self
+    }
+
+    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
+    #[deprecated(note = "renamed to `with_generated_request_id`")]
+    pub fn once(self) -> Self {
+        self.with_generated_request_id()
     }
 
     /// Sets how long to wait for the reply. Defaults to 5 seconds.

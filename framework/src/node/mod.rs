@@ -36,7 +36,7 @@ use crate::{
         },
         leader::Leader,
         query::keys::{REQUEST_TIMEOUT, Search},
-        schedule::{CountAnew, Schedules},
+        schedule::{ResetSchedule, Schedules},
         singleton::{SingletonSpec, supervise_all},
         transaction::Transaction,
     },
@@ -131,9 +131,9 @@ impl Node {
         max: usize,
     ) -> Result<Vec<String>, AskError> {
         let mut search = Search::begin(E::KIND, after, max, self.shared.journal.shards())?;
-        while let Some((agenda, question)) = search.next_request()? {
+        while let Some((wakeup_index, question)) = search.next_request()? {
             let tries = (true, deadline(REQUEST_TIMEOUT));
-            search.add_page(dispatch::ask(&self.shared, &agenda, &question, tries).await?);
+            search.add_page(dispatch::ask(&self.shared, &wakeup_index, &question, tries).await?);
         }
         Ok(search.keys)
     }
@@ -212,7 +212,13 @@ impl Node {
     ///
     /// Fails like a command to an entity.
     pub async fn reset_schedule(&self, name: &str) -> Result<bool, AskError> {
-        self.entity::<Schedules>(name)?.ask(CountAnew {}).await
+        self.entity::<Schedules>(name)?.ask(ResetSchedule {}).await
+    }
+
+    /// The former name of [`reset_schedule`](Self::reset_schedule).
+    #[deprecated(note = "renamed to `reset_schedule`")]
+    pub async fn schedule_anew(&self, name: &str) -> Result<bool, AskError> {
+        self.reset_schedule(name).await
     }
 
     /// Returns the counts of command outcomes so far.
@@ -231,6 +237,13 @@ impl Node {
         self.shared.counters.counts()
     }
 
+    /// The former name of [`command_stats`](Self::command_stats).
+    #[deprecated(note = "renamed to `command_stats`")]
+    #[must_use]
+    pub fn ledger(&self) -> CommandStats {
+        self.command_stats()
+    }
+
     /// Returns the number of entities of a kind that are in memory.
     ///
     /// # Errors
@@ -238,6 +251,12 @@ impl Node {
     /// Returns [`AskError::NotRegistered`] if the kind is not registered on this node.
     pub fn active_entity_count<E: EventSourced>(&self) -> Result<usize, AskError> {
         Ok(find_kind::<E>(&self.kinds)?.active())
+    }
+
+    /// The former name of [`active_entity_count`](Self::active_entity_count).
+    #[deprecated(note = "renamed to `active_entity_count`")]
+    pub fn active<E: EventSourced>(&self) -> Result<usize, AskError> {
+        self.active_entity_count::<E>()
     }
 
     /// Shuts the node down gracefully. Returns once the shutdown is complete, even if another call
@@ -307,7 +326,7 @@ impl Node {
         if let (Some(cluster), true) = (&self.cluster, self.owns_cluster) {
             cluster.shutdown().await;
         }
-        tracing::info!(ledger = ?self.command_stats(), "the node is shut down");
+        tracing::info!(stats = ?self.command_stats(), "the node is shut down");
     }
 
     /// Asks all singletons to finish within a time limit. None starts until the returned guards are
@@ -345,9 +364,9 @@ impl Node {
         self.all.iter().for_each(|kind| kind.forget_all());
     }
 
-    fn close_all(&self, refuse: bool) {
+    fn close_all(&self, reject: bool) {
         for kind in self.all.iter() {
-            kind.close_all(refuse);
+            kind.close_all(reject);
         }
     }
 }

@@ -144,7 +144,7 @@ impl<'a> EncodedCommand<'a> {
         let Call { command, version, payload } = self.call.clone();
         let (entity, options) = (self.to.clone(), self.options.clone());
         let host = self.shared.host.get().ok_or(AskError::ShuttingDown)?;
-        host.arrived(InboundCommand { entity, command, version, payload, options, reply });
+        host.inbound(InboundCommand { entity, command, version, payload, options, reply });
         match timeout_at(self.deadline, receiver).await {
             Ok(answer) => answer.unwrap_or(Err(AskError::Lost { entity: self.to.clone() })),
             Err(_) => Err(AskError::Timeout { entity: self.to.clone() }),

@@ -16,7 +16,7 @@ use crate::{
         command_set::check_known,
         context::{Kinds, SideEffectContext},
         effect::Handle,
-        envelope::{asked, told},
+        envelope::{asked, reported},
         erased_effect::Options,
         error::AskError,
         event_sourced::EventSourced,
@@ -149,14 +149,14 @@ impl<E: EventSourced> EntityRef<E> {
         let shard = self.id.shard(self.kind.shared.journal.shards());
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else {
-            return Ok(self.kind.offer(&self.id, told::<E, C>(command))?);
+            return Ok(self.kind.offer(&self.id, reported::<E, C>(command))?);
         };
         let unattended = router.unattended()?;
         // Timers need a runtime, and the caller may be an application thread without one.
         let no_runtime = tokio::runtime::Handle::try_current().is_err();
         let _runtime = no_runtime.then(|| self.kind.shared.runtime.enter());
         let mut ask = self.ask(command);
-        ask.options.told = true;
+        ask.options.reported = true;
         send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
         Ok(())
     }
@@ -238,6 +238,12 @@ impl<E: EventSourced> EntityRef<E> {
         remote_inspect::follow_ups(&self.kind.shared, &self.id, until).await
     }
 
+    /// The former name of [`pending_work`](Self::pending_work).
+    #[deprecated(note = "renamed to `pending_work`")]
+    pub async fn follow_ups(&self) -> Result<PendingWork, AskError> {
+        self.pending_work().await
+    }
+
     /// Clears the entity's quarantine, so that the next command recovers it again. Returns `false`
     /// if it was not quarantined.
     ///
@@ -250,6 +256,12 @@ impl<E: EventSourced> EntityRef<E> {
     pub async fn clear_quarantine(&self) -> Result<bool, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::release(&self.kind.shared, &self.id, until).await
+    }
+
+    /// The former name of [`clear_quarantine`](Self::clear_quarantine).
+    #[deprecated(note = "renamed to `clear_quarantine`")]
+    pub async fn release(&self) -> Result<bool, AskError> {
+        self.clear_quarantine().await
     }
 
     /// Returns the entity's [`history`](Self::history) from this node's journal, regardless of
@@ -309,6 +321,12 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
         self
     }
 
+    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
+    #[deprecated(note = "renamed to `with_generated_request_id`")]
+    pub fn once(self) -> Self {
+        self.with_generated_request_id()
+    }
+
     /// Sets how long to wait for the reply. Defaults to
     /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout).
     ///
@@ -359,7 +377,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
             return Routed::begin::<E, C>(kind, router, id, command, (options, deadline));
         }
         let sent = offer::<E, C>(&kind, &id, command, options);
-        Box::pin(async move { answer(sent?, &id, deadline).await })
+        Box::pin(async move { await_reply(sent?, &id, deadline).await })
     }
 }
 
@@ -407,11 +425,11 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
                 return Err(AskError::Unavailable { shard, reason });
             }
             let (reply, receiver) = oneshot::channel();
-            let slot = Mailbox::new(&id, &kind);
-            let read_done = slot.look(asked::<E, C>(command, options, reply));
+            let mailbox = Mailbox::new(&id, &kind);
+            let read_done = mailbox.inspect(asked::<E, C>(command, options, reply));
             match timeout_at(deadline, read_done).await {
                 Ok(revision) => {
-                    let reply = answer(receiver, &id, deadline).await?;
+                    let reply = await_reply(receiver, &id, deadline).await?;
                     Ok(Stale { reply, revision })
                 }
                 Err(_) => Err(AskError::Timeout { entity: id }),
@@ -435,7 +453,7 @@ pub(crate) fn send_in_background<C: Command>(
     begin(sent.boxed());
 }
 
-type Answer<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
+type ReplyReceiver<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
 
 /// Puts a command in its entity's mailbox on this node.
 fn offer<E: Handle<C>, C: Command>(
@@ -443,20 +461,20 @@ fn offer<E: Handle<C>, C: Command>(
     id: &EntityId,
     command: C,
     options: Options,
-) -> Result<Answer<C>, AskError> {
+) -> Result<ReplyReceiver<C>, AskError> {
     check_known::<E, C>()?;
     let (reply, answer) = oneshot::channel();
     kind.offer(id, asked::<E, C>(command, options, reply))?;
     Ok(answer)
 }
 
-async fn answer<R>(
-    answer: oneshot::Receiver<Result<R, AskError>>,
+async fn await_reply<R>(
+    reply: oneshot::Receiver<Result<R, AskError>>,
     entity: &EntityId,
     deadline: Instant,
 ) -> Result<R, AskError> {
-    match timeout_at(deadline, answer).await {
-        Ok(Ok(answer)) => answer,
+    match timeout_at(deadline, reply).await {
+        Ok(Ok(reply)) => reply,
         Ok(Err(_)) => Err(AskError::Lost { entity: entity.clone() }),
         Err(_) => Err(AskError::Timeout { entity: entity.clone() }),
     }
@@ -503,7 +521,7 @@ impl Routed {
 
     async fn run<E: Handle<C>, C: Command>(
         mut self,
-        mut first: Option<Result<Answer<C>, AskError>>,
+        mut first: Option<Result<ReplyReceiver<C>, AskError>>,
     ) -> Result<C::Reply, AskError> {
         loop {
             let result = match first.take() {
@@ -519,10 +537,10 @@ impl Routed {
 
     async fn here<C: Command>(
         &mut self,
-        sent: Result<Answer<C>, AskError>,
+        sent: Result<ReplyReceiver<C>, AskError>,
     ) -> Result<C::Reply, AskError> {
         self.way.try_local();
-        answer(sent?, &self.id, self.deadline).await
+        await_reply(sent?, &self.id, self.deadline).await
     }
 
     /// Makes another attempt on the node that currently runs the entity.

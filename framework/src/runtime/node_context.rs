@@ -78,7 +78,7 @@ pub(crate) trait DynRegistry: Send + Sync {
     fn active(&self) -> usize;
 
     /// Accepts an encoded command, such as one from a caller on another node.
-    fn arrived(self: Arc<Self>, arrived: InboundCommand);
+    fn inbound(self: Arc<Self>, inbound: InboundCommand);
 
     /// Returns the shard's `n` most-used entities with their recent use counts, hottest first.
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)>;
@@ -106,18 +106,18 @@ pub(crate) trait DynRegistry: Send + Sync {
     fn sweep(&self, now: u64);
 
     /// Makes every entity finish or reject its queued commands, and then passivate.
-    fn close_all(&self, refuse: bool);
+    fn close_all(&self, reject: bool);
 
     /// Drops the entities whose actors were stopped before they could passivate. A registry and its
     /// mailboxes form a reference cycle that would keep the whole node alive.
     fn forget_all(&self);
 
     /// Makes a shard's busy entities check whether they may continue. Their queued commands are
-    /// rejected with `refuse` if it is given, and are otherwise left for the next incarnations.
-    fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>);
+    /// rejected with `reject` if it is given, and are otherwise left for the next incarnations.
+    fn stop_working(&self, shard: ShardId, reject: Option<&AskError>);
 
     /// Like `stop_working`, but for every entity of the shard, including idle ones.
-    fn evict(&self, shard: ShardId, refuse: Option<&AskError>);
+    fn evict(&self, shard: ShardId, reject: Option<&AskError>);
 
     /// Evicts a shard's entities a few at a time, without rejecting commands. Evicting an entity
     /// that remembers many requests takes some tenths of a millisecond, so evicting all at once
@@ -404,10 +404,11 @@ impl NodeContext {
         let Some(Shard { hold, .. }) = self.shard(shard) else {
             return Err(AskError::ShuttingDown);
         };
-        let Ok(tenure) = tokio::time::timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await else {
+        let Ok(ownership_epoch) = tokio::time::timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await
+        else {
             return Err(not_claimed(shard));
         };
-        let OwnershipEpoch { epoch, permanent: for_ever } = tenure?;
+        let OwnershipEpoch { epoch, permanent: for_ever } = ownership_epoch?;
         if for_ever {
             return Ok(());
         }

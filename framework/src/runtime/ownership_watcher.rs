@@ -150,8 +150,8 @@ impl OwnershipWatcher {
     /// Stops the shard's local work for a handoff. Writes in flight receive their outcome, because
     /// this node remains leader until they finish. New commands wait until the next owner is known.
     fn start_handoff(&mut self, shard: ShardId, to: Member, done: oneshot::Sender<()>) {
-        if let Some(slot) = self.claims.get_mut(usize::from(shard.0)) {
-            *slot = None;
+        if let Some(mailbox) = self.claims.get_mut(usize::from(shard.0)) {
+            *mailbox = None;
         }
         if let Some(epoch) = self.hold(shard).and_then(|hold| hold.leaving(to)) {
             self.stop_working(shard, None);
@@ -232,17 +232,17 @@ impl OwnershipWatcher {
         tokio::spawn(async move {
             let _guard = eviction_lock.lock().await;
             // If the shard was regained meanwhile, keep queued commands for the next incarnations.
-            let refuse = shared.shard(shard).and_then(|shard| shard.hold.check().err());
-            kinds.iter().for_each(|kind| kind.evict(shard, refuse.as_ref()));
+            let reject = shared.shard(shard).and_then(|shard| shard.hold.check().err());
+            kinds.iter().for_each(|kind| kind.evict(shard, reject.as_ref()));
         });
         self.expect_outcomes(shard, epoch);
     }
 
     /// Stops the shard's busy entities. Idle ones do no more work and are evicted some time after
     /// the epoch ends, so that nothing waits for thousands of evictions.
-    fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
+    fn stop_working(&self, shard: ShardId, reject: Option<&AskError>) {
         for kind in self.kinds.iter() {
-            kind.stop_working(shard, refuse);
+            kind.stop_working(shard, reject);
         }
     }
 

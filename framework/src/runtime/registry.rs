@@ -47,7 +47,7 @@ impl EntityRegistry {
             if let Err(error) = self.shared.check_open() {
                 return Err(RejectedCommand { error, envelope });
             }
-            match self.slot(id).push(envelope)? {
+            match self.mailbox(id).push(envelope)? {
                 None => return Ok(()),
                 // The mailbox was just retired. Its directory entry is free, or soon will be.
                 Some(again) => envelope = again,
@@ -65,17 +65,17 @@ impl EntityRegistry {
         self.shared.shard(shard).and_then(|shard| shard.hold.known_leader())
     }
 
-    fn slot(self: &Arc<Self>, id: &EntityId) -> Arc<Mailbox> {
+    fn mailbox(self: &Arc<Self>, id: &EntityId) -> Arc<Mailbox> {
         // Clone it out immediately: a mailbox must never be locked while a directory lock is held.
-        if let Some(slot) = self.slots.get(id) {
-            return slot.clone();
+        if let Some(mailbox) = self.mailboxes.get(id) {
+            return mailbox.clone();
         }
-        self.slots.entry(id.clone()).or_insert_with(|| Mailbox::new(id, self)).clone()
+        self.mailboxes.entry(id.clone()).or_insert_with(|| Mailbox::new(id, self)).clone()
     }
 
     /// Returns the entity's mailbox, if it has one.
     pub(crate) fn find(&self, id: &EntityId) -> Option<Arc<Mailbox>> {
-        self.slots.get(id).map(|slot| slot.clone())
+        self.mailboxes.get(id).map(|mailbox| mailbox.clone())
     }
 
     /// Returns the number of entities in memory.
@@ -84,9 +84,9 @@ impl EntityRegistry {
     }
 
     /// Records that an incarnation is ready, which makes it eligible for eviction.
-    pub(crate) fn activated(&self, slot: &Arc<Mailbox>, now: u64) {
-        slot.usage.touch(now);
-        self.idle().insert(now, slot.clone());
+    pub(crate) fn activated(&self, mailbox: &Arc<Mailbox>, now: u64) {
+        mailbox.usage.touch(now);
+        self.idle().insert(now, mailbox.clone());
         if self.excess() > 0 {
             self.evict_one(now);
         }
@@ -94,8 +94,8 @@ impl EntityRegistry {
 
     /// Returns the mailboxes that match the predicate, ordered by entity id.
     fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
-        let wanted = self.slots.iter().filter(|slot| wanted(slot));
-        let mut ids: Vec<EntityId> = wanted.map(|slot| slot.id.clone()).collect();
+        let wanted = self.mailboxes.iter().filter(|mailbox| wanted(mailbox));
+        let mut ids: Vec<EntityId> = wanted.map(|mailbox| mailbox.id.clone()).collect();
         // Sort ids rather than mailboxes, to avoid monomorphizing the sort for each kind.
         ids.sort_unstable();
         ids.iter().filter_map(|id| self.find(id)).collect()
@@ -115,8 +115,8 @@ impl EntityRegistry {
             Eviction::LeastRecentlyUsed => self.idle().longest(u64::MAX, now),
             Eviction::LeastFrequentlyUsed => self.idle().coldest(now),
         };
-        if let Some(slot) = victim {
-            slot.request_passivation();
+        if let Some(mailbox) = victim {
+            mailbox.request_passivation();
         }
     }
 
@@ -124,7 +124,7 @@ impl EntityRegistry {
     /// if there is none.
     fn evict(&self, limit: u64, now: u64) -> bool {
         let longest = self.idle().longest(limit, now);
-        longest.inspect(|slot| slot.request_passivation()).is_some()
+        longest.inspect(|mailbox| mailbox.request_passivation()).is_some()
     }
 }
 
@@ -220,8 +220,8 @@ impl DynRegistry for EntityRegistry {
         EntityRegistry::active(self)
     }
 
-    fn arrived(self: Arc<Self>, arrived: InboundCommand) {
-        let InboundCommand { entity, command, version, payload, options, reply } = arrived;
+    fn inbound(self: Arc<Self>, inbound: InboundCommand) {
+        let InboundCommand { entity, command, version, payload, options, reply } = inbound;
         if is_reserved(&command) {
             return match read_step(&entity, &command, version, &payload) {
                 Ok(step) => self.step(entity, step, options, reply),
@@ -238,15 +238,15 @@ impl DynRegistry for EntityRegistry {
         };
         let Some(envelope) = door(RawCommand { version, payload, options, reply }) else { return };
         if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, envelope) {
-            envelope.refuse(error);
+            envelope.reject(error);
             envelope.send();
         }
     }
 
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
-        let heat = |slot: Arc<Mailbox>| (slot.usage.heat(now), slot.id.clone());
+        let heat = |mailbox: Arc<Mailbox>| (mailbox.usage.heat(now), mailbox.id.clone());
         let mut found: Vec<_> =
-            self.all(|slot| slot.shard == shard).into_iter().map(heat).collect();
+            self.all(|mailbox| mailbox.shard == shard).into_iter().map(heat).collect();
         found.sort_by_key(|hot| std::cmp::Reverse(hot.0));
         found.truncate(n);
         found
@@ -259,7 +259,7 @@ impl DynRegistry for EntityRegistry {
 
     fn wake(self: Arc<Self>, id: &EntityId, tell: Completion) {
         if let Err(RejectedCommand { error, mut envelope }) = self.offer(id, wake(tell)) {
-            envelope.refuse(error);
+            envelope.reject(error);
             envelope.send();
         }
     }
@@ -272,7 +272,7 @@ impl DynRegistry for EntityRegistry {
     }
 
     fn release(&self, id: &EntityId) -> bool {
-        self.find(id).is_some_and(|slot| slot.release())
+        self.find(id).is_some_and(|mailbox| mailbox.release())
     }
 
     fn step(
@@ -297,7 +297,7 @@ impl DynRegistry for EntityRegistry {
         };
         let stepping = StepEnvelope::boxed(step, name, options, Some(reply));
         if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, stepping) {
-            envelope.refuse(error);
+            envelope.reject(error);
             envelope.send();
         }
     }
@@ -315,34 +315,36 @@ impl DynRegistry for EntityRegistry {
     }
 
     /// Makes every entity finish or reject its queued commands, and then passivate.
-    fn close_all(&self, refuse: bool) {
-        for slot in self.all(|_| true) {
-            slot.close(refuse);
+    fn close_all(&self, reject: bool) {
+        for mailbox in self.all(|_| true) {
+            mailbox.close(reject);
         }
     }
 
     fn forget_all(&self) {
         // Drop the mailboxes outside the locks, because that drops their queued commands and
         // notifies the callers.
-        let _slots = self.all(|_| true);
-        self.slots.clear();
+        let _mailboxes = self.all(|_| true);
+        self.mailboxes.clear();
         *self.idle() = IdleTracker::new();
     }
 
-    fn stop_working(&self, shard: ShardId, refuse: Option<&AskError>) {
-        let works = |slot: &Mailbox| slot.working.load(SeqCst) || slot.is_busy();
-        for slot in self.all(|slot| slot.shard == shard && works(slot)) {
-            slot.evict(refuse);
+    fn stop_working(&self, shard: ShardId, reject: Option<&AskError>) {
+        let works = |mailbox: &Mailbox| mailbox.working.load(SeqCst) || mailbox.is_busy();
+        for mailbox in self.all(|mailbox| mailbox.shard == shard && works(mailbox)) {
+            mailbox.evict(reject);
         }
     }
 
-    fn evict(&self, shard: ShardId, refuse: Option<&AskError>) {
-        for slot in self.all(|slot| slot.shard == shard) {
-            slot.evict(refuse);
+    fn evict(&self, shard: ShardId, reject: Option<&AskError>) {
+        for mailbox in self.all(|mailbox| mailbox.shard == shard) {
+            mailbox.evict(reject);
         }
     }
 
     fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()> {
-        Box::pin(gradually(self.all(|slot| slot.shard == shard), |slot| slot.evict(None)))
+        Box::pin(gradually(self.all(|mailbox| mailbox.shard == shard), |mailbox| {
+            mailbox.evict(None)
+        }))
     }
 }

@@ -104,19 +104,19 @@ pub(crate) fn is_known(command: &str) -> bool {
 }
 
 /// Handles an inspection command for an entity that this node runs.
-pub(crate) fn arrived(
+pub(crate) fn inbound(
     shared: Arc<NodeContext>,
     kind: Arc<dyn DynRegistry>,
-    arrived: InboundCommand,
+    inbound: InboundCommand,
 ) {
     tokio::spawn(async move {
-        let InboundCommand { entity, command, version, payload, reply, .. } = arrived;
+        let InboundCommand { entity, command, version, payload, reply, .. } = inbound;
         let command = (command.as_str(), version, &payload[..]);
-        reply.send(answer(&shared, kind, entity, command).await);
+        reply.send(execute(&shared, kind, entity, command).await);
     });
 }
 
-async fn answer(
+async fn execute(
     shared: &NodeContext,
     kind: Arc<dyn DynRegistry>,
     entity: EntityId,
@@ -124,7 +124,7 @@ async fn answer(
 ) -> Result<Bytes, AskError> {
     let shard = entity.shard(shared.journal.shards());
     shared.check_accepts(shard)?;
-    let answer = match command {
+    let reply = match command {
         History::NAME => {
             let request = History::decode(version, payload).map_err(AskError::Codec)?;
             shared.confirm(shard).await?;
@@ -143,7 +143,7 @@ async fn answer(
             encode_reply::<Release>(&kind.release(&entity))
         }
     };
-    answer.map_err(AskError::Codec)
+    reply.map_err(AskError::Codec)
 }
 
 impl HistoryRecord {

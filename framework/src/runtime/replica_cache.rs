@@ -31,7 +31,7 @@ pub(crate) trait ReplicaRead {
 
     /// Runs a read-only command on the refreshed state and sends its reply. Returns the revision
     /// that it saw.
-    fn look(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq>;
+    fn inspect(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq>;
 }
 
 /// The cached replica states of one kind.
@@ -40,7 +40,7 @@ pub(crate) struct ReplicaCache {
 }
 
 struct Entry {
-    shadow: ReplicaState,
+    replica_state: ReplicaState,
     used: u64,
 }
 
@@ -58,7 +58,7 @@ impl ReplicaCache {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(id) {
             entry.used = now;
-            return entry.shadow.clone();
+            return entry.replica_state.clone();
         }
         if entries.len() >= MAX_ENTRIES
             && let Some(oldest) = entries.iter().min_by_key(|(_, entry)| entry.used)
@@ -66,15 +66,15 @@ impl ReplicaCache {
             let oldest = oldest.0.clone();
             entries.remove(&oldest);
         }
-        let shadow = ReplicaState::default();
-        entries.insert(id.clone(), Entry { shadow: shadow.clone(), used: now });
-        shadow
+        let replica_state = ReplicaState::default();
+        entries.insert(id.clone(), Entry { replica_state: replica_state.clone(), used: now });
+        replica_state
     }
 
     /// Removes an entity's replica state and returns it, unless it is being read.
     pub(crate) fn take(&self, id: &EntityId) -> Option<Box<StateMachine>> {
-        let Entry { shadow, .. } = self.lock().remove(id)?;
-        shadow.try_lock().ok()?.take()
+        let Entry { replica_state, .. } = self.lock().remove(id)?;
+        replica_state.try_lock().ok()?.take()
     }
 
     /// Evicts states that have not been used recently.

@@ -24,7 +24,7 @@ use crate::{
 /// The closure runs after earlier commands, and the result waits for the commit of the events that
 /// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
 /// that is.
-pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
+pub(crate) async fn inspect<E: EventSourced, T: Send + 'static>(
     kind: &Arc<EntityRegistry>,
     id: &EntityId,
     read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
@@ -35,16 +35,16 @@ pub(crate) async fn look<E: EventSourced, T: Send + 'static>(
     receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-/// Reads the entity's system state, like [`look`].
+/// Reads the entity's system state, like [`inspect`].
 pub(crate) async fn inspect_system_state<T: Send + 'static>(
     kind: &Arc<EntityRegistry>,
     id: &EntityId,
     read: impl FnOnce(&SystemState) -> T + Send + 'static,
 ) -> Result<T, AskError> {
     let (tell, receiver) = oneshot::channel();
-    let look =
+    let inspect =
         InspectSystemState { read: Some(read), seen: None, options: Options::default(), tell };
-    kind.offer(id, Box::new(look))?;
+    kind.offer(id, Box::new(inspect))?;
     receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
@@ -113,7 +113,7 @@ where
 
     fn repeat(&mut self, _: Option<Bytes>) {}
 
-    fn refuse(&mut self, error: AskError) {
+    fn reject(&mut self, error: AskError) {
         self.seen = Some(Err(error));
     }
 
@@ -146,7 +146,7 @@ where
         false
     }
 
-    fn look(&mut self, meta: &SystemState) {
+    fn inspect(&mut self, meta: &SystemState) {
         self.seen = self.read.take().map(|read| Ok(read(meta)));
     }
 
@@ -164,7 +164,7 @@ where
 
     fn repeat(&mut self, _: Option<Bytes>) {}
 
-    fn refuse(&mut self, error: AskError) {
+    fn reject(&mut self, error: AskError) {
         self.seen = Some(Err(error));
     }
 
@@ -211,7 +211,7 @@ impl Envelope for NoOpCommand {
 
     fn repeat(&mut self, _: Option<Bytes>) {}
 
-    fn refuse(&mut self, error: AskError) {
+    fn reject(&mut self, error: AskError) {
         self.error = Some(error);
     }
 

@@ -96,9 +96,9 @@ async fn drain_that_would_break_quorum_is_rejected() {
     // quorum.
     let error = clusters[0].drain(NodeId(2), DrainMode::Leaderships, "second").await;
     match &error {
-        Err(ClusterError::Refused(refusal @ RejectReason::WouldBreakQuorum { node, shards })) => {
+        Err(ClusterError::Refused(rejection @ RejectReason::WouldBreakQuorum { node, shards })) => {
             assert_eq!((*node, shards.len()), (NodeId(2), 6));
-            assert!(refusal.to_string().contains("or resume drained nodes"), "{refusal}");
+            assert!(rejection.to_string().contains("or resume drained nodes"), "{rejection}");
         }
         other => panic!("{other:?}"),
     }

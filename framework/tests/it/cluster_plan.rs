@@ -539,18 +539,18 @@ fn removal_that_would_break_quorum_is_rejected() {
     assert_eq!(try_remove(&model, 3, false), Ok(()));
     model.set_up(member(2), false);
     for force in [false, true] {
-        let refusal = try_remove(&model, 3, force).expect_err("only one of three nodes is up");
+        let rejection = try_remove(&model, 3, force).expect_err("only one of three nodes is up");
         assert!(
-            matches!(&refusal, RejectReason::WouldBreakQuorum { shards, .. } if shards.len() == 8)
+            matches!(&rejection, RejectReason::WouldBreakQuorum { shards, .. } if shards.len() == 8)
         );
     }
     // A shard that no node reports leading.
     let mut model = settled(4);
     model.set_up(member(4), false);
     model.view.groups.remove(&ShardId(5));
-    let refusal = try_remove(&model, 4, false).expect_err("shard 5 has no leader");
+    let rejection = try_remove(&model, 4, false).expect_err("shard 5 has no leader");
     assert_eq!(
-        refusal,
+        rejection,
         RejectReason::WouldBreakQuorum { node: NodeId(4), shards: vec![ShardId(5)] }
     );
     let model = settled(1);

@@ -91,35 +91,36 @@ async fn node_unreachable_only_from_leader_is_not_replaced() {
 async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     let place = Place::new(6);
     let clusters = start(&place, 3).await;
-    let sick = place.world.group_of(0).leader.unwrap();
-    let (voted, before) = (kept(&place, sick), led(&place, sick));
+    let unhealthy = place.world.group_of(0).leader.unwrap();
+    let (voted, before) = (kept(&place, unhealthy), led(&place, unhealthy));
     assert!(before > 0);
     let transfers = || place.world.transfers.lock().unwrap().len();
     let first = transfers();
-    place.world.delays.lock().unwrap().insert(sick, 3_000);
+    place.world.delays.lock().unwrap().insert(unhealthy, 3_000);
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(transfers(), first, "a brief slowdown causes no transfer");
-    place.until("the unhealthy node to lead nothing", || led(&place, sick) == 0).await;
-    assert_eq!(kept(&place, sick), voted, "it keeps its replicas and votes");
+    place.until("the unhealthy node to lead nothing", || led(&place, unhealthy) == 0).await;
+    assert_eq!(kept(&place, unhealthy), voted, "it keeps its replicas and votes");
     // The new cluster leader reaches the same conclusion.
-    let report_count = || clusters.iter().filter_map(|cluster| sight(cluster, sick)?.sick).count();
+    let report_count =
+        || clusters.iter().filter_map(|cluster| sight(cluster, unhealthy)?.sick).count();
     place.until("all nodes to see it as unhealthy", || report_count() == clusters.len()).await;
     let what = format!(
-        "node {sick}: unhealthy and will not lead shards until it recovers: its log is slow"
+        "node {unhealthy}: unhealthy and will not lead shards until it recovers: its log is slow"
     );
     let has_problem = |cluster: &Cluster| cluster.status().problems.contains(&what);
     place.until("all nodes to report the problem", || clusters.iter().all(has_problem)).await;
     let moved = transfers();
     tokio::time::sleep(Duration::from_secs(120)).await;
-    let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == sick);
+    let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == unhealthy);
     assert!(!to_it(&place.world.transfers.lock().unwrap()[moved..]), "no leadership returns to it");
     let others: BTreeSet<_> = place.world.groups().iter().filter_map(|g| g.leader).collect();
     assert_eq!(others.len(), 2, "both healthy nodes lead");
 
     place.world.delays.lock().unwrap().clear();
     tokio::time::sleep(Duration::from_secs(25)).await;
-    assert_eq!(led(&place, sick), 0, "it must stay healthy for longer first");
-    place.until("the node to lead again", || led(&place, sick) == before).await;
+    assert_eq!(led(&place, unhealthy), 0, "it must stay healthy for longer first");
+    place.until("the node to lead again", || led(&place, unhealthy) == before).await;
     stop_all(clusters).await;
 }
 

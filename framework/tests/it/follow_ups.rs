@@ -557,8 +557,8 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
     sleep(Duration::from_secs(10)).await;
     let left = sender.pending_work().await.unwrap();
     assert_eq!((left.deliveries.len(), left.dead), (0, 1));
-    let (letter, reason) = &left.dead_letters[0];
-    assert_eq!((letter.to.kind(), letter.command.as_str()), ("quiet", "Shout"));
+    let (encoded, reason) = &left.dead_letters[0];
+    assert_eq!((encoded.to.kind(), encoded.command.as_str()), ("quiet", "Shout"));
     assert!(reason.contains("does not accept the command"), "{reason}");
     finish(node).await;
 }

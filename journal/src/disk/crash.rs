@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Fails if the files may not grow by `bytes`.
-    fn check_room(&self, bytes: u64) -> io::Result<()> {
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
         match self.max_total_len {
             Some(max) if bytes > max.saturating_sub(self.total_len()) as u64 => {
                 Err(io::ErrorKind::StorageFull.into())
@@ -155,7 +155,7 @@ impl State {
     fn write(&mut self, inode: usize, at: usize, data: &[u8]) -> io::Result<()> {
         let (current, end) = (&self.inodes[inode].current, at + data.len());
         let growth = end.saturating_sub(current.len());
-        self.check_room(growth as u64)?;
+        self.check_space(growth as u64)?;
         let is_hole = current.get(at..end).is_some_and(|old| old.iter().all(|byte| *byte == 0));
         let allocated = self.allocated + if is_hole { data.len() } else { growth };
         if matches!(self.fault, Fault::Capacity(max) if allocated > max) {
@@ -194,9 +194,9 @@ impl CrashDisk {
     /// Sets the free space in bytes. `None` means unlimited.
     ///
     /// Unlike with [`Fault::Capacity`], a file uses its full length until it is removed.
-    pub fn set_room(&self, room: Option<usize>) {
+    pub fn set_room(&self, free_space: Option<usize>) {
         let mut state = self.state();
-        state.max_total_len = room.map(|room| state.total_len() + room);
+        state.max_total_len = free_space.map(|free_space| state.total_len() + free_space);
     }
 
     /// Calls `hook` before each [`Operation`]. The hook may block without blocking other threads.
@@ -391,7 +391,7 @@ impl Disk for CrashDisk {
     }
 
     fn check_room(&self, _: &Path, bytes: u64) -> io::Result<()> {
-        self.state().check_room(bytes)
+        self.state().check_space(bytes)
     }
 }
 

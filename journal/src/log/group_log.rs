@@ -99,7 +99,7 @@ impl GroupLog {
         }
         let bytes = entries.iter().map(Entry::bytes).sum();
         self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.pace.write_queued();
+        self.shared.sync_latency.write_queued();
         self.send(Task::Append { shard: self.group.shard, entries, bytes, done });
     }
 

@@ -107,14 +107,16 @@ impl NodeLog {
             Arc::new(Group::new(replica, machine, shard))
         };
         let groups = groups.into_iter().enumerate().map(group).collect();
-        let spares = PreallocatedSegments::new(next_segment, spare);
+        let preallocated = PreallocatedSegments::new(next_segment, spare);
         let shared = Arc::new(LogContext::new(config, env, meta.log_id, files.into(), groups));
         let (queue, tasks) = mpsc::unbounded_channel();
         let (requests, wanted) = mpsc::unbounded_channel();
         let (log_requests, log_request_rx) = mpsc::unbounded_channel();
-        let writer = Writer::new(shared.clone(), spares.clone(), (tasks, lock.clone()), active);
+        let writer =
+            Writer::new(shared.clone(), preallocated.clone(), (tasks, lock.clone()), active);
         let out = (log_requests, queue.downgrade());
-        let maintenance = Maintenance::new(shared.clone(), spares, (wanted, lock.clone()), out);
+        let maintenance =
+            Maintenance::new(shared.clone(), preallocated, (wanted, lock.clone()), out);
         // The writer may have to run before maintenance starts, and must not wait for sealing until
         // then.
         shared.sealing_stalled.store(true, Ordering::Release);
@@ -236,7 +238,7 @@ impl NodeLog {
 
     /// See [`LogJournal::delay_ms`](crate::LogJournal::delay_ms).
     pub(crate) fn delay_ms(&self) -> u64 {
-        self.shared.pace.delay_ms()
+        self.shared.sync_latency.delay_ms()
     }
 
     /// Returns the number and size of the log's sealed files and segments.

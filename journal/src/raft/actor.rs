@@ -26,7 +26,7 @@ impl Replica {
     }
 
     /// Watches the engine, opens and closes the write gate, and publishes the shard's ownership.
-    async fn watch(self: Arc<Self>, hub: &ReplicaRegistry) {
+    async fn watch(self: Arc<Self>, registry: &ReplicaRegistry) {
         let (mut changes, mut all_metrics) = (self.raft.server_metrics(), self.raft.metrics());
         let tick = Duration::from_millis(self.timing.heartbeat_ms);
         let mut joint_since = None;
@@ -43,7 +43,7 @@ impl Replica {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
-            hub.set_ownership(self.shard, ownership);
+            registry.set_ownership(self.shard, ownership);
             self.update_ticking(tick);
             let leading = self.raft.server_metrics().borrow_watched().state == ServerState::Leader;
             let waiting_to_serve = leading && !matches!(ownership, Ownership::Mine { .. });
@@ -80,7 +80,7 @@ impl Replica {
                 return;
             }
             status = self.status();
-            hub.changed(self.shard, &status);
+            registry.changed(self.shard, &status);
         }
     }
 
@@ -165,14 +165,14 @@ pub(crate) struct ReplicaActor;
 /// The actor's state. Dropping it stops the replica's tasks.
 pub(crate) struct Running {
     replica: Arc<Replica>,
-    hub: Arc<ReplicaRegistry>,
+    registry: Arc<ReplicaRegistry>,
     tasks: Vec<AbortHandle>,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
-        if self.hub.stopped(&self.replica) {
+        if self.registry.stopped(&self.replica) {
             self.replica.proposals.set_gate(Gate::Closed { leader: None });
         }
     }
@@ -186,12 +186,12 @@ impl Actor for ReplicaActor {
     async fn pre_start(
         &self,
         myself: ActorRef<ReplicaMessage>,
-        (parts, hub): Self::Arguments,
+        (parts, registry): Self::Arguments,
     ) -> Result<Running, ActorProcessingErr> {
         let replica = Replica::new(parts).await?;
         let (inbox, requests) = mpsc::unbounded_channel();
         replica.peers.serve(replica.shard, inbox);
-        let (watching, observers) = (replica.clone(), hub.clone());
+        let (watching, observers) = (replica.clone(), registry.clone());
         let watch = tokio::spawn(async move {
             watching.watch(&observers).await;
             // The actor may have stopped already.
@@ -204,8 +204,8 @@ impl Actor for ReplicaActor {
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
             tokio::spawn(replica.proposals.clone().run(replica.raft.clone())).abort_handle(),
         ];
-        hub.started(replica.shard, replica.clone());
-        Ok(Running { replica, hub, tasks })
+        registry.started(replica.shard, replica.clone());
+        Ok(Running { replica, registry, tasks })
     }
 
     async fn handle(

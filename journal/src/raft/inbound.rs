@@ -40,8 +40,8 @@ async fn handle(replica: Arc<Replica>, request: Inbound) {
         Kind::Call => match Call::decode(&request.body) {
             Some(call) => {
                 let class = call.class();
-                let answer = reply(&replica, &request, call).await;
-                replica.peers.reply(&request, class, &answer);
+                let response = reply(&replica, &request, call).await;
+                replica.peers.reply(&request, class, &response);
             }
             None => {
                 tracing::error!(from = %request.from, "received a malformed request from a \

@@ -91,9 +91,9 @@ impl<E: EventSourced> Harness<E> {
             self.node.kill().await;
         } else {
             self.node.shutdown().await;
-            let ledger = self.node.command_stats();
-            if ledger.open() > 0 {
-                return Err(format!("commands were lost during node shutdown: {ledger:?}"));
+            let stats = self.node.command_stats();
+            if stats.open() > 0 {
+                return Err(format!("commands were lost during node shutdown: {stats:?}"));
             }
         }
         (self.node, self.entity) = start(&self.observer, &self.sim, &self.kinds).await?;
@@ -132,7 +132,7 @@ impl<E: EventSourced> Harness<E> {
             }
         }
         let happened = self.step().await?;
-        Ok(CommandResult { happened, reply_rx: RefCell::new(coming), answer: OnceCell::new() })
+        Ok(CommandResult { happened, reply_rx: RefCell::new(coming), reply: OnceCell::new() })
     }
 
     fn send<F, C>(

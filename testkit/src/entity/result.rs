@@ -22,6 +22,10 @@ pub struct StepResult<E: EventSourced> {
     pub(super) active: bool,
 }
 
+/// The former name of [`StepResult`].
+#[deprecated(note = "renamed to `StepResult`")]
+pub type Happened<E> = StepResult<E>;
+
 impl<E: EventSourced> StepResult<E> {
     /// Returns the events written, decoded from the journal.
     #[must_use]
@@ -139,8 +143,12 @@ fn decoded<C: Command>((_, version, payload): &Kept) -> C {
 pub struct CommandResult<E: EventSourced, C: Command> {
     pub(super) happened: StepResult<E>,
     pub(super) reply_rx: RefCell<oneshot::Receiver<Result<C::Reply, AskError>>>,
-    pub(super) answer: OnceCell<Result<C::Reply, AskError>>,
+    pub(super) reply: OnceCell<Result<C::Reply, AskError>>,
 }
+
+/// The former name of [`CommandResult`].
+#[deprecated(note = "renamed to `CommandResult`")]
+pub type Ran<E, C> = CommandResult<E, C>;
 
 impl<E: EventSourced, C: Command> Deref for CommandResult<E, C> {
     type Target = StepResult<E>;
@@ -154,15 +162,15 @@ impl<E: EventSourced, C: Command> CommandResult<E, C> {
     /// Returns the command's reply or error, or `None` if it is still pending. A stashed command
     /// completes in a later step.
     pub fn answer(&self) -> Option<Result<&C::Reply, &AskError>> {
-        if self.answer.get().is_none() {
-            let answer = match self.reply_rx.borrow_mut().try_recv() {
-                Ok(answer) => answer,
+        if self.reply.get().is_none() {
+            let reply = match self.reply_rx.borrow_mut().try_recv() {
+                Ok(reply) => reply,
                 Err(_) => return None,
             };
             // Cannot fail: the cell was empty above and is not shared.
-            let _ = self.answer.set(answer);
+            let _ = self.reply.set(reply);
         }
-        self.answer.get().map(Result::as_ref)
+        self.reply.get().map(Result::as_ref)
     }
 
     /// Returns whether the command is stashed and has no reply yet.

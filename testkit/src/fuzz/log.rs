@@ -115,11 +115,11 @@ fn write(env: &Env, files: Files) -> std::io::Result<()> {
 /// `false` if it cannot be read.
 async fn install(sim: &SimEnv, chunk: &[u8], shard: ShardId, cut: ProbeCut) -> bool {
     let log = open(sim.env()).await.expect("an empty log opens");
-    let mut intake = log.intake(shard, cut).expect("the disk has no faults");
-    if intake.take(chunk).is_err() || !intake.is_complete() {
+    let mut receiver = log.intake(shard, cut).expect("the disk has no faults");
+    if receiver.take(chunk).is_err() || !receiver.is_complete() {
         return false;
     }
-    let staged = intake.finish(Bytes::from_static(&[1, 1, 7, 1, 7]));
+    let staged = receiver.finish(Bytes::from_static(&[1, 1, 7, 1, 7]));
     let installed = with_timeout(log.install(staged.expect("the checkpoint is complete"))).await;
     installed.expect("an accepted checkpoint can be installed");
     let found = with_timeout(read_all(&log)).await;

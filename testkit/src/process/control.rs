@@ -99,15 +99,15 @@ impl Control {
         let unexpected = |error: serde_json::Error| CallError::Strange(error.to_string());
         let line = line(&Numbered { id, body: request }).map_err(unexpected)?;
         self.lines.send(line).map_err(|_| CallError::Gone)?;
-        let answer = match timeout(longest, rx).await {
-            Ok(answer) => answer.map_err(|_| CallError::Gone)?,
+        let response = match timeout(longest, rx).await {
+            Ok(response) => response.map_err(|_| CallError::Gone)?,
             Err(_) => {
                 let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
                 waiting.as_mut().and_then(|table| table.calls.remove(&id));
                 return Err(CallError::TimedOut);
             }
         };
-        serde_json::from_value(answer.map_err(CallError::Refused)?).map_err(unexpected)
+        serde_json::from_value(response.map_err(CallError::Refused)?).map_err(unexpected)
     }
 }
 

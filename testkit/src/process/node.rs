@@ -168,7 +168,7 @@ pub(super) async fn serve(
 ) -> Result<(), Failure> {
     let (read, mut write) = control.into_split();
     write.write_all(&line(hello)?).await?;
-    let (answers, mut queue) = mpsc::unbounded_channel::<(Vec<u8>, Then)>();
+    let (replies, mut queue) = mpsc::unbounded_channel::<(Vec<u8>, Then)>();
     let writing = tokio::spawn(async move {
         while let Some((line, then)) = queue.recv().await {
             if write.write_all(&line).await.is_err() || then == Then::End {
@@ -180,7 +180,7 @@ pub(super) async fn serve(
     while let Some(text) = requests.next_line().await? {
         let Numbered { id, body } = serde_json::from_str::<Numbered<Request>>(&text)?;
         let stop = matches!(body, Request::Stop);
-        let answer = answer(node.clone(), id, body, answers.clone());
+        let answer = response(node.clone(), id, body, replies.clone());
         if stop {
             answer.await;
             writing.await?;
@@ -200,15 +200,15 @@ enum Then {
     End,
 }
 
-async fn answer(
+async fn response(
     node: Arc<dyn Serve>,
     id: u64,
     request: Request,
-    answers: mpsc::UnboundedSender<(Vec<u8>, Then)>,
+    replies: mpsc::UnboundedSender<(Vec<u8>, Then)>,
 ) {
     let then = if matches!(request, Request::Stop) { Then::End } else { Then::More };
     let body: Answer = node.perform(request).await.map_err(|failure| failure.to_string());
     let line = line(&Numbered { id, body }).unwrap_or_default();
     // The parent may have exited.
-    let _ = answers.send((line, then));
+    let _ = replies.send((line, then));
 }

@@ -31,22 +31,22 @@ pub struct SimEntity<E: EventSourced> {
     world: World,
     key: String,
     node: Option<u32>,
-    patience: Duration,
+    timeout: Duration,
     _kind: std::marker::PhantomData<fn() -> E>,
 }
 
 impl<E: EventSourced> Clone for SimEntity<E> {
     fn clone(&self) -> Self {
-        let Self { world, key, node, patience, _kind } = self;
+        let Self { world, key, node, timeout, _kind } = self;
         let (world, key) = (world.clone(), key.clone());
-        Self { world, key, node: *node, patience: *patience, _kind: *_kind }
+        Self { world, key, node: *node, timeout: *timeout, _kind: *_kind }
     }
 }
 
 impl<E: EventSourced> SimEntity<E> {
     pub(super) fn new(world: &World, key: String) -> Self {
         let _kind = std::marker::PhantomData;
-        Self { world: world.clone(), key, node: None, patience: RETRY_TIMEOUT, _kind }
+        Self { world: world.clone(), key, node: None, timeout: RETRY_TIMEOUT, _kind }
     }
 
     /// Sends commands only through this node. By default, any running node is used.
@@ -58,9 +58,16 @@ impl<E: EventSourced> SimEntity<E> {
 
     /// Sets how long a command is retried, in virtual time. Defaults to 20 s.
     #[must_use]
-    pub fn retry_timeout(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    pub fn retry_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
+    }
+
+    /// The former name of [`retry_timeout`](Self::retry_timeout).
+    #[deprecated(note = "renamed to `retry_timeout`")]
+    #[must_use]
+    pub fn patience(self, timeout: Duration) -> Self {
+        self.retry_timeout(timeout)
     }
 
     /// Includes the entity in the final checks even if the test sends it no commands, for example
@@ -160,7 +167,7 @@ impl<E: EventSourced> RetryState<'_, E> {
         E: Handle<C>,
     {
         let (world, id) = (&self.entity.world, subject.id());
-        let end = Instant::now() + self.entity.patience;
+        let end = Instant::now() + self.entity.timeout;
         let mut settled = CommandOutcome::Nothing;
         loop {
             let result = self.once::<C>(id).await;
@@ -192,7 +199,7 @@ impl<E: EventSourced> RetryState<'_, E> {
 
     fn note<C: Command>(&self, id: &EntityId, result: &Result<C::Reply, AskError>) {
         let (number, name) = (self.number, C::NAME);
-        self.entity.world.inner.say(30 ^ number << 8, || {
+        self.entity.world.inner.log_step(30 ^ number << 8, || {
             let node = self.asked.map_or("no node".into(), |node| format!("node {node}"));
             let came = match result {
                 Ok(reply) => format!("replied {}", text(reply)),

@@ -63,26 +63,25 @@ impl<E: EventSourced> SentCommand<E> {
     }
 
     /// Describes how a reply differs from the handler's decision, if it does.
-    fn differs(&self, answered: &Bytes, decided: Option<Decided<E>>) -> String {
+    fn differs(&self, replied: &Bytes, decided: Option<Decided<E>>) -> String {
         let decided = decided.and_then(|decided| (self.reply)(&decided.reply?));
-        let both = (self.reply)(answered).zip(decided);
-        let differs = both.and_then(|(answered, decided)| {
-            difference(["replied", "decided"], &answered, &decided)
-        });
+        let both = (self.reply)(replied).zip(decided);
+        let differs = both
+            .and_then(|(replied, decided)| difference(["replied", "decided"], &replied, &decided));
         differs.map_or_else(String::new, |differs| format!("\n{differs}"))
     }
 }
 
 /// A violation in an entity: the invariant, a description, and the nearby journal event.
 pub(super) struct EntityViolation {
-    pub(super) letter: &'static str,
+    pub(super) encoded: &'static str,
     pub(super) what: String,
     pub(super) at: Option<usize>,
 }
 
 impl EntityViolation {
-    fn at(at: usize, letter: &'static str, what: String) -> Self {
-        Self { letter, what, at: Some(at) }
+    fn at(at: usize, encoded: &'static str, what: String) -> Self {
+        Self { encoded, what, at: Some(at) }
     }
 }
 
@@ -181,7 +180,7 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
             let what = format!(
                 "the in-memory state differs from the state replayed from the journal: {differs}"
             );
-            return Err(EntityViolation { letter: "C", what, at: None });
+            return Err(EntityViolation { encoded: "C", what, at: None });
         }
         let observed = commands.iter().map(|command| self.find(entity, command));
         let observed = observed.collect::<Result<Vec<_>, _>>()?;
@@ -189,7 +188,7 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
             alive();
             let (command, revision) = (commands[n], self.revision(place));
             let there = command.seen.iter().filter(|(seen, _)| *seen == revision);
-            there.map(|(_, now)| *now).any(|now| self.answers(entity, command, place, now))
+            there.map(|(_, now)| *now).any(|now| self.replies(entity, command, place, now))
         };
         match sweep(&observed, self.journal.len(), fits) {
             Ok(()) => {
@@ -206,7 +205,7 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
 
     /// Returns whether the handler, run after `after` records at time `now`, writes nothing and
     /// gives the observed reply.
-    fn answers(&self, entity: &E, command: &SentCommand<E>, after: usize, now: Timestamp) -> bool {
+    fn replies(&self, entity: &E, command: &SentCommand<E>, after: usize, now: Timestamp) -> bool {
         let CommandOutcome::Replied { reply, .. } = &command.settled else { return false };
         let Some(decided) = self.decide(entity, command, after, now) else { return false };
         !decided.writes && decided.reply.is_some_and(|decided| command.same(&decided, reply))
@@ -321,8 +320,8 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
             return Fits::Not;
         }
         let observed = self.journal[last].request.as_ref().map(|request| &request.reply);
-        let answer = decided.reply.as_ref().zip(observed);
-        if answer.is_some_and(|(decided, observed)| !command.same(decided, observed)) {
+        let reply = decided.reply.as_ref().zip(observed);
+        if reply.is_some_and(|(decided, observed)| !command.same(decided, observed)) {
             return Fits::Written;
         }
         // Deliveries and reminders are stored as framework events.
@@ -361,7 +360,7 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
                 );
                 EntityViolation::at(at, "L", what)
             }
-            Mismatch::Answer { command, from, to } => {
+            Mismatch::Reply { command, from, to } => {
                 let detail = self.misfit(entity, commands[command], to);
                 let (first, last) = (self.revision(from), self.revision(to));
                 let when = format!("between event {first} and event {last}");

@@ -124,6 +124,11 @@ pub use self::{
 #[doc(hidden)]
 pub use crate::scenarios::app;
 
+// Former names.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use self::fault::Struck;
+
 /// Returns a test's name for `cargo test`: its path without the crate name.
 #[doc(hidden)]
 #[must_use]

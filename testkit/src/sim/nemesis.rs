@@ -213,9 +213,9 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
         }
     };
     inner.notes.fault(fault.name());
-    inner.say(50 ^ (fault as u64) << 8, || format!("fault {number}: {what}"));
-    let struck = InjectedFault { number, at: inner.notes.elapsed(), what };
-    inner.struck().push(struck);
+    inner.log_step(50 ^ (fault as u64) << 8, || format!("fault {number}: {what}"));
+    let injected = InjectedFault { number, at: inner.notes.elapsed(), what };
+    inner.injected().push(injected);
 }
 
 impl World {

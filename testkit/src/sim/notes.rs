@@ -77,7 +77,7 @@ impl Notes {
     }
 
     /// Records a trace event: always in the hash, and as text if lines are kept.
-    pub(super) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+    pub(super) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.elapsed();
         let mut inner = self.lock();
         inner.trace.mix(mark ^ (now.as_millis() as u64) << 32);
@@ -105,7 +105,7 @@ impl Notes {
 
     /// Records a violation. Only the first one is reported.
     pub(super) fn violated(&self, what: String) {
-        self.say(1, || format!("VIOLATION {}", what.lines().next().unwrap_or_default()));
+        self.log_step(1, || format!("VIOLATION {}", what.lines().next().unwrap_or_default()));
         self.lock().violation.get_or_insert(what);
     }
 

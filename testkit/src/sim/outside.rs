@@ -183,20 +183,20 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     ///   [down](Self::set_down).
     /// - [`CallFailed::TimedOut`] if the response is lost.
     pub async fn call(&self, request: Q) -> Result<A, CallFailed> {
-        let Unreliable { refused, lost, doubled, slow } = self.inner.faults;
-        let (before, after, refused, lost, doubled) = {
+        let Unreliable { refused: rejected, lost, doubled, slow } = self.inner.faults;
+        let (before, after, rejected, lost, doubled) = {
             let State { rng, down, .. } = &mut *self.lock();
             let most = slow.as_millis() as u64 + 1;
             // Take at least 1 ms, or a retry loop would keep virtual time from advancing and hang
             // the test.
             let times = (rng.below(most).max(1), rng.below(most));
-            let refused = rng.chance(refused) || *down;
-            (times.0, times.1, refused, rng.chance(lost), rng.chance(doubled))
+            let rejected = rng.chance(rejected) || *down;
+            (times.0, times.1, rejected, rng.chance(lost), rng.chance(doubled))
         };
         let other = self.clone();
         let in_flight = tokio::spawn(async move {
             sleep(Duration::from_millis(before)).await;
-            (!refused).then(|| other.execute(request, doubled))
+            (!rejected).then(|| other.execute(request, doubled))
         });
         // A panic in the handler is recorded like any other panic.
         let response = in_flight.await.map_err(|_| CallFailed::TimedOut)?;

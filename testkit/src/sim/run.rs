@@ -189,7 +189,7 @@ impl Drop for OutcomeGuard<'_> {
         outcome.faults = noted.faults;
         outcome.counts = noted.counts;
         outcome.not_checked = noted.not_checked;
-        outcome.struck = std::mem::take(&mut *self.inner.struck());
+        outcome.struck = std::mem::take(&mut *self.inner.injected());
         outcome.trace = noted.lines;
         outcome.virtual_ms = self.inner.notes.elapsed().as_millis() as u64;
         outcome.trace_hash = disks.fold(noted.hash ^ net, |sum, sim| {

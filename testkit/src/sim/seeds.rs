@@ -248,8 +248,8 @@ fn failure_report(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: O
     if all > 0 {
         let left = small.struck.len();
         let _ = writeln!(text, "{left} of the {all} injected faults are enough to reproduce it:");
-        for struck in &small.struck {
-            let _ = writeln!(text, "  {struck}");
+        for injected in &small.struck {
+            let _ = writeln!(text, "  {injected}");
         }
     }
     let lines = relevant_lines(&small);
@@ -317,7 +317,7 @@ fn shrink(sim: &Sim, name: &str, test: &Script<'_>, failed: Outcome) -> Outcome 
     }
     let (mut at_once, mut took_ms) = (best.struck.len(), best.virtual_ms);
     while at_once > 0 {
-        let numbers: Vec<usize> = best.struck.iter().map(|struck| struck.number).collect();
+        let numbers: Vec<usize> = best.struck.iter().map(|injected| injected.number).collect();
         let smaller = numbers.chunks(at_once).find_map(|out| {
             runs += 1;
             let only = numbers.iter().copied().filter(|number| !out.contains(number)).collect();

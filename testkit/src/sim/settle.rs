@@ -253,7 +253,7 @@ async fn until<T, F: Future<Output = Result<T, AskError>>>(
         let reason = match inner.process(id) {
             None => "the node is not up".to_owned(),
             Some((_, node)) => match ask(node).await {
-                Ok(answer) => return Ok(answer),
+                Ok(reply) => return Ok(reply),
                 Err(error) => error.to_string(),
             },
         };

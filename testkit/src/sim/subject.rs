@@ -151,9 +151,9 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
         }
         let commands: Vec<_> = commands.iter().filter(|command| book.has(command)).collect();
         let checked = book.check(&entity, &commands, state);
-        checked.map_err(|EntityViolation { letter, what, at }| {
+        checked.map_err(|EntityViolation { encoded, what, at }| {
             let (id, journal) = (&self.id, book.print(&self.id, at));
-            format!("{letter}: {id}: {what}\n{journal}")
+            format!("{encoded}: {id}: {what}\n{journal}")
         })
     }
 }

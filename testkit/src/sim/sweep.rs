@@ -22,7 +22,7 @@ pub(super) enum Mismatch {
     Order { earlier: usize, later: usize },
     /// The reply matches none of the states after `from` to `to` events, which the entity had
     /// during the call.
-    Answer { command: usize, from: usize, to: usize },
+    Reply { command: usize, from: usize, to: usize },
 }
 
 /// Checks commands against a journal of `events` events. `fits(command, n)` returns whether a
@@ -50,7 +50,7 @@ pub(super) fn sweep(
             None => {
                 let to = latest(commands, ended, events);
                 let place = (from..=to).find(|place| fits(n, *place));
-                place.ok_or(Mismatch::Answer { command: n, from, to })?
+                place.ok_or(Mismatch::Reply { command: n, from, to })?
             }
         };
         let far = effects.last().is_none_or(|(_, last, _)| *last < place);
@@ -101,7 +101,7 @@ mod tests {
         let at = |seen: usize| sweep(&commands, 3, |_, place| place == seen);
         assert_eq!(at(1), Ok(()));
         assert_eq!(at(2), Ok(()));
-        let misfit = Mismatch::Answer { command: 2, from: 1, to: 2 };
+        let misfit = Mismatch::Reply { command: 2, from: 1, to: 2 };
         assert_eq!(at(0), Err(misfit.clone()), "the first write had ended");
         assert_eq!(at(3), Err(misfit), "the third write had not started");
     }
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(seen([0, 0]), Ok(()));
         assert_eq!(seen([0, 1]), Ok(()));
         assert_eq!(seen([1, 1]), Ok(()));
-        assert_eq!(seen([1, 0]), Err(Mismatch::Answer { command: 2, from: 1, to: 1 }));
+        assert_eq!(seen([1, 0]), Err(Mismatch::Reply { command: 2, from: 1, to: 1 }));
     }
 
     #[test]

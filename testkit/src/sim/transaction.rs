@@ -111,8 +111,8 @@ impl World {
                 (repeatable, Err(error))
                     if Instant::now() <= end && is_transient(&error, repeatable) => {}
                 (_, result) => {
-                    let answered = matches!(result, Ok(_) | Err(TransactionError::Vetoed(_)));
-                    notes.count("transactions_answered", u64::from(counts && answered));
+                    let replied = matches!(result, Ok(_) | Err(TransactionError::Vetoed(_)));
+                    notes.count("transactions_answered", u64::from(counts && replied));
                     return result;
                 }
             }
@@ -149,7 +149,7 @@ async fn once<T>(
         inner.violated(format!("V: node {node} never responded to a transaction"));
     }
     let result = ran.unwrap_or_else(|| Err(unknown_outcome()));
-    inner.say(31, || {
+    inner.log_step(31, || {
         let came = result.as_ref().map_or_else(ToString::to_string, |_| "committed".to_owned());
         format!("{} at node {}: {came}", id.as_str(), process.node)
     });

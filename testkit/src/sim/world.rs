@@ -49,7 +49,7 @@ pub(super) struct Inner {
     pub(super) seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
-    struck: Mutex<Vec<InjectedFault>>,
+    injected: Mutex<Vec<InjectedFault>>,
     pub(super) notes: Notes,
     pub(super) subjects: Subjects,
     /// Values shared between the application and the test, by name.
@@ -74,7 +74,7 @@ pub(super) struct ManualFaults {
     /// Nodes whose log the nemesis is currently failing.
     pub(super) failing: BTreeSet<NodeId>,
     /// Number of nemesis faults that cut each link since the last `heal`.
-    struck: BTreeMap<(NodeId, NodeId), u32>,
+    injected: BTreeMap<(NodeId, NodeId), u32>,
     healed: u32,
 }
 
@@ -98,7 +98,7 @@ impl Inner {
             setup,
             seed,
             only,
-            struck: Mutex::default(),
+            injected: Mutex::default(),
             notes: Notes::new(rng, keeps),
             subjects: Subjects::default(),
             shared: Mutex::default(),
@@ -136,8 +136,8 @@ impl Inner {
         self.ending.load(Ordering::Relaxed)
     }
 
-    pub(super) fn struck(&self) -> MutexGuard<'_, Vec<InjectedFault>> {
-        self.struck.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn injected(&self) -> MutexGuard<'_, Vec<InjectedFault>> {
+        self.injected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of unavailable nodes.
@@ -155,7 +155,7 @@ impl Inner {
     pub(super) fn cut_for(self: &Arc<Self>, lines: Vec<(NodeId, NodeId)>, time: Duration) {
         for (from, to) in &lines {
             self.machines.net.cut(*from, *to);
-            *self.broken().struck.entry((*from, *to)).or_default() += 1;
+            *self.broken().injected.entry((*from, *to)).or_default() += 1;
         }
         let (inner, healed) = (self.clone(), self.broken().healed);
         tokio::spawn(async move {
@@ -165,9 +165,9 @@ impl Inner {
                 return;
             }
             for line in lines {
-                let struck = broken.struck.entry(line).or_default();
-                *struck = struck.saturating_sub(1);
-                if *struck == 0 && !broken.cut.contains(&line) {
+                let injected = broken.injected.entry(line).or_default();
+                *injected = injected.saturating_sub(1);
+                if *injected == 0 && !broken.cut.contains(&line) {
                     inner.machines.net.restore_link(line.0, line.1);
                 }
             }
@@ -202,8 +202,8 @@ impl Site for Inner {
         &self.machines
     }
 
-    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
-        self.notes.say(mark, text);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
+        self.notes.log_step(mark, text);
     }
 
     fn violated(&self, what: String) {
@@ -225,7 +225,7 @@ impl Site for Inner {
         if !disk.has_failed() && !disk.is_limited() {
             return self.violated(what);
         }
-        self.say(10, || what);
+        self.log_step(10, || what);
         self.stop(process.node, Stop::Killed);
         self.back_after(process.node, POLL_INTERVAL);
     }
@@ -397,8 +397,14 @@ impl World {
     /// entities' deduplication windows age by the same amount. Timers, leases and timeouts are not
     /// affected.
     pub fn advance_wall_clock(&self, time: Duration) {
-        self.inner.say(61, || format!("all wall clocks advance by {time:?}"));
+        self.inner.log_step(61, || format!("all wall clocks advance by {time:?}"));
         (1..=self.nodes()).for_each(|node| self.sim(node).advance_wall_clock(time));
+    }
+
+    /// The former name of [`advance_wall_clock`](Self::advance_wall_clock).
+    #[deprecated(note = "renamed to `advance_wall_clock`")]
+    pub fn pass(&self, time: Duration) {
+        self.advance_wall_clock(time)
     }
 
     /// Waits until a condition is true. Reports a violation if that takes longer than `within`.
@@ -422,7 +428,13 @@ impl World {
         let line = line.into();
         let mark =
             line.bytes().fold(100, |sum, byte| crate::simulator::rng::mix(sum ^ u64::from(byte)));
-        self.inner.say(mark, || line);
+        self.inner.log_step(mark, || line);
+    }
+
+    /// The former name of [`trace`](Self::trace).
+    #[deprecated(note = "renamed to `trace`")]
+    pub fn say(&self, line: impl Into<String>) {
+        self.trace(line)
     }
 
     // ----- fault injection
@@ -459,7 +471,7 @@ impl World {
     /// Blocks traffic between two sets of nodes in both directions, until [`heal`](Self::heal).
     pub fn partition(&self, one: &[u32], other: &[u32]) {
         self.inner.notes.fault("partition");
-        self.inner.say(53, || format!("{one:?} and {other:?} are partitioned"));
+        self.inner.log_step(53, || format!("{one:?} and {other:?} are partitioned"));
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.cut_link(a, b);
             self.cut_link(b, a);
@@ -475,14 +487,15 @@ impl World {
     /// Blocks traffic from one node to another in one direction, until [`heal`](Self::heal).
     pub fn cut(&self, from: u32, to: u32) {
         self.inner.notes.fault("cut");
-        self.inner.say(53, || format!("cut from node {from} to {to}"));
+        self.inner.log_step(53, || format!("cut from node {from} to {to}"));
         self.cut_link(from, to);
     }
 
     /// Delays all further frames from one node to another by `delay`.
     pub fn slow_link(&self, from: u32, to: u32, delay: Duration) {
         self.inner.notes.fault("slow_link");
-        self.inner.say(57, || format!("the link from node {from} to {to} is delayed by {delay:?}"));
+        self.inner
+            .log_step(57, || format!("the link from node {from} to {to} is delayed by {delay:?}"));
         self.inner.machines.net.slow(self.id(from), self.id(to), delay, 0);
     }
 
@@ -496,14 +509,14 @@ impl World {
     /// Sets how far a node's clock is ahead, in milliseconds. A negative value sets it behind.
     pub fn skew_clock(&self, node: u32, ms: i64) {
         self.inner.notes.fault("skew");
-        self.inner.say(58, || format!("node {node}'s clock is {ms} ms ahead"));
+        self.inner.log_step(58, || format!("node {node}'s clock is {ms} ms ahead"));
         self.sim(node).set_skew_ms(ms);
     }
 
     /// Makes a node's disk full until [`heal`](Self::heal).
     pub fn fill_disk(&self, node: u32) {
         self.inner.notes.fault("disk_full");
-        self.inner.say(59, || format!("node {node}'s disk is full"));
+        self.inner.log_step(59, || format!("node {node}'s disk is full"));
         self.inner.broken().full.insert(self.id(node));
         let disk = self.disk(node);
         disk.set_capacity(Some(disk.used_bytes()));
@@ -512,7 +525,7 @@ impl World {
     /// Stalls a node's disk for `time`, or until [`heal`](Self::heal).
     pub fn stall_disk(&self, node: u32, time: Duration) {
         self.inner.notes.fault("disk_slow");
-        self.inner.say(60, || format!("node {node}'s disk stalls for {time:?}"));
+        self.inner.log_step(60, || format!("node {node}'s disk stalls for {time:?}"));
         self.sim(node).stall(time);
     }
 

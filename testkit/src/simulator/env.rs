@@ -114,6 +114,12 @@ impl SimEnv {
         self.clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
     }
 
+    /// The former name of [`advance_wall_clock`](Self::advance_wall_clock).
+    #[deprecated(note = "renamed to `advance_wall_clock`")]
+    pub fn pass(&self, time: Duration) {
+        self.advance_wall_clock(time)
+    }
+
     /// Pauses the node's workers for `time`, simulating a disk that is slow to sync. Work submitted
     /// to them waits.
     pub fn stall(&self, time: Duration) {

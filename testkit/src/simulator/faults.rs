@@ -48,7 +48,7 @@ pub(crate) trait Nodes: Send + Sync + 'static {
 
     /// Records a step. The mark always goes into the trace hash; the text is printed only when
     /// tracing.
-    fn say(&self, mark: u64, text: impl FnOnce() -> String);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String);
 
     /// Starts a node's process unless it is running.
     fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()>;
@@ -113,7 +113,7 @@ pub(crate) fn crash_many<N: Nodes>(world: &Arc<N>, but: NodeId, rng: &mut Rng) {
 /// Cuts power to all nodes and restores it shortly afterwards. Called when an acknowledgement is
 /// received.
 pub(crate) fn crash_at_ack<N: Nodes>(world: &Arc<N>, mut rng: Rng) {
-    world.say(52, || "all nodes lose power right after an acknowledgement".into());
+    world.log_step(52, || "all nodes lose power right after an acknowledgement".into());
     for id in all(world) {
         down(world, id, Stop::Crashed, 1 + rng.below(40));
     }
@@ -202,7 +202,7 @@ pub(crate) fn cut<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
 
 fn cut_for<N: Nodes>(world: &Arc<N>, links: Vec<(NodeId, NodeId)>, for_ms: u64) {
     let text = || links.iter().map(|(a, b)| format!("{a}>{b}")).collect::<Vec<_>>().join(" ");
-    world.say(53, || format!("cut for {for_ms} ms: {}", text()));
+    world.log_step(53, || format!("cut for {for_ms} ms: {}", text()));
     links.iter().for_each(|(from, to)| world.net().cut(*from, *to));
     let world = world.clone();
     tokio::spawn(async move {
@@ -252,7 +252,7 @@ pub(crate) fn fail_sync<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) {
 pub(crate) async fn corrupt_log<N: Nodes>(world: &Arc<N>, node: NodeId, rng: &mut Rng) -> bool {
     let sim = world.sim(node);
     let Some((path, at)) = durable_byte(sim.disk(), rng) else { return false };
-    world.say(63, || format!("node {node}: corrupting byte {at} of {}", path.display()));
+    world.log_step(63, || format!("node {node}: corrupting byte {at} of {}", path.display()));
     sim.disk().flip_bit(&path, at as u64, rng.below(8) as u32);
     if rng.chance(0.5) {
         sleep(ms(rng.below(300))).await;

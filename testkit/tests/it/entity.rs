@@ -58,7 +58,7 @@ struct Balance {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Refused {
+enum Rejected {
     OverLimit { limit: u64 },
     NotEnough { cents: u64 },
 }
@@ -70,7 +70,7 @@ struct Deposit {
 }
 
 #[derive(Command)]
-#[command(reply = Result<u64, Refused>)]
+#[command(reply = Result<u64, Rejected>)]
 struct Withdraw {
     cents: u64,
 }
@@ -98,7 +98,7 @@ struct DepositLater {
 }
 
 #[derive(Command)]
-#[command(reply = Result<(), Refused>)]
+#[command(reply = Result<(), Rejected>)]
 struct Transfer {
     to: String,
     cents: u64,
@@ -141,10 +141,10 @@ impl EventSourced for Account {
     }
 }
 
-fn check(state: &Balance, cents: u64) -> Result<(), Refused> {
+fn check(state: &Balance, cents: u64) -> Result<(), Rejected> {
     match state.limit {
-        Some(limit) if cents > limit => Err(Refused::OverLimit { limit }),
-        _ if cents > state.cents => Err(Refused::NotEnough { cents: state.cents }),
+        Some(limit) if cents > limit => Err(Rejected::OverLimit { limit }),
+        _ if cents > state.cents => Err(Rejected::NotEnough { cents: state.cents }),
         _ => Ok(()),
     }
 }
@@ -162,7 +162,7 @@ impl Handle<Withdraw> for Account {
         state: &Balance,
         Withdraw { cents }: Withdraw,
         _: &Context,
-    ) -> Effect<Self, Result<u64, Refused>> {
+    ) -> Effect<Self, Result<u64, Rejected>> {
         match check(state, cents) {
             Ok(()) => Self::persist(Moved::Withdrawn { cents }).reply(|state| Ok(state.cents)),
             Err(rejected) => Effect::reply(Err(rejected)),
@@ -202,7 +202,7 @@ impl Handle<Transfer> for Account {
         state: &Balance,
         Transfer { to, cents }: Transfer,
         _: &Context,
-    ) -> Effect<Self, Result<(), Refused>> {
+    ) -> Effect<Self, Result<(), Rejected>> {
         match check(state, cents) {
             Ok(()) => Self::persist(Moved::Withdrawn { cents })
                 .send::<Account, _>(to, Deposit { cents })
@@ -250,7 +250,7 @@ fn command_returns_events_states_and_reply() {
     assert_eq!((record.seq, &*record.event.tags), (Seq(1), &["deposited".to_owned()][..]));
 
     let ran = kit.run(Withdraw { cents: 600 });
-    assert_eq!(ran.reply(), &Err(Refused::NotEnough { cents: 500 }));
+    assert_eq!(ran.reply(), &Err(Rejected::NotEnough { cents: 500 }));
     assert_eq!(ran.events(), []);
     assert_eq!(ran.state(), ran.state_before());
     assert_eq!(kit.events(), [Moved::Deposited { cents: 500 }]);
@@ -273,7 +273,7 @@ fn starts_from_given_events() {
     let given = [Moved::Deposited { cents: 1_000 }, Moved::LimitSet { cents: 300 }];
     let mut kit = EntityTestKit::builder(Account::default()).given_events(given).start();
     let ran = kit.run(Withdraw { cents: 301 });
-    assert_eq!(ran.reply(), &Err(Refused::OverLimit { limit: 300 }));
+    assert_eq!(ran.reply(), &Err(Rejected::OverLimit { limit: 300 }));
     assert_eq!(ran.state_before(), &Balance { cents: 1_000, limit: Some(300) });
     assert_eq!(kit.run(Withdraw { cents: 300 }).revision(), Seq(3));
 }

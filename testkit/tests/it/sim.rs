@@ -261,8 +261,9 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
     // Write more than the log has preallocated.
     for page in 0..40 {
-        let diary = world.entity::<Diary>(page.to_string()).retry_timeout(Duration::from_secs(3));
-        let written = async || diary.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
+        let scheduler =
+            world.entity::<Diary>(page.to_string()).retry_timeout(Duration::from_secs(3));
+        let written = async || scheduler.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
         world.until("a page is written", Duration::from_secs(60), written).await;
     }
 }
@@ -853,14 +854,14 @@ fn seed_replays_with_selected_faults() {
 /// Runs the same test as `sim --scenario app`.
 #[test]
 fn app_scenario_passes() {
-    let mut refused = 0;
+    let mut rejected = 0;
     for seed in 0..10 {
         let report = purses::run(seed, false);
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(report.checked > 50, "seed {seed}: {report:?}");
-        refused += report.counts["a purse had not enough"];
+        rejected += report.counts["a purse had not enough"];
     }
-    assert!(refused > 0, "the report includes the test's marks");
+    assert!(rejected > 0, "the report includes the test's marks");
 }
 
 /// A cluster that cannot form is reported like any other violation.
@@ -1214,17 +1215,17 @@ fn unreliable_endpoint_injects_faults() {
         let mailer = Endpoint::new(&world, faults, move |mail: &u64| {
             count.fetch_add(*mail, Ordering::Relaxed)
         });
-        let (mut refused, mut lost) = (0, 0);
+        let (mut rejected, mut lost) = (0, 0);
         for mail in 0..200_u64 {
             match mailer.call(mail).await {
                 Ok(_) => {}
-                Err(duractor_testkit::sim::CallFailed::Refused) => refused += 1,
+                Err(duractor_testkit::sim::CallFailed::Refused) => rejected += 1,
                 Err(duractor_testkit::sim::CallFailed::TimedOut) => lost += 1,
             }
         }
         let received = mailer.received();
         let doubled = received.windows(2).filter(|two| two[0] == two[1]).count();
-        assert!(refused > 10 && lost > 10 && doubled > 10, "{refused} {lost} {doubled}");
+        assert!(rejected > 10 && lost > 10 && doubled > 10, "{rejected} {lost} {doubled}");
         assert_eq!(received.iter().sum::<u64>(), seen.load(Ordering::Relaxed));
         mailer.set_down(true);
         assert!(mailer.call(7).await.is_err());

@@ -97,9 +97,9 @@ impl Found {
     }
 
     /// Records a valid request that was rejected.
-    pub fn refused(&mut self, refusal: &str) {
+    pub fn refused(&mut self, rejection: &str) {
         self.different += 1;
-        self.example(format!("rejected: {refusal}"));
+        self.example(format!("rejected: {rejection}"));
     }
 
     /// Records any other fault.

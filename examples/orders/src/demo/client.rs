@@ -87,7 +87,7 @@ impl Server {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RetryStats {
     /// Attempts whose connection failed.
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     /// Attempts that got a 503 response.
     pub(crate) busy: u64,
     /// Attempts that were sent but got no response.
@@ -103,7 +103,7 @@ pub(crate) struct RetryStats {
 /// Reason why an attempt got no response.
 enum Failed {
     /// The request was not sent, because no server is listening.
-    Refused(String),
+    Rejected(String),
     Cut(String),
 }
 
@@ -181,8 +181,8 @@ impl Client {
                     self.shared.retry_stats().took(begun.elapsed());
                     return Ok(response);
                 }
-                Err(Failed::Refused(cause)) => {
-                    self.shared.retry_stats().refused += 1;
+                Err(Failed::Rejected(cause)) => {
+                    self.shared.retry_stats().rejected += 1;
                     cause
                 }
                 Err(Failed::Cut(cause)) => {
@@ -208,7 +208,7 @@ impl Client {
         key: Option<&str>,
         body: &Value,
     ) -> Result<Reply, Failed> {
-        let none = || Failed::Refused("there is no server".to_owned());
+        let none = || Failed::Rejected("there is no server".to_owned());
         let address = self.shared.next_address().ok_or_else(none)?;
         let mut request = Request::builder().method(method).uri(format!("http://{address}{path}"));
         if let Some(key) = key {
@@ -220,12 +220,12 @@ impl Client {
             request = request.header(CONTENT_TYPE, "application/json");
             Body::from(body.to_string())
         };
-        let request = request.body(body).map_err(|error| Failed::Refused(error.to_string()))?;
+        let request = request.body(body).map_err(|error| Failed::Rejected(error.to_string()))?;
         let exchange = async {
             let response = self.pool.request(request).await;
             if response.as_ref().is_err_and(|error| error.is_connect()) {
                 self.shared.avoid(address, UNREACHABLE_BACKOFF);
-                return Err(Failed::Refused(format!("{address} is not listening")));
+                return Err(Failed::Rejected(format!("{address} is not listening")));
             }
             self.shared.sent.fetch_add(1, Relaxed);
             let response = response.map_err(cut)?;

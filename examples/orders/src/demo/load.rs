@@ -47,7 +47,7 @@ pub(crate) struct Done {
     /// How many of its requests were acknowledged.
     pub(crate) steps: u64,
     /// A valid request that was rejected. No further requests were sent.
-    refusal: Option<String>,
+    rejection: Option<String>,
 }
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
@@ -129,7 +129,7 @@ impl Work {
 
     async fn place_order(&self, number: u32) -> Result<Done, String> {
         let (nothing, no_id) = (Expected::default(), String::new());
-        let mut done = Done { number: Some(number), expected: nothing, steps: 0, refusal: None };
+        let mut done = Done { number: Some(number), expected: nothing, steps: 0, rejection: None };
         let all = steps(number);
         let left = all.len();
         for (count, step) in (0..).zip(all) {
@@ -141,7 +141,7 @@ impl Work {
             let key = key(number, count);
             let response = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
             let (StatusCode::OK | StatusCode::CREATED, order) = response else {
-                done.refusal =
+                done.rejection =
                     Some(format!("{} {path}: {}: {}", step.method, response.0, response.1));
                 // The kills are timed by request count, so count the requests that will not be
                 // sent.
@@ -255,10 +255,10 @@ pub(crate) async fn check_all(
         });
     }
     for (place, actual) in all(checkers).await? {
-        let Done { expected, refusal, .. } = &orders[place];
+        let Done { expected, rejection, .. } = &orders[place];
         found.compare(expected, &actual);
-        if let Some(refusal) = refusal {
-            found.refused(refusal);
+        if let Some(rejection) = rejection {
+            found.refused(rejection);
         }
     }
     Ok(found)
@@ -305,5 +305,5 @@ pub(crate) fn never_placed(number: u32) -> Done {
     let id = format!("{number:032x}");
     let events = steps(number)[0].events.clone();
     let expected = Expected { id, events, ..Expected::default() };
-    Done { number: None, expected, steps: 0, refusal: None }
+    Done { number: None, expected, steps: 0, rejection: None }
 }

@@ -69,10 +69,10 @@ async fn drain(change: &Change) -> Result<(), String> {
 
 /// Prints the clients' retry statistics, and records interrupted or late requests as faults.
 pub(super) fn check_retry_stats(client: &Client, found: &mut Found) {
-    let RetryStats { refused, busy, cut, example, late, worst_ms } = client.retry_stats();
+    let RetryStats { rejected, busy, cut, example, late, worst_ms } = client.retry_stats();
     let failed = cut + late;
     println!(
-        "  {failed} requests failed; retried: {refused} after a connection failure, {busy} after \
+        "  {failed} requests failed; retried: {rejected} after a connection failure, {busy} after \
          a 503; the slowest took {worst_ms} ms"
     );
     if failed > 0 {

@@ -72,7 +72,7 @@ pub(crate) struct ClusterContext {
     pub(crate) gate: Arc<PeerFilter>,
     pub(crate) calls: RpcClient,
     pub(crate) groups: Arc<dyn Groups>,
-    pub(crate) tenancy: HookRegistry,
+    pub(crate) hook_registry: HookRegistry,
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
     identity: Mutex<Identity>,
@@ -97,7 +97,7 @@ pub(crate) struct ClusterContext {
     /// When each unreachable member was last known to be reachable.
     lost: Mutex<BTreeMap<Member, Instant>>,
     /// The unhealthy members, which should not lead, each with the reason.
-    sick: Mutex<BTreeMap<Member, String>>,
+    unhealthy: Mutex<BTreeMap<Member, String>>,
     /// The latest balance status from the leader of shard 0, with its term and arrival time.
     overview: Mutex<Option<(Term, BalanceStatus, Instant)>>,
     /// This node's load counters.
@@ -143,7 +143,7 @@ impl ClusterContext {
             gate,
             calls,
             groups,
-            tenancy: HookRegistry::new(),
+            hook_registry: HookRegistry::new(),
             clients: ConnectedClients::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
@@ -157,7 +157,7 @@ impl ClusterContext {
             leading: Mutex::new(Term(0)),
             silent: Mutex::default(),
             lost: Mutex::default(),
-            sick: Mutex::default(),
+            unhealthy: Mutex::default(),
             overview: Mutex::default(),
             load: OnceLock::new(),
             stopping: AtomicBool::new(false),
@@ -262,7 +262,7 @@ impl ClusterContext {
     /// Returns whether shards led by this node would stall because its entities are not running
     /// yet.
     fn cannot_lead(&self) -> bool {
-        matches!(self.tenancy.present(), HookLookup::Unavailable)
+        matches!(self.hook_registry.present(), HookLookup::Unavailable)
     }
 
     /// Returns the reason why the log has stopped, if it has.
@@ -373,8 +373,8 @@ impl ClusterContext {
         let overview = self.overview()?;
         let state = self.state();
         let member = |name: &str| state.members.keys().copied().find(|m| m.to_string() == name);
-        let sick = overview.sights.into_iter();
-        Some(sick.filter_map(|sight| Some((member(&sight.member)?, sight.sick?))).collect())
+        let unhealthy = overview.sights.into_iter();
+        Some(unhealthy.filter_map(|sight| Some((member(&sight.member)?, sight.sick?))).collect())
     }
 
     /// Builds the view on which the leader of shard 0 bases its decisions.
@@ -394,7 +394,7 @@ impl ClusterContext {
         let busy = lock(&self.busy);
         View {
             down: self.down(now, &up, &about),
-            sick: lock(&self.sick).clone(),
+            sick: lock(&self.unhealthy).clone(),
             up,
             groups,
             busy: busy.keys().copied().collect(),
@@ -466,8 +466,8 @@ impl ClusterContext {
         }
     }
 
-    pub(crate) fn set_unhealthy(&self, sick: BTreeMap<Member, String>) {
-        *lock(&self.sick) = sick;
+    pub(crate) fn set_unhealthy(&self, unhealthy: BTreeMap<Member, String>) {
+        *lock(&self.unhealthy) = unhealthy;
     }
 
     /// Registers the start of a shard's step. Returns `false` if one is already in progress.
@@ -554,11 +554,11 @@ impl ClusterContext {
     }
 
     /// Records that a peer rejected this node. A permanent rejection ends the node's membership.
-    pub(crate) fn rejected_by(&self, by: Member, refusal: RejectReason) {
-        self.problem(&format!("rejected by {by}"), Some(refusal.to_string()));
-        lock(&self.rejections).insert(by, refusal.clone());
-        if refusal.is_final() && self.removal.set(refusal.clone()).is_ok() {
-            tracing::error!(%refusal, "this node is no longer a cluster member");
+    pub(crate) fn rejected_by(&self, by: Member, rejection: RejectReason) {
+        self.problem(&format!("rejected by {by}"), Some(rejection.to_string()));
+        lock(&self.rejections).insert(by, rejection.clone());
+        if rejection.is_final() && self.removal.set(rejection.clone()).is_ok() {
+            tracing::error!(%rejection, "this node is no longer a cluster member");
             for peer in self.gate.peers() {
                 self.gate.expel(peer);
             }

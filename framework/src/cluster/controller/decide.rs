@@ -46,17 +46,17 @@ impl Decider {
     }
 
     /// Handles a request that only the leader of shard 0 can decide.
-    pub(crate) async fn answer(&mut self, from: Member, request: Request) -> Reply {
+    pub(crate) async fn response(&mut self, from: Member, request: Request) -> Reply {
         match self.decide(from, request).await {
             Ok(reply) => reply,
-            Err(ClusterError::Refused(refusal)) => Reply::Refused { refusal },
+            Err(ClusterError::Refused(rejection)) => Reply::Rejected { rejection },
             Err(error) => {
                 let reason = error.to_string();
-                let refusal = match error.commit_status() {
+                let rejection = match error.commit_status() {
                     duractor_journal::CommitStatus::None => RejectReason::NotNow { reason },
                     duractor_journal::CommitStatus::Unknown => RejectReason::Unfinished { reason },
                 };
-                Reply::Refused { refusal }
+                Reply::Rejected { rejection }
             }
         }
     }
@@ -82,9 +82,9 @@ impl Decider {
                 self.moved(from, address).await?;
                 Ok(Reply::Done)
             }
-            Request::Standing { member } => {
+            Request::MembershipStatus { member } => {
                 let phase = self.records.state.phase_of(member);
-                Ok(Reply::Standing { present: phase.is_some_and(|p| p != Phase::Removed) })
+                Ok(Reply::MembershipStatus { present: phase.is_some_and(|p| p != Phase::Removed) })
             }
             Request::Operate { operation, reason } => self.operate(operation, reason).await,
             Request::Forecast { what_if } => {

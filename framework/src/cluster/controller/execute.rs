@@ -61,7 +61,7 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
             let request = Request::Order { revision, shard, order, basis, hops: None };
             ours.calls.ask(leader, request, wait).await.map(|_| ())
         };
-        let failure = done.err().map(|refusal| refusal.to_string());
+        let failure = done.err().map(|rejection| rejection.to_string());
         let failed = failure.is_some();
         ours.incident(&shard.to_string(), failure);
         if failed {
@@ -93,7 +93,7 @@ pub(crate) fn order(
     (order, basis): (Order, Option<Basis>),
 ) {
     let known = shared.state().revision;
-    let refusal = if revision < known {
+    let rejection = if revision < known {
         Some(format!(
             "the order is based on revision {revision}, but this node already has revision \
              {known}"
@@ -103,9 +103,9 @@ pub(crate) fn order(
     } else {
         None
     };
-    if let Some(reason) = refusal {
-        let reply = Reply::Refused { refusal: RejectReason::NotNow { reason } };
-        shared.calls.tell(from, &Message::Answer { id, reply });
+    if let Some(reason) = rejection {
+        let reply = Reply::Rejected { rejection: RejectReason::NotNow { reason } };
+        shared.calls.tell(from, &Message::Response { id, reply });
         return;
     }
     let ours = shared.clone();
@@ -133,9 +133,9 @@ fn respond_after(
     shared.spawn(async move {
         let reply = match work.await {
             Ok(()) => Reply::Done,
-            Err(refusal) => Reply::Refused { refusal },
+            Err(rejection) => Reply::Rejected { rejection },
         };
-        ours.calls.tell(from, &Message::Answer { id, reply });
+        ours.calls.tell(from, &Message::Response { id, reply });
     });
 }
 
@@ -158,7 +158,7 @@ async fn run(
             let reason = error.to_string();
             RejectReason::Unfinished { reason }
         }),
-        Err(refusal) => Err(refusal),
+        Err(rejection) => Err(rejection),
     }
 }
 
@@ -277,8 +277,8 @@ fn check_successor(
 /// the others go. Stops trying `within` after the singletons have finished.
 pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
     let mut given: BTreeMap<Member, usize> = BTreeMap::new();
-    let is_finishing = |shard| match shared.tenancy.present() {
-        HookLookup::HandoffHooks(tenant) => tenant.is_finishing(shard),
+    let is_finishing = |shard| match shared.hook_registry.present() {
+        HookLookup::HandoffHooks(hooks) => hooks.is_finishing(shard),
         HookLookup::NoHooks | HookLookup::Unavailable => false,
     };
     let work = async {
@@ -341,8 +341,8 @@ async fn attempt(
 ) -> Result<(), JournalError> {
     let shard = group.shard;
     let limit = Duration::from_millis(shared.config.timing.operation_timeout_ms);
-    let tenant = match (shared.tenancy.present(), &order) {
-        (HookLookup::HandoffHooks(tenant), _) => Some(tenant),
+    let hooks = match (shared.hook_registry.present(), &order) {
+        (HookLookup::HandoffHooks(hooks), _) => Some(hooks),
         // Transfers are also allowed while the node starts, which can be slow: nothing runs there
         // that must stop, and the shards that it leads are not being served.
         (HookLookup::NoHooks, _) | (HookLookup::Unavailable, Order::Transfer { .. }) => None,
@@ -359,10 +359,10 @@ async fn attempt(
                 if group.voters == voters && group.learners == learners && !group.changing {
                     return Ok(());
                 }
-                change_members(shared, tenant, &group, (voters, learners), cancelled).await
+                change_members(shared, hooks, &group, (voters, learners), cancelled).await
             }
             Order::Transfer { to } => {
-                transfer(shared, tenant, (shard, to), SINGLETON_GRACE.min(limit / 4)).await
+                transfer(shared, hooks, (shard, to), SINGLETON_GRACE.min(limit / 4)).await
             }
         }
     };
@@ -376,15 +376,15 @@ async fn attempt(
 /// outside the log, and finally changes the voters. It can be cancelled until the last step.
 async fn change_members(
     shared: &ClusterContext,
-    tenant: Option<Arc<dyn HandoffHooks>>,
+    hooks: Option<Arc<dyn HandoffHooks>>,
     group: &GroupStatus,
     (voters, learners): (BTreeSet<Member>, BTreeSet<Member>),
     cancelled: &Notify,
 ) -> Result<(), JournalError> {
     let shard = group.shard;
     if group.voters == voters {
-        if let Some(tenant) = tenant {
-            tenant.cancel_preparation(shard);
+        if let Some(hooks) = hooks {
+            hooks.cancel_preparation(shard);
         }
         return shared.groups.change_members(shard, voters, learners).await;
     }
@@ -393,18 +393,18 @@ async fn change_members(
     if replicas != group.learners {
         shared.groups.change_members(shard, group.voters.clone(), replicas).await?;
     }
-    let refused = |reason| JournalError::Membership { shard, reason };
+    let rejected = |reason| JournalError::Membership { shard, reason };
     let prepare = async {
         shared.groups.catch_up(shard, joining.clone()).await?;
-        let Some(tenant) = tenant else { return Ok(None) };
-        let prepared = tenant.prepare(shard, group.term, voters.clone(), joining);
-        let prepared = prepared.await.map_err(refused)?;
+        let Some(hooks) = hooks else { return Ok(None) };
+        let prepared = hooks.prepare(shard, group.term, voters.clone(), joining);
+        let prepared = prepared.await.map_err(rejected)?;
         // Another leader may delete events whose snapshots the new voters were not asked to fetch.
         let same = shared.groups.group(shard).term == group.term;
         if same {
             Ok(Some(prepared))
         } else {
-            Err(refused("the leadership changed during the operation".into()))
+            Err(rejected("the leadership changed during the operation".into()))
         }
     };
     let prepared = tokio::select! {
@@ -422,11 +422,11 @@ async fn change_members(
 /// two nodes at once.
 async fn transfer(
     shared: &ClusterContext,
-    tenant: Option<Arc<dyn HandoffHooks>>,
+    hooks: Option<Arc<dyn HandoffHooks>>,
     (shard, to): (ShardId, Member),
     finish: Duration,
 ) -> Result<(), JournalError> {
-    let Some(tenant) = tenant else { return shared.groups.transfer_leadership(shard, to).await };
-    let _kept = tenant.hand_over(shard, to, finish).await;
+    let Some(hooks) = hooks else { return shared.groups.transfer_leadership(shard, to).await };
+    let _kept = hooks.hand_over(shard, to, finish).await;
     shared.groups.transfer_leadership(shard, to).await
 }

@@ -85,11 +85,11 @@ impl HookRegistry {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn take(&self, tenant: Weak<dyn HandoffHooks>) {
-        *self.lock() = Registration::Entities(tenant);
+    pub(crate) fn take(&self, hooks: Weak<dyn HandoffHooks>) {
+        *self.lock() = Registration::Entities(hooks);
     }
 
-    pub(crate) fn nobody(&self) {
+    pub(crate) fn no_members(&self) {
         *self.lock() = Registration::NoHooks;
     }
 
@@ -97,8 +97,8 @@ impl HookRegistry {
         match &*self.lock() {
             Registration::Expected => HookLookup::Unavailable,
             Registration::NoHooks => HookLookup::NoHooks,
-            Registration::Entities(tenant) => {
-                tenant.upgrade().map_or(HookLookup::Unavailable, HookLookup::HandoffHooks)
+            Registration::Entities(hooks) => {
+                hooks.upgrade().map_or(HookLookup::Unavailable, HookLookup::HandoffHooks)
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Sends this node's identity to a peer.
-pub(crate) fn say_hello(shared: &ClusterContext, peer: Member) {
+pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
     if peer.incarnation != JOINING_INCARNATION {
         let identity = shared.identity();
         let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
@@ -27,10 +27,10 @@ pub(crate) fn say_hello(shared: &ClusterContext, peer: Member) {
 }
 
 /// Expels a peer and sends it the rejection.
-pub(crate) fn reject_peer(shared: &ClusterContext, peer: Member, refusal: RejectReason) {
+pub(crate) fn reject_peer(shared: &ClusterContext, peer: Member, rejection: RejectReason) {
     shared.gate.expel(peer);
     let cluster_id = shared.identity().cluster_id;
-    shared.calls.tell(peer, &Message::Refused { cluster_id, refusal });
+    shared.calls.tell(peer, &Message::Rejected { cluster_id, rejection });
 }
 
 /// Checks that a peer belongs to this cluster.

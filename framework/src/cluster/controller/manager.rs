@@ -21,7 +21,7 @@ use super::{
     decide::Decider,
     execute::{cancel_change, execute_step, handle_transfer_request, order},
     handoff_hooks::HookLookup,
-    handshake::{check_membership, notify_clients, reject_peer, say_hello},
+    handshake::{check_membership, notify_clients, reject_peer, send_hello},
     probe::Prober,
     state_store::StateStore,
 };
@@ -146,16 +146,16 @@ impl Actor for Manager {
             }
             ManagerMessage::Asked { from, id, request: Request::CallOff { shard, keep } } => {
                 cancel_change(&state.shared, shard, keep);
-                state.shared.calls.tell(from, &Message::Answer { id, reply: Reply::Done });
+                state.shared.calls.tell(from, &Message::Response { id, reply: Reply::Done });
             }
             ManagerMessage::Asked { from, id, request } => {
-                let reply = state.decider.answer(from, request).await;
-                state.shared.calls.tell(from, &Message::Answer { id, reply });
+                let reply = state.decider.response(from, request).await;
+                state.shared.calls.tell(from, &Message::Response { id, reply });
             }
             ManagerMessage::Local { request, reply } => {
                 let me = state.shared.me;
                 // The requester may have stopped waiting.
-                let _ = reply.send(state.decider.answer(me, request).await);
+                let _ = reply.send(state.decider.response(me, request).await);
             }
         }
         Ok(())
@@ -190,8 +190,8 @@ impl ManagerState {
     fn follow(&mut self) {
         let (shared, state) = (&self.shared, &self.decider.records.state);
         shared.set_state(state);
-        if let HookLookup::HandoffHooks(tenant) = shared.tenancy.present() {
-            tenant.set_mixed(state.is_mixed());
+        if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
+            hooks.set_mixed(state.is_mixed());
         }
         let present = state.present();
         let others = present.iter().filter(|(member, _)| **member != shared.me);
@@ -206,16 +206,16 @@ impl ManagerState {
         notify_clients(shared);
         for peer in shared.sessions().into_keys() {
             match check_membership(state, peer) {
-                Err(refusal) if peer.incarnation != JOINING_INCARNATION => {
-                    reject_peer(shared, peer, refusal);
+                Err(rejection) if peer.incarnation != JOINING_INCARNATION => {
+                    reject_peer(shared, peer, rejection);
                 }
                 // The first hello may have been lost.
-                _ if !shared.gate.is_admitted(peer) => say_hello(shared, peer),
+                _ if !shared.gate.is_admitted(peer) => send_hello(shared, peer),
                 _ => {}
             }
         }
-        if let Err(refusal) = check_membership(state, shared.me) {
-            shared.rejected_by(shared.me, refusal);
+        if let Err(rejection) = check_membership(state, shared.me) {
+            shared.rejected_by(shared.me, rejection);
         }
     }
 
@@ -313,16 +313,18 @@ impl ManagerState {
     fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let sick = self.health.look(state, view, SickRules::default(), now_ms);
-        for (member, reason) in sick.iter().filter(|(member, _)| !view.sick.contains_key(member)) {
+        let unhealthy = self.health.look(state, view, SickRules::default(), now_ms);
+        for (member, reason) in
+            unhealthy.iter().filter(|(member, _)| !view.sick.contains_key(member))
+        {
             tracing::warn!(%member, reason, "node marked unhealthy; it will not lead shards until \
                                           it recovers");
         }
-        for member in view.sick.keys().filter(|member| !sick.contains_key(member)) {
+        for member in view.sick.keys().filter(|member| !unhealthy.contains_key(member)) {
             tracing::info!(%member, "node is healthy again and may lead shards");
         }
-        self.shared.set_unhealthy(sick.clone());
-        sick
+        self.shared.set_unhealthy(unhealthy.clone());
+        unhealthy
     }
 
     /// Moves a leadership to balance load, if a move is due.

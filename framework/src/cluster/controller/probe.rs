@@ -51,9 +51,9 @@ async fn probe(shared: Arc<ClusterContext>, ask: Vec<Member>, member: Member) {
         let request = Request::Probe { member };
         (helper, calls.ask(helper, request, 2 * PROBE_TIMEOUT).await)
     };
-    let mut answers: FuturesUnordered<_> = ask.into_iter().map(send_probe).collect();
-    while let Some((helper, answer)) = answers.next().await {
-        if answer == Ok(Reply::Probed { answers: true }) {
+    let mut replies: FuturesUnordered<_> = ask.into_iter().map(send_probe).collect();
+    while let Some((helper, response)) = replies.next().await {
+        if response == Ok(Reply::Probed { responds: true }) {
             tracing::debug!(%member, %helper, "another member can reach a member that this node \
                                                cannot");
             return shared.reached_by_another(member);
@@ -67,8 +67,8 @@ pub(crate) async fn handle_probe(
     (from, id): (Member, u64),
     member: Member,
 ) {
-    let answer = shared.calls.ask(member, Request::Which, PROBE_TIMEOUT).await;
+    let response = shared.calls.ask(member, Request::Which, PROBE_TIMEOUT).await;
     let ours = shared.identity().cluster_id;
-    let answers = matches!(answer, Ok(Reply::Cluster { cluster_id, .. }) if cluster_id == ours);
-    shared.calls.tell(from, &Message::Answer { id, reply: Reply::Probed { answers } });
+    let responds = matches!(response, Ok(Reply::Cluster { cluster_id, .. }) if cluster_id == ours);
+    shared.calls.tell(from, &Message::Response { id, reply: Reply::Probed { responds } });
 }

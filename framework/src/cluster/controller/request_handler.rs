@@ -17,7 +17,7 @@ use ractor::ActorRef;
 
 use super::{
     context::{ClusterContext, lock},
-    handshake::{check_peer, client_connected, client_disconnected, reject_peer, say_hello},
+    handshake::{check_peer, client_connected, client_disconnected, reject_peer, send_hello},
     manager::ManagerMessage,
     probe::handle_probe,
 };
@@ -33,17 +33,17 @@ use crate::{
 pub(crate) struct RequestHandler {
     pub(crate) shared: Weak<ClusterContext>,
     pub(crate) manager: ActorRef<ManagerMessage>,
-    pub(crate) rejected: Refused,
+    pub(crate) rejected: Rejected,
 }
 
 /// The rejected peers, each with its last rejection. They repeat their hello on every tick.
 #[derive(Default)]
-pub(crate) struct Refused(Mutex<BTreeMap<Member, RejectReason>>);
+pub(crate) struct Rejected(Mutex<BTreeMap<Member, RejectReason>>);
 
-impl Refused {
+impl Rejected {
     /// Records a rejection and returns whether it differs from the peer's previous one.
-    fn is_new(&self, peer: Member, refusal: &RejectReason) -> bool {
-        lock(&self.0).insert(peer, refusal.clone()).as_ref() != Some(refusal)
+    fn is_new(&self, peer: Member, rejection: &RejectReason) -> bool {
+        lock(&self.0).insert(peer, rejection.clone()).as_ref() != Some(rejection)
     }
 
     fn forget(&self, peer: Member) {
@@ -67,7 +67,7 @@ impl Receiver for RequestHandler {
             }
             Event::Up { peer, session } => {
                 shared.session_up(peer, session);
-                say_hello(&shared, peer);
+                send_hello(&shared, peer);
             }
             Event::Down { peer, session } => {
                 shared.session_down(peer, session);
@@ -100,27 +100,27 @@ impl RequestHandler {
                         shared.gate.admit(from, session);
                         // The first hello may have arrived before the peer was listening.
                         if !known {
-                            say_hello(shared, from);
+                            send_hello(shared, from);
                         }
                     }
-                    Err(refusal) => {
-                        if self.rejected.is_new(from, &refusal) {
-                            tracing::warn!(%from, %refusal, "rejected a peer node");
+                    Err(rejection) => {
+                        if self.rejected.is_new(from, &rejection) {
+                            tracing::warn!(%from, %rejection, "rejected a peer node");
                         }
-                        reject_peer(shared, from, refusal);
+                        reject_peer(shared, from, rejection);
                     }
                 }
             }
             // A node of another cluster cannot remove a member. Its rejection would only hide the
             // same node's response to a hello: that it belongs to another cluster.
-            Message::Refused { cluster_id, refusal }
-                if refusal.is_final() && cluster_id != shared.identity().cluster_id => {}
-            Message::Refused { refusal, .. } => shared.rejected_by(from, refusal),
+            Message::Rejected { cluster_id, rejection }
+                if rejection.is_final() && cluster_id != shared.identity().cluster_id => {}
+            Message::Rejected { rejection, .. } => shared.rejected_by(from, rejection),
             Message::Ask { id, request: Request::Which } => {
                 let identity = shared.identity();
                 let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
                 let reply = Reply::Cluster { cluster_id, cluster };
-                shared.calls.tell(from, &Message::Answer { id, reply });
+                shared.calls.tell(from, &Message::Response { id, reply });
             }
             Message::Ask { id, request: Request::Probe { member } } if known => {
                 shared.spawn(handle_probe(shared.clone(), (from, id), member));
@@ -131,12 +131,14 @@ impl RequestHandler {
                 let _ = self.manager.cast(ManagerMessage::Asked { from, id, request });
             }
             Message::Ask { id, .. } => {
-                let refusal = RejectReason::NotNow {
+                let rejection = RejectReason::NotNow {
                     reason: "the requesting node has not been admitted yet".into(),
                 };
-                shared.calls.tell(from, &Message::Answer { id, reply: Reply::Refused { refusal } });
+                shared
+                    .calls
+                    .tell(from, &Message::Response { id, reply: Reply::Rejected { rejection } });
             }
-            Message::Answer { id, reply } => shared.calls.on_response(from, id, reply),
+            Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
             Message::Report(Report { groups, about, loads }) if known => {
                 shared.reported(from, groups);
                 shared.record_status(from, about, loads);
@@ -190,7 +192,7 @@ mod tests {
     /// each time. Fix: one warning is logged per reason.
     #[test]
     fn repeated_rejection_is_logged_once() {
-        let (rejected, peer, by) = (Refused::default(), Member::new(2, 1), Member::new(2, 2));
+        let (rejected, peer, by) = (Rejected::default(), Member::new(2, 1), Member::new(2, 2));
         let removed = RejectReason::Removed { member: peer };
         assert!(rejected.is_new(peer, &removed));
         assert!(!rejected.is_new(peer, &removed));

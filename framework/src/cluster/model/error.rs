@@ -149,6 +149,10 @@ pub enum RejectReason {
     },
 }
 
+// The former name. A deprecated type alias would break `use Refusal::*`.
+#[doc(hidden)]
+pub use RejectReason as Refusal;
+
 fn list(shards: &[ShardId]) -> String {
     shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
@@ -166,6 +170,13 @@ impl RejectReason {
             RejectReason::Unfinished { .. } => CommitStatus::Unknown,
             _ => CommitStatus::None,
         }
+    }
+
+    /// The former name of [`commit_status`](Self::commit_status).
+    #[deprecated(note = "renamed to `commit_status`")]
+    #[must_use]
+    pub fn effect(&self) -> CommitStatus {
+        self.commit_status()
     }
 }
 
@@ -296,10 +307,17 @@ impl ClusterError {
             ClusterError::TimedOut { .. } | ClusterError::Closed | ClusterError::Snapshots(_) => {
                 CommitStatus::Unknown
             }
-            ClusterError::Refused(refusal) => refusal.commit_status(),
+            ClusterError::Refused(rejection) => rejection.commit_status(),
             ClusterError::Journal(error) => error.commit_status(),
             _ => CommitStatus::None,
         }
+    }
+
+    /// The former name of [`commit_status`](Self::commit_status).
+    #[deprecated(note = "renamed to `commit_status`")]
+    #[must_use]
+    pub fn effect(&self) -> CommitStatus {
+        self.commit_status()
     }
 }
 

@@ -116,6 +116,10 @@ pub struct MemberReport {
     pub disk_full: bool,
 }
 
+/// The former name of [`MemberReport`].
+#[deprecated(note = "renamed to `MemberReport`")]
+pub type About = MemberReport;
+
 #[cfg(test)]
 impl MemberReport {
     /// Returns the report of a healthy node that reaches no peers.

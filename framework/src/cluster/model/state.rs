@@ -88,6 +88,10 @@ pub struct LeaderPreference {
     pub pinned: bool,
 }
 
+/// The former name of [`LeaderPreference`].
+#[deprecated(note = "renamed to `LeaderPreference`")]
+pub type Wish = LeaderPreference;
+
 /// The cluster state, folded from its events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterState {
@@ -234,9 +238,9 @@ impl ClusterState {
                 settings.affinity.extend(affinity.map(|affinity| (*shard, affinity)));
             }
             ClusterEvent::LeaderPreferred { shard, node, pinned, .. } => {
-                let wish = node.map(|node| (*shard, LeaderPreference { node, pinned: *pinned }));
+                let request = node.map(|node| (*shard, LeaderPreference { node, pinned: *pinned }));
                 settings.leaders.remove(shard);
-                settings.leaders.extend(wish);
+                settings.leaders.extend(request);
             }
             _ => {}
         }

@@ -147,7 +147,7 @@ fn takes(state: &ClusterState, view: &View, group: &GroupReport, to: Member) -> 
 
 /// Returns whether the shard has a pinned leader or an affinity.
 fn is_constrained(state: &ClusterState, shard: ShardId) -> bool {
-    let pinned = state.settings.leaders.get(&shard).is_some_and(|wish| wish.pinned);
+    let pinned = state.settings.leaders.get(&shard).is_some_and(|request| request.pinned);
     pinned || state.settings.affinity.contains_key(&shard)
 }
 

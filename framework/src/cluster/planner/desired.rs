@@ -9,8 +9,8 @@ pub(crate) fn placement(state: &ClusterState, view: &View) -> Placement {
     let site = |node| {
         let member = state.newest(node)?;
         let known = state.members.get(&member)?;
-        let sick = view.sick.contains_key(&member);
-        let leads = known.drain.is_none() && !view.is_stopping(member) && !sick;
+        let unhealthy = view.sick.contains_key(&member);
+        let leads = known.drain.is_none() && !view.is_stopping(member) && !unhealthy;
         Some((node, Site { properties: known.properties.clone(), leads }))
     };
     Placement {
@@ -20,6 +20,11 @@ pub(crate) fn placement(state: &ClusterState, view: &View) -> Placement {
         modulo: state.settings.modulo,
         newest_leads: state.settings.newest_leads,
         affinity: state.settings.affinity.clone(),
-        leaders: state.settings.leaders.iter().map(|(shard, wish)| (*shard, wish.node)).collect(),
+        leaders: state
+            .settings
+            .leaders
+            .iter()
+            .map(|(shard, request)| (*shard, request.node))
+            .collect(),
     }
 }

@@ -90,6 +90,10 @@ pub struct RebalancePlan {
     pub shards: u16,
 }
 
+/// The former name of [`RebalancePlan`].
+#[deprecated(note = "renamed to `RebalancePlan`")]
+pub type Forecast = RebalancePlan;
+
 /// Computes the moves that a hypothetical change would cause.
 ///
 /// # Errors
@@ -160,10 +164,10 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
         moves.push(Move { shard, change, reason: reasons.join("; ") });
     }
     if let Some(to) = sharing.get(&place.preferred).filter(|to| **to != group.leader) {
-        let sick = view.sick.get(&group.leader);
-        let sick = sick.map(|why| format!("{} is unhealthy: {why}", group.leader));
+        let unhealthy = view.sick.get(&group.leader);
+        let unhealthy = unhealthy.map(|why| format!("{} is unhealthy: {why}", group.leader));
         let why = || leader_reason(state, group.leader, *to, group.shard, &wanted);
-        let reason = sick.unwrap_or_else(why);
+        let reason = unhealthy.unwrap_or_else(why);
         let change = Change::Leader { from: group.leader.to_string(), to: to.to_string() };
         moves.push(Move { shard, change, reason });
     }
@@ -199,8 +203,10 @@ fn leader_reason(
     if !wanted.contains(&from) {
         return format!("{from} no longer keeps a replica");
     }
-    if let Some(wish) = state.settings.leaders.get(&shard).filter(|wish| wish.node == to.node) {
-        return match wish.pinned {
+    if let Some(request) =
+        state.settings.leaders.get(&shard).filter(|request| request.node == to.node)
+    {
+        return match request.pinned {
             true => format!("{to} is the pinned leader"),
             false => "load is balanced across the nodes".to_owned(),
         };

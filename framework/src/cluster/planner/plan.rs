@@ -91,8 +91,8 @@ impl Planner<'_> {
         // is suspended.
         let up_ms = self.view.up.get(&group.leader).copied().unwrap_or(0);
         let stalled = self.view.is_stopping(group.leader) && up_ms >= self.view.settle_ms;
-        let sick = stalled || self.view.sick.contains_key(&group.leader);
-        if (sick || drained(&group.leader) && has_undrained) && group.voters.iter().any(able) {
+        let unhealthy = stalled || self.view.sick.contains_key(&group.leader);
+        if (unhealthy || drained(&group.leader) && has_undrained) && group.voters.iter().any(able) {
             let to = self.successor(group, &group.voters, place)?;
             return self.transfer(group, to);
         }

@@ -38,6 +38,10 @@ pub struct MemberHealth {
     pub sick: Option<String>,
 }
 
+/// The former name of [`MemberHealth`].
+#[deprecated(note = "renamed to `MemberHealth`")]
+pub type Sight = MemberHealth;
+
 /// Returns all members that any reporting member can reach.
 pub(crate) fn reached(about: &BTreeMap<Member, MemberReport>) -> BTreeSet<Member> {
     about.values().flat_map(|about| about.reaches.iter().copied()).collect()

@@ -176,7 +176,7 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
         group.executing || about.is_none_or(|about| about.revision < drain.revision)
     });
     let changing = of(&|group| group.has(member) && group.changing);
-    let why = if !unknown.is_empty() {
+    let reason = if !unknown.is_empty() {
         format!("no node reports leading {}", list(&unknown))
     } else if !leads.is_empty() {
         format!("the node still leads {}", list(&leads))
@@ -198,8 +198,8 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
         leads,
         keeps,
         done,
-        safe_to_stop: why.is_empty(),
-        why,
+        safe_to_stop: reason.is_empty(),
+        why: reason,
     })
 }
 

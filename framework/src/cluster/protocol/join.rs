@@ -56,7 +56,7 @@ impl Receiver for ResponseReceiver {
         let Some(calls) = self.0.upgrade() else { return };
         match event {
             Event::Frame { from, frame, .. } => {
-                if let Ok(Message::Answer { id, reply }) = decode(&frame) {
+                if let Ok(Message::Response { id, reply }) = decode(&frame) {
                     calls.on_response(from, id, reply);
                 }
             }
@@ -161,14 +161,16 @@ impl Joiner {
                         }
                         last = format!("the cluster leader at {address} does not respond");
                     }
-                    Err(refusal @ RejectReason::OtherCluster { .. }) => return Err(refusal.into()),
-                    Err(refusal @ RejectReason::StillUp { .. })
+                    Err(rejection @ RejectReason::OtherCluster { .. }) => {
+                        return Err(rejection.into());
+                    }
+                    Err(rejection @ RejectReason::StillUp { .. })
                         if began.elapsed() > still_up_timeout =>
                     {
-                        return Err(refusal.into());
+                        return Err(rejection.into());
                     }
-                    Err(refusal) => {
-                        last = refusal.to_string();
+                    Err(rejection) => {
+                        last = rejection.to_string();
                         if logged.insert(last.clone()) {
                             tracing::info!(%peer, reason = last, "this node has not been admitted to the cluster yet");
                         }

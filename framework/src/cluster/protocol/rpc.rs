@@ -44,9 +44,9 @@ impl RpcClient {
         let no_link = || RejectReason::NotNow { reason: format!("there is no link to {to}") };
         let mut call = self.pending.ask(to, usize::MAX).map_err(|_| no_link())?;
         let sent = self.tell(to, &Message::Ask { id: call.id, request });
-        let answer = if sent { timeout(wait, &mut call.response).await.ok() } else { None };
-        match answer {
-            Some(Ok(Reply::Refused { refusal })) => Err(refusal),
+        let response = if sent { timeout(wait, &mut call.response).await.ok() } else { None };
+        match response {
+            Some(Ok(Reply::Rejected { rejection })) => Err(rejection),
             Some(Ok(reply)) => Ok(reply),
             Some(Err(_)) | None if sent => {
                 Err(RejectReason::Unfinished { reason: format!("{to} did not respond in time") })

@@ -44,11 +44,11 @@ pub(crate) enum Message {
         times: Option<Times>,
     },
     /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
-    Refused {
+    Rejected {
         /// The id of the sender's cluster.
         cluster_id: u64,
         /// The reason, with the remedy.
-        refusal: RejectReason,
+        rejection: RejectReason,
     },
     /// A request.
     Ask {
@@ -58,7 +58,7 @@ pub(crate) enum Message {
         request: Request,
     },
     /// A response.
-    Answer {
+    Response {
         /// The id of the request.
         id: u64,
         /// The response body.
@@ -140,7 +140,7 @@ pub(crate) enum Request {
         reason: String,
     },
     /// Asks whether a member still belongs to the cluster.
-    Standing {
+    MembershipStatus {
         /// The member to look up.
         member: Member,
     },
@@ -315,15 +315,15 @@ pub(crate) enum Reply {
         /// The members, with their addresses.
         members: Vec<(Member, String)>,
     },
-    /// The response to `Standing`.
-    Standing {
+    /// The response to `MembershipStatus`.
+    MembershipStatus {
         /// Whether the member has not been removed.
         present: bool,
     },
     /// The response to `Probe`.
     Probed {
         /// Whether the probed member responded.
-        answers: bool,
+        responds: bool,
     },
     /// The response to `RebalancePlan`.
     Forecast {
@@ -338,9 +338,9 @@ pub(crate) enum Reply {
     /// The response to all other requests: the operation has completed or started.
     Done,
     /// The request was rejected.
-    Refused {
+    Rejected {
         /// The reason.
-        refusal: RejectReason,
+        rejection: RejectReason,
     },
 }
 
@@ -408,7 +408,8 @@ mod tests {
         };
         let order = Order::Members { voters: vec![member], learners: vec![] };
         let times = Some(Times::of(&crate::config::Config::default()));
-        let refusal = RejectReason::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
+        let rejection =
+            RejectReason::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
         for message in [
             Message::Hello { cluster_id: u64::MAX, cluster: "c".into(), known: true, times },
             Message::Ask {
@@ -432,7 +433,7 @@ mod tests {
                 },
             },
             Message::Ask { id: 1, request: Request::Which },
-            Message::Answer { id: 1, reply: Reply::Refused { refusal } },
+            Message::Response { id: 1, reply: Reply::Rejected { rejection } },
             Message::Report(Report { groups: vec![group], about: None, loads: Vec::new() }),
             Message::Overview(Overview { term: Term(7), status: Box::default() }),
             Message::Members {

@@ -41,9 +41,9 @@ pub(crate) fn encode_with(
     meta: &SystemState,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
-    let answered: Vec<&CompletedRequest> = window.iter().collect();
+    let replied: Vec<&CompletedRequest> = window.iter().collect();
     let format = if meta.is_empty() { PLAIN } else { WITH_META };
-    let mut out = postcard::to_extend(&answered, vec![format]).map_err(text)?;
+    let mut out = postcard::to_extend(&replied, vec![format]).map_err(text)?;
     if !meta.is_empty() {
         let packed = meta.pack().map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
@@ -82,7 +82,7 @@ fn read(
     let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
         return Err("unknown snapshot format".to_owned());
     };
-    let (answered, rest): (Vec<CompletedRequest>, &[u8]) = postcard::take_from_bytes(rest)
+    let (replied, rest): (Vec<CompletedRequest>, &[u8]) = postcard::take_from_bytes(rest)
         .map_err(|e| format!("cannot decode the deduplication window: {e}"))?;
     let (meta, state) = if format == WITH_META {
         let taken = postcard::take_from_bytes::<Vec<Packed>>(rest);
@@ -110,6 +110,6 @@ fn read(
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
     let mut window = DedupWindow::default();
-    answered.into_iter().for_each(|answered| window.insert(answered, settings));
+    replied.into_iter().for_each(|replied| window.insert(replied, settings));
     Ok((state, window, meta))
 }

@@ -2,7 +2,7 @@
 
 use duractor_journal::{JournalError, NewEvent, Request, Timestamp, check::bytes_of};
 
-use super::{Halt, Rules, StateMachine, crash, pipeline::ReplyKind, refuse};
+use super::{Halt, Rules, StateMachine, crash, pipeline::ReplyKind, reject};
 use crate::{
     codec::event::Event,
     entity::{
@@ -29,7 +29,7 @@ impl StateMachine {
         // The sender retried while the first attempt is stashed, and that attempt suffices.
         if self.stash.iter().any(|stashed| stashed.options().origin == options.origin) {
             let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
-            envelope.refuse(AskError::Busy { entity, waiting });
+            envelope.reject(AskError::Busy { entity, waiting });
             return Some(ReplyKind::Read);
         }
         match self.meta.classify(origin, now, &rules.settings) {
@@ -40,7 +40,7 @@ impl StateMachine {
             }
             DedupResult::TooLate => {
                 let entity = self.context.entity.clone();
-                envelope.refuse(AskError::Forgotten { entity });
+                envelope.reject(AskError::Forgotten { entity });
                 return Some(ReplyKind::Read);
             }
             // Capacity will free up over time or with a higher setting. The sender retries until
@@ -49,7 +49,7 @@ impl StateMachine {
                 let (entity, senders) = (self.context.entity.clone(), rules.settings.senders);
                 tracing::warn!(%entity, senders, "delivery delayed: the entity has reached its \
                                                   limit of tracked senders");
-                envelope.refuse(AskError::Busy { entity, waiting: self.stash.len() });
+                envelope.reject(AskError::Busy { entity, waiting: self.stash.len() });
                 return Some(ReplyKind::Read);
             }
         }
@@ -61,13 +61,13 @@ impl StateMachine {
         &self,
         rules: &Rules,
         now: Timestamp,
-        wishes: Vec<SystemRequest>,
+        requests: Vec<SystemRequest>,
         origin: Option<&Origin>,
     ) -> Result<Vec<Reserved>, Halt> {
-        if wishes.is_empty() {
+        if requests.is_empty() {
             return Ok(Vec::new());
         }
-        self.meta.grant(wishes, origin, now, &rules.settings).map_err(|denied| match denied {
+        self.meta.grant(requests, origin, now, &rules.settings).map_err(|denied| match denied {
             // Capacity will free up over time or with a higher setting. Deliveries and reminders
             // are retried until then.
             Denied::Full(what, limit) if self.context.origin.is_some() => {
@@ -91,7 +91,7 @@ impl StateMachine {
         let (bytes, limit) = (payload.len(), rules.limits.max_payload_bytes);
         if bytes > limit {
             let (entity, what) = (self.context.entity.clone(), "event payload");
-            return Err(refuse(JournalError::TooLarge { entity, what, bytes, limit }));
+            return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         let schema = event.schema();
         Ok((event, NewEvent::new(schema.name, schema.version, payload)))
@@ -109,7 +109,7 @@ impl StateMachine {
         let limit = rules.limits.max_batch_bytes;
         if bytes > limit {
             let (entity, what) = (self.context.entity.clone(), "batch");
-            return Err(refuse(JournalError::TooLarge { entity, what, bytes, limit }));
+            return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         Ok(bytes)
     }
@@ -126,7 +126,7 @@ impl StateMachine {
             // The coordinator is exempt, because entities locked by a transaction wait for its
             // writes.
             Some(short) if bytes > short.bytes && rules.entity.kind() != COORDINATOR => {
-                Err(refuse(short.error.clone()))
+                Err(reject(short.error.clone()))
             }
             _ => Ok(bytes),
         }

@@ -120,7 +120,7 @@ pub(crate) enum Decision {
 /// The result of a successfully handled command.
 struct Outcome {
     draft: Option<(PendingBatch, usize)>,
-    intent: ErasedEffect,
+    effect: ErasedEffect,
     snapshot: Option<Bytes>,
 }
 
@@ -180,8 +180,8 @@ impl StateMachine {
     }
 
     /// Restores the request of a stored batch to the deduplication window during recovery.
-    pub(crate) fn replay_request(&mut self, answered: CompletedRequest, settings: &EntitySettings) {
-        self.window.insert(answered, settings);
+    pub(crate) fn replay_request(&mut self, replied: CompletedRequest, settings: &EntitySettings) {
+        self.window.insert(replied, settings);
     }
 
     pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
@@ -257,7 +257,7 @@ impl StateMachine {
 
     /// Runs a read-only command against the state, and rejects it if it would change anything.
     /// Returns false if its handler panicked.
-    pub(crate) fn look(
+    pub(crate) fn inspect(
         &mut self,
         rules: &Rules,
         now: Timestamp,
@@ -270,16 +270,16 @@ impl StateMachine {
         }
         let entity = self.context.entity.clone();
         let looked = catch_unwind(AssertUnwindSafe(|| {
-            let intent = envelope.handle(&*rules.entity, &*self.state, &self.context);
-            if intent.changes_nothing() {
+            let effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
+            if effect.changes_nothing() {
                 envelope.settle(&*self.state);
             } else {
-                envelope.refuse(AskError::NotARead { entity: entity.clone() });
+                envelope.reject(AskError::NotARead { entity: entity.clone() });
             }
         }));
         if let Err(panic) = &looked {
             let reason = panic_text(panic.as_ref());
-            envelope.refuse(AskError::Crashed { entity, reason });
+            envelope.reject(AskError::Crashed { entity, reason });
         }
         looked.is_ok()
     }
@@ -305,21 +305,21 @@ impl StateMachine {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),
             Ok(Err(Halt::Crash(reason))) => Decision::Crashed(envelope, reason),
             Ok(Err(Halt::Refuse(error))) => {
-                envelope.refuse(error);
+                envelope.reject(error);
                 self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
                 Decision::Held
             }
-            Ok(Ok(Outcome { draft, intent, snapshot })) => {
-                if intent.unstash {
+            Ok(Ok(Outcome { draft, effect, snapshot })) => {
+                if effect.unstash {
                     unstashed = self.take_stash();
                 }
                 let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
                 let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
                 let mut envelope = Some(envelope);
-                if intent.stash {
+                if effect.stash {
                     self.stash.extend(envelope.take());
                 }
-                self.hold(what, envelope, intent, snapshot);
+                self.hold(what, envelope, effect, snapshot);
                 draft.map_or(Decision::Held, |(draft, _)| Decision::Submit(draft))
             }
         };
@@ -339,11 +339,11 @@ impl StateMachine {
         let options = envelope.options();
         if let Some(id) = &options.request_id {
             let find = |window: &DedupWindow| {
-                window.find(id, now, &rules.settings).map(|answered| answered.reply.clone())
+                window.find(id, now, &rules.settings).map(|replied| replied.reply.clone())
             };
             let written = find(&self.window).map(|reply| (reply, ReplyKind::Repeat));
-            let answered = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
-            if let Some((reply, what)) = answered {
+            let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
+            if let Some((reply, what)) = replied {
                 envelope.recall(&reply);
                 return Some(what);
             }
@@ -364,7 +364,7 @@ impl StateMachine {
         let actual = self.seq();
         let wanted = envelope.options().expected_revision.filter(|wanted| *wanted != actual);
         let Some(expected) = wanted else { return false };
-        envelope.refuse(AskError::RevisionMismatch { expected, actual });
+        envelope.reject(AskError::RevisionMismatch { expected, actual });
         true
     }
 
@@ -379,12 +379,12 @@ impl StateMachine {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
-        envelope.look(&self.meta);
-        let mut intent = envelope.handle(&*rules.entity, &*self.state, &self.context);
+        envelope.inspect(&self.meta);
+        let mut effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
         // Stashed commands count against the mailbox, and the command that unstashes them must
         // still fit.
         let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
-        if intent.stash && self.stash.len() >= limit {
+        if effect.stash && self.stash.len() >= limit {
             // Capacity will free up, and deliveries and reminders are retried until it does.
             if limit > 0 && self.context.origin.is_some() {
                 let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
@@ -392,26 +392,26 @@ impl StateMachine {
             }
             return Err(self.limit("stashed commands", limit));
         }
-        let timers = self.check_timers(&intent.after, &rules.settings)?;
+        let timers = self.check_timers(&effect.after, &rules.settings)?;
         // A stashed command has not been executed yet.
-        let origin = envelope.options().origin.clone().filter(|_| !intent.stash);
-        let kept = self.grant(rules, now, mem::take(&mut intent.wishes), origin.as_deref())?;
+        let origin = envelope.options().origin.clone().filter(|_| !effect.stash);
+        let kept = self.grant(rules, now, mem::take(&mut effect.requests), origin.as_deref())?;
         let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
-        if intent.events.is_empty() && kept.is_empty() && origin.is_none() {
+        if effect.events.is_empty() && kept.is_empty() && origin.is_none() {
             envelope.settle(&*self.state);
-            if !intent.stash && !intent.after.is_empty() {
+            if !effect.stash && !effect.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
             }
             self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
-            return Ok(Outcome { draft: None, intent, snapshot: None });
+            return Ok(Outcome { draft: None, effect, snapshot: None });
         }
         // The reply is not known yet and is added later.
         let done = origin
             .as_ref()
             .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
         let done = done.transpose()?;
-        let events = mem::take(&mut intent.events);
+        let events = mem::take(&mut effect.events);
         let system_events = kept.len() + usize::from(done.is_some());
         let (mut encoded, mut bytes) = self.encode(rules, &events, system_events)?;
         let reserved = kept.iter().chain(&done).map(|(_, event)| event);
@@ -426,17 +426,17 @@ impl StateMachine {
                 bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
             wanted |= self.wants_snapshot(&rules.settings);
-            intent.after.kept = Some(self.meta.assigned_numbers());
+            effect.after.kept = Some(self.meta.assigned_numbers());
         }
         let last = self.seq();
         // A stashed command has no reply yet.
         let request =
-            if intent.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
+            if effect.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
         let snapshot = if wanted { self.snapshot() } else { None };
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
         let due = self.meta.due();
         let draft = PendingBatch { expected, last, timestamp: now, request, events: encoded, due };
-        Ok(Outcome { draft: Some((draft, bytes)), intent, snapshot })
+        Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
     }
 
     /// Encodes a batch and checks it against the journal's limits before any state is changed.
@@ -452,7 +452,7 @@ impl StateMachine {
         if count > max_batch_events {
             let reason =
                 format!("the batch has {count} events, but the limit is {max_batch_events}");
-            return Err(refuse(JournalError::InvalidBatch { entity: entity(), reason }));
+            return Err(reject(JournalError::InvalidBatch { entity: entity(), reason }));
         }
         let mut encoded = Vec::with_capacity(count);
         let mut total = 0;
@@ -462,7 +462,7 @@ impl StateMachine {
             let bytes = payload.len();
             total += bytes;
             let too_large = |what, bytes, limit| {
-                Err(refuse(JournalError::TooLarge { entity: entity(), what, bytes, limit }))
+                Err(reject(JournalError::TooLarge { entity: entity(), what, bytes, limit }))
             };
             if bytes > max_payload_bytes {
                 return too_large("event payload", bytes, max_payload_bytes);
@@ -474,7 +474,7 @@ impl StateMachine {
             if let Some(tag) = tags.iter().find(|tag| tag.len() > MAX_NAME_BYTES) {
                 let reason =
                     format!("a tag has {} bytes, but the limit is {MAX_NAME_BYTES}", tag.len());
-                return Err(refuse(JournalError::InvalidBatch { entity: entity(), reason }));
+                return Err(reject(JournalError::InvalidBatch { entity: entity(), reason }));
             }
             encoded.push(NewEvent {
                 name: rules.name(schema.name),
@@ -524,8 +524,8 @@ impl StateMachine {
         let request = Request { id, reply };
         self.check_size(rules, Some(&request), events).map_err(into_crash)?;
         let Request { id, reply } = request.clone();
-        let answered = CompletedRequest { id, seq: self.seq(), at: now, reply };
-        self.window.insert(answered, &rules.settings);
+        let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
+        self.window.insert(replied, &rules.settings);
         Ok(Some(request))
     }
 
@@ -539,8 +539,8 @@ impl StateMachine {
     ) -> Result<(), Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
         let reply = envelope.encode_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
-        let answered = CompletedRequest { id, seq: self.seq(), at: now, reply };
-        self.unwritten.insert(answered, &rules.settings);
+        let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
+        self.unwritten.insert(replied, &rules.settings);
         Ok(())
     }
 
@@ -589,10 +589,10 @@ impl StateMachine {
         &mut self,
         what: ReplyKind,
         envelope: Option<BoxEnvelope>,
-        intent: ErasedEffect,
+        effect: ErasedEffect,
         snapshot: Option<Bytes>,
     ) {
-        let ErasedEffect { after, passivate, .. } = intent;
+        let ErasedEffect { after, passivate, .. } = effect;
         self.pipeline.push(PendingReply {
             until: self.seq(),
             what,
@@ -624,6 +624,6 @@ fn into_crash(halt: Halt) -> Halt {
     }
 }
 
-fn refuse(error: JournalError) -> Halt {
+fn reject(error: JournalError) -> Halt {
     Halt::Refuse(AskError::Journal(error))
 }

@@ -130,10 +130,10 @@ impl Harness {
     }
 
     fn add(&mut self, by: u8) -> (PendingBatch, ReplyReceiver) {
-        let (Decision::Submit(draft), answer) = self.command(Add(by), Options::default()) else {
+        let (Decision::Submit(draft), reply) = self.command(Add(by), Options::default()) else {
             panic!("expected a batch")
         };
-        (draft, answer)
+        (draft, reply)
     }
 
     fn get(&mut self) -> ReplyReceiver {
@@ -145,7 +145,7 @@ impl Harness {
         let mut released = 0;
         while let Some(Released { held, error }) = self.core.release() {
             let mut envelope = held.envelope.unwrap();
-            error.into_iter().for_each(|error| envelope.refuse(error));
+            error.into_iter().for_each(|error| envelope.reject(error));
             envelope.send();
             released += 1;
         }
@@ -153,8 +153,8 @@ impl Harness {
     }
 }
 
-fn value(answer: &mut ReplyReceiver) -> u64 {
-    answer.try_recv().unwrap().unwrap()
+fn value(reply: &mut ReplyReceiver) -> u64 {
+    reply.try_recv().unwrap().unwrap()
 }
 
 fn decode_image(
@@ -244,8 +244,8 @@ fn unexecuted_commands_are_retryable_after_leadership_loss() {
     harness.core.resolve(Seq(1), Err(JournalError::OutcomeUnknown { shard, reason }));
     assert_eq!(harness.release(), 3);
     assert_eq!(one.try_recv().unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
-    for answer in [&mut two, &mut read] {
-        let error = answer.try_recv().unwrap().unwrap_err();
+    for reply in [&mut two, &mut read] {
+        let error = reply.try_recv().unwrap().unwrap_err();
         assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
     }
 }
@@ -265,8 +265,8 @@ fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
     let lost = JournalError::FailedUnderWay { cause: "planted".into() };
     harness.core.resolve(Seq(1), Err(lost));
     assert_eq!(harness.release(), 2);
-    for answer in [&mut first, &mut repeat] {
-        assert_eq!(answer.try_recv().unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
+    for reply in [&mut first, &mut repeat] {
+        assert_eq!(reply.try_recv().unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
     }
 }
 
@@ -326,14 +326,14 @@ fn oversized_delivery_reply_is_not_stored() {
     };
     assert!(matches!(judge(&harness, 1), DedupResult::Repeat(Some(_))));
     harness.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
-    let (Decision::Submit(draft), mut answer) = harness.command(Add(1), options(2)) else {
+    let (Decision::Submit(draft), mut reply) = harness.command(Add(1), options(2)) else {
         panic!("expected a batch despite the oversized reply")
     };
     assert_eq!((draft.expected, draft.last), (Seq(2), Seq(4)));
     assert_eq!(judge(&harness, 2), DedupResult::Repeat(None));
     harness.core.resolve(Seq(2), Ok(()));
     harness.core.resolve(Seq(4), Ok(()));
-    assert_eq!((harness.release(), value(&mut answer)), (2, 2));
+    assert_eq!((harness.release(), value(&mut reply)), (2, 2));
 }
 
 /// Cause: the reply to a request is written with its events, and only the journal checked their
@@ -389,16 +389,16 @@ fn snapshot_excludes_later_speculative_events() {
 fn snapshot_decodes_completely_or_not_at_all() {
     let settings = EntitySettings::default();
     let mut window = DedupWindow::default();
-    let answered = CompletedRequest {
+    let replied = CompletedRequest {
         id: RequestId::new("r").unwrap(),
         seq: Seq(5),
         at: Timestamp(7),
         reply: Bytes::from_static(b"reply"),
     };
-    window.insert(answered.clone(), &settings);
+    window.insert(replied.clone(), &settings);
     let image = image::encode(&300u64, &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
-    assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&answered]));
+    assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&replied]));
     for cut in 0..image.len() {
         assert!(decode_image(&settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
     }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::check_batch};
 
 use super::{
-    Decision, Halt, PendingBatch, Rules, StateMachine, crash, pipeline::ReplyKind, refuse,
+    Decision, Halt, PendingBatch, Rules, StateMachine, crash, pipeline::ReplyKind, reject,
     window::CompletedRequest,
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
         error::AskError,
         system_state::{Reserved, StoredEvent},
         txn::{Decide, Prepare, Promise, ReadySender, Settled, Stopped, TxId},
-        txn_envelope::answer,
+        txn_envelope::set_reply,
     },
 };
 
@@ -100,7 +100,7 @@ impl StateMachine {
             Some(Step::Decide { tx, number, commit }) => {
                 self.end(rules, now, envelope, (&tx, number, commit))
             }
-            None => self.refuse(envelope, AskError::Lost { entity: self.context.entity.clone() }),
+            None => self.reject(envelope, AskError::Lost { entity: self.context.entity.clone() }),
         }
     }
 
@@ -114,11 +114,11 @@ impl StateMachine {
         (mut command, ready): (BoxEnvelope, ReadySender),
     ) -> Decision {
         if let Some(id) = &envelope.options().request_id
-            && let Some(answered) = self.window.find(id, now, &rules.settings)
+            && let Some(replied) = self.window.find(id, now, &rules.settings)
         {
             // The transaction was committed, because only committed ones enter the window.
-            let reply = answered.reply.clone();
-            answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
+            let reply = replied.reply.clone();
+            set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
             self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
         }
@@ -166,23 +166,23 @@ impl StateMachine {
                     "the batch was committed at the expected sequence number"
                 );
                 if let (true, Some(Request { id, reply })) = (wrote, request) {
-                    let answered = CompletedRequest { id, seq: self.seq(), at, reply };
-                    self.window.insert(answered, &rules.settings);
+                    let replied = CompletedRequest { id, seq: self.seq(), at, reply };
+                    self.window.insert(replied, &rules.settings);
                 }
                 let snapshot = if wanted { self.snapshot() } else { None };
-                answer::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
+                set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
                 // A read-only participant waits for confirmation that no other node has written.
                 let what = if wrote { ReplyKind::Repeat } else { ReplyKind::Read };
                 self.hold(what, Some(envelope), ErasedEffect::default(), snapshot);
                 false
             }
             Settled::Aborted => {
-                answer::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
+                set_reply::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
                 self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
                 false
             }
             Settled::Unknown(error) => {
-                envelope.refuse(AskError::journal(error));
+                envelope.reject(AskError::journal(error));
                 self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
                 true
             }
@@ -206,7 +206,7 @@ impl StateMachine {
                 return self.stop(envelope, Stopped::UnderWay);
             }
             let (number, reply) = (held.number, held.reply.clone());
-            answer::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
+            set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
             self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
         }
@@ -231,7 +231,7 @@ impl StateMachine {
             events: encoded.into_iter().map(StoredEvent::from).collect(),
             reply: reply.clone(),
         };
-        answer::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
+        set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
         self.write(rules, now, envelope, (Vec::new(), event))
     }
 
@@ -243,7 +243,7 @@ impl StateMachine {
         mut envelope: BoxEnvelope,
         (tx, number, commit): (&TxId, Option<u64>, bool),
     ) -> Decision {
-        answer::<Decide>(&mut envelope, &());
+        set_reply::<Decide>(&mut envelope, &());
         let held = self.meta.held().filter(|held| {
             (&held.id, held.attempt) == (&tx.id, tx.attempt)
                 // A commit applies only to this exact preparation. An abort may apply to any
@@ -276,7 +276,7 @@ impl StateMachine {
         let decoded = match stored.iter().map(decode).collect::<Result<Vec<_>, CodecError>>() {
             Ok(decoded) => decoded,
             // Nothing is changed. The transaction stays prepared until its events can be decoded.
-            Err(error) => return self.refuse(envelope, AskError::Codec(error)),
+            Err(error) => return self.reject(envelope, AskError::Codec(error)),
         };
         let mut encoded: Vec<_> = stored.into_iter().map(NewEvent::from).collect();
         // The batch that unlocks the entity may use the last free space, because the entity cannot
@@ -341,13 +341,13 @@ impl StateMachine {
         self.context.request_id = None;
         self.context.origin = None;
         let proposed = catch_unwind(AssertUnwindSafe(|| {
-            let intent = command.handle(&*rules.entity, &*self.state, &self.context);
-            if intent.veto {
+            let effect = command.handle(&*rules.entity, &*self.state, &self.context);
+            if effect.veto {
                 command.settle(&*self.state);
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));
             }
-            self.check_allowed_in_transaction(&intent)?;
-            let events = intent.events;
+            self.check_allowed_in_transaction(&effect)?;
+            let events = effect.events;
             let (encoded, _) = self.encode(rules, &events, 1)?;
             if events.is_empty() {
                 command.settle(&*self.state);
@@ -364,14 +364,14 @@ impl StateMachine {
 
     /// Rejects an effect with anything other than events and a reply. The rest is allowed only
     /// outside transactions.
-    fn check_allowed_in_transaction(&self, intent: &ErasedEffect) -> Result<(), Halt> {
+    fn check_allowed_in_transaction(&self, effect: &ErasedEffect) -> Result<(), Halt> {
         let parts = [
-            (intent.stash, "stash"),
-            (intent.unstash, "unstash"),
-            (intent.passivate, "passivate"),
-            (!intent.wishes.is_empty(), "deliveries or reminders"),
-            (!intent.after.side_effects.is_empty(), "side effects"),
-            (!intent.after.timers.is_empty(), "timers"),
+            (effect.stash, "stash"),
+            (effect.unstash, "unstash"),
+            (effect.passivate, "passivate"),
+            (!effect.requests.is_empty(), "deliveries or reminders"),
+            (!effect.after.side_effects.is_empty(), "side effects"),
+            (!effect.after.timers.is_empty(), "timers"),
         ];
         let Some((_, what)) = parts.into_iter().find(|(is, _)| *is) else { return Ok(()) };
         let entity = self.context.entity.clone();
@@ -404,24 +404,24 @@ impl StateMachine {
             request: None,
             events: events.iter().cloned().chain([decided]).collect(),
         };
-        check_batch(&batch, &rules.limits).map_err(refuse)
+        check_batch(&batch, &rules.limits).map_err(reject)
     }
 
     fn stop(&mut self, mut envelope: BoxEnvelope, reason: Stopped) -> Decision {
-        answer::<Prepare>(&mut envelope, &Promise::Stopped(reason));
+        set_reply::<Prepare>(&mut envelope, &Promise::Stopped(reason));
         self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
         Decision::Held
     }
 
-    fn refuse(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
-        envelope.refuse(error);
+    fn reject(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
+        envelope.reject(error);
         self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
         Decision::Held
     }
 
     fn halt(&mut self, envelope: BoxEnvelope, halt: Halt) -> Decision {
         match halt {
-            Halt::Refuse(error) => self.refuse(envelope, error),
+            Halt::Refuse(error) => self.reject(envelope, error),
             Halt::Crash(reason) => Decision::Crashed(envelope, reason),
         }
     }

@@ -48,25 +48,25 @@ impl DedupWindow {
     ) -> Option<&CompletedRequest> {
         let inner = self.inner.as_ref()?;
         let position = inner.positions.get(id)?.checked_sub(inner.dropped)?;
-        let answered = inner.queue.get(usize::try_from(position).ok()?)?;
-        (answered.at >= oldest(now, settings.dedup_age)).then_some(answered)
+        let replied = inner.queue.get(usize::try_from(position).ok()?)?;
+        (replied.at >= oldest(now, settings.dedup_age)).then_some(replied)
     }
 
     /// Adds a request, and evicts those that exceed the count limit or are too old as of its time.
-    pub(crate) fn insert(&mut self, answered: CompletedRequest, settings: &EntitySettings) {
+    pub(crate) fn insert(&mut self, replied: CompletedRequest, settings: &EntitySettings) {
         if settings.dedup_count == 0 {
             return;
         }
         let inner = self.inner.get_or_insert_default();
-        let oldest = oldest(answered.at, settings.dedup_age);
+        let oldest = oldest(replied.at, settings.dedup_age);
         while let Some(first) = inner.queue.front()
             && (inner.queue.len() >= settings.dedup_count || first.at < oldest)
         {
             inner.drop_first();
         }
         let position = inner.dropped + inner.queue.len() as u64;
-        inner.positions.insert(answered.id.clone(), position);
-        inner.queue.push_back(answered);
+        inner.positions.insert(replied.id.clone(), position);
+        inner.queue.push_back(replied);
     }
 
     /// Forgets a request that turned out to have no effect, so that a retry is treated as new. Its
@@ -111,7 +111,7 @@ mod tests {
         RequestId::new(&format!("r{n}")).unwrap()
     }
 
-    fn answered(n: u64, at: u64) -> CompletedRequest {
+    fn replied(n: u64, at: u64) -> CompletedRequest {
         CompletedRequest {
             id: id(n),
             seq: Seq(n),
@@ -125,7 +125,7 @@ mod tests {
         let settings = EntitySettings::default().dedup_count(3);
         let mut window = DedupWindow::default();
         for n in 1..=5 {
-            window.insert(answered(n, 0), &settings);
+            window.insert(replied(n, 0), &settings);
         }
         let known = |n| window.find(&id(n), Timestamp(0), &settings).map(|a| a.seq.0);
         assert_eq!([known(1), known(2), known(3), known(5)], [None, None, Some(3), Some(5)]);
@@ -136,11 +136,11 @@ mod tests {
     fn window_is_bounded_by_age() {
         let settings = EntitySettings::default().dedup_age(Duration::from_millis(10));
         let mut window = DedupWindow::default();
-        window.insert(answered(1, 100), &settings);
-        window.insert(answered(2, 105), &settings);
+        window.insert(replied(1, 100), &settings);
+        window.insert(replied(2, 105), &settings);
         let known = |n, now| window.find(&id(n), Timestamp(now), &settings).is_some();
         assert_eq!([known(1, 110), known(1, 111), known(2, 111)], [true, false, true]);
-        window.insert(answered(3, 112), &settings);
+        window.insert(replied(3, 112), &settings);
         assert_eq!(window.len(), 2);
     }
 
@@ -148,9 +148,9 @@ mod tests {
     fn expired_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
         let mut window = DedupWindow::default();
-        window.insert(answered(1, 0), &settings);
-        window.insert(CompletedRequest { seq: Seq(9), ..answered(1, 5) }, &settings);
-        window.insert(answered(2, 6), &settings);
+        window.insert(replied(1, 0), &settings);
+        window.insert(CompletedRequest { seq: Seq(9), ..replied(1, 5) }, &settings);
+        window.insert(replied(2, 6), &settings);
         let found = window.find(&id(1), Timestamp(6), &settings).unwrap();
         assert_eq!(found.seq, Seq(9), "the newer entry survives the eviction of the older one");
     }
@@ -159,11 +159,11 @@ mod tests {
     fn forgotten_id_can_be_reused() {
         let settings = EntitySettings::default().dedup_count(2);
         let mut window = DedupWindow::default();
-        window.insert(answered(1, 0), &settings);
+        window.insert(replied(1, 0), &settings);
         window.forget(&id(1));
         assert!(window.find(&id(1), Timestamp(0), &settings).is_none());
-        window.insert(CompletedRequest { seq: Seq(9), ..answered(1, 1) }, &settings);
-        window.insert(answered(2, 2), &settings);
+        window.insert(CompletedRequest { seq: Seq(9), ..replied(1, 1) }, &settings);
+        window.insert(replied(2, 2), &settings);
         let found = window.find(&id(1), Timestamp(2), &settings).unwrap();
         assert_eq!(found.seq, Seq(9));
     }
@@ -172,7 +172,7 @@ mod tests {
     fn disabled_window_stores_nothing() {
         let settings = EntitySettings::default().dedup_count(0);
         let mut window = DedupWindow::default();
-        window.insert(answered(1, 0), &settings);
+        window.insert(replied(1, 0), &settings);
         assert!(window.inner.is_none());
     }
 }

@@ -102,7 +102,7 @@ fn event_encodings_are_stable() {
 #[test]
 fn section_encodings_are_stable() {
     let pending = || Pending { to: id("1"), call: call(), then: None, since: Timestamp(3) };
-    let letter = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
+    let encoded = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
     let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
     golden::<Section>(&[
@@ -111,7 +111,7 @@ fn section_encodings_are_stable() {
                 last: 9,
                 pending: vec![(7, pending())],
                 dead: 1,
-                letters: vec![letter],
+                letters: vec![encoded],
             }],
             "outbox",
             1,
@@ -256,16 +256,16 @@ fn old_delivery_from_evicted_sender_is_rejected() {
 fn outbox_and_reminder_limits_are_enforced() {
     let settings = settings().outbox(1).reminders(1);
     let meta = SystemState::default();
-    let wish = || SystemRequest::Deliver { to: id("a"), call: call(), then: None };
+    let request = || SystemRequest::Deliver { to: id("a"), call: call(), then: None };
     let remind = |name: &str| SystemRequest::Remind {
         name: name.into(),
         when: When::After(5),
         every_ms: 0,
         call: call(),
     };
-    let grant = |wishes| meta.grant(wishes, None, Timestamp(0), &settings).map_err(|_| ());
-    assert_eq!(grant(vec![wish()]), Ok(vec![deliver(1, "a")]));
-    assert!(grant(vec![wish(), wish()]).is_err());
+    let grant = |requests| meta.grant(requests, None, Timestamp(0), &settings).map_err(|_| ());
+    assert_eq!(grant(vec![request()]), Ok(vec![deliver(1, "a")]));
+    assert!(grant(vec![request(), request()]).is_err());
     assert!(grant(vec![remind("a"), remind("b")]).is_err());
     let cancel = || SystemRequest::CancelReminder { name: "a".into() };
     assert_eq!(grant(vec![cancel()]), Ok(vec![]), "there is nothing to cancel");
@@ -293,16 +293,16 @@ fn completed_work_frees_capacity() {
     let reminder = |id| Origin::Reminder { id, given_up: None };
     let next = || vec![SystemRequest::Deliver { to: id("b"), call: call(), then: None }];
     let later = |names: &[&str]| {
-        let wish = |name: &&str| SystemRequest::Remind {
+        let request = |name: &&str| SystemRequest::Remind {
             name: (*name).into(),
             when: When::After(5),
             every_ms: 0,
             call: call(),
         };
-        names.iter().map(wish).collect::<Vec<_>>()
+        names.iter().map(request).collect::<Vec<_>>()
     };
-    let grant = |meta: &SystemState, wishes, origin: Origin| {
-        meta.grant(wishes, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
+    let grant = |meta: &SystemState, requests, origin: Origin| {
+        meta.grant(requests, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
     };
     assert_eq!(grant(&meta, next(), outcome(1)), Ok(vec![deliver(2, "b")]));
     assert!(
@@ -332,9 +332,9 @@ fn recreated_entity_does_not_reuse_numbers() {
             every_ms: 0,
             call: call(),
         };
-        let wishes = (0..count).flat_map(|_| [deliver(), remind()]).collect();
+        let requests = (0..count).flat_map(|_| [deliver(), remind()]).collect();
         let mut meta = SystemState::default();
-        let Ok(events) = meta.grant(wishes, None, Timestamp(at), &settings()) else { panic!() };
+        let Ok(events) = meta.grant(requests, None, Timestamp(at), &settings()) else { panic!() };
         events.into_iter().for_each(|event| meta.apply(event, Timestamp(at), &settings()));
         meta.assigned_numbers()
     };

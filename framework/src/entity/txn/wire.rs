@@ -38,7 +38,7 @@ pub(crate) enum Together {
     /// All commands were executed. Holds the reply of each.
     Done(Vec<Bytes>),
     /// No command was executed, because of the command at index `part`.
-    Stopped { part: u32, why: Stopped },
+    Stopped { part: u32, reason: Stopped },
 }
 
 /// Reason why one command of a transaction cannot be executed.
@@ -123,8 +123,8 @@ mod tests {
         assert_eq!(&vetoed.unwrap()[..], b"\x10duractor.prepare\x01\x01\x00\x01r");
         let done = encode_reply::<DoTogether>(&Together::Done(vec![bytes()]));
         assert_eq!(&done.unwrap()[..], b"\x11duractor.together\x01\x00\x01\x01r");
-        let why = Stopped::Conflict;
-        let stopped = encode_reply::<DoTogether>(&Together::Stopped { part: 2, why });
+        let reason = Stopped::Conflict;
+        let stopped = encode_reply::<DoTogether>(&Together::Stopped { part: 2, reason });
         assert_eq!(&stopped.unwrap()[..], b"\x11duractor.together\x01\x01\x02\x01");
     }
 }

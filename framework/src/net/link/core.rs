@@ -17,7 +17,7 @@ use super::{
     config::LinkConfig,
     control_frame::ControlFrame,
     handshake::PeerInfo,
-    hub::Hub,
+    hub::EventHub,
     peer::Link,
     peer_identity::{FIRST_CLIENT, is_client},
     rejection::{ConnectionRejectReason, Rejection, RejectionLog},
@@ -60,7 +60,7 @@ pub(crate) struct LinkContext {
     /// redials.
     pub(crate) boot: u64,
     pub(crate) book: RejectionLog,
-    pub(crate) hub: Hub,
+    pub(crate) hub: EventHub,
     pub(crate) gateway: OnceLock<ActorRef<ControlFrame>>,
     /// The parent of all link supervisors.
     pub(crate) root_supervisor: OnceLock<ActorCell>,
@@ -76,7 +76,7 @@ impl LinkContext {
             tls,
             boot,
             book: RejectionLog::default(),
-            hub: Hub::default(),
+            hub: EventHub::default(),
             gateway: OnceLock::new(),
             root_supervisor: OnceLock::new(),
             table: Mutex::default(),
@@ -375,10 +375,10 @@ mod tests {
     #[test]
     fn data_before_link_is_up_is_bounded() {
         let link = link(2);
-        let parcel = Bytes::from(vec![0; config().control_window_bytes]);
-        link.parcel(parcel.clone());
+        let control_frame = Bytes::from(vec![0; config().control_window_bytes]);
+        link.control_frame(control_frame.clone());
         assert_eq!(link.close_reason(), None, "one window of data is allowed");
-        link.parcel(parcel);
+        link.control_frame(control_frame);
         assert!(link.close_reason().is_some());
     }
 
@@ -410,7 +410,7 @@ mod tests {
             *link.phase() = Phase::Up;
             let send_record = |kind| {
                 let head = Head { kind, channel: Channel::Cluster as u8, length: 0 };
-                link.parcel(Bytes::copy_from_slice(&head.encode()));
+                link.control_frame(Bytes::copy_from_slice(&head.encode()));
                 link.close_reason().is_some()
             };
             assert!(!send_record(Kind::Beat));

@@ -28,21 +28,21 @@ use super::{
 enum DialError {
     /// Nothing is listening at the address. This is normal while a peer is down.
     Unreachable(String),
-    Refused(Rejection),
+    Rejected(Rejection),
 }
 
 impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(error) => f.write_str(error),
-            Self::Refused(rejection) => fmt::Display::fmt(rejection, f),
+            Self::Rejected(rejection) => fmt::Display::fmt(rejection, f),
         }
     }
 }
 
 impl From<Rejection> for DialError {
     fn from(rejection: Rejection) -> Self {
-        Self::Refused(rejection)
+        Self::Rejected(rejection)
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
                     tracing::debug!(address, error, failures, "peer address is still unreachable");
                     failures += 1;
                 }
-                Err(DialError::Refused(rejection)) => {
+                Err(DialError::Rejected(rejection)) => {
                     core.book.note(&rejection, &format_args!("dialed {address}"));
                     if rejection.is_myself() {
                         if !std::mem::replace(&mut dialled_self, true) {

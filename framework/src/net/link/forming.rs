@@ -69,10 +69,10 @@ fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
         loop {
             ticks.tick().await;
             watched.send_heartbeat();
-            if watched.pulse.count_silence(step_ms) >= limit_ms {
+            if watched.heartbeat.count_silence(step_ms) >= limit_ms {
                 return watched.close("the peer exceeded the silence timeout");
             }
-            if watched.pulse.phi().is_some_and(|phi| phi >= THRESHOLD) {
+            if watched.heartbeat.phi().is_some_and(|phi| phi >= THRESHOLD) {
                 return watched.close("the peer's silence exceeded the phi threshold");
             }
         }

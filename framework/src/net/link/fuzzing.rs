@@ -95,7 +95,7 @@ pub(crate) fn records(data: &[u8]) {
     receivers.set(Channel::Journal, taken.clone());
     let link = link(receivers);
     *link.phase() = Phase::Up;
-    link.parcel(records.to_vec().into());
+    link.control_frame(records.to_vec().into());
     let taken = *taken.0.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(taken <= records.len(), "received {taken} bytes from an input of {}", records.len());
 }

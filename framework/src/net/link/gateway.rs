@@ -36,7 +36,7 @@ impl Actor for Gateway {
         let link = core.upgrade().zip(token).and_then(|(core, token)| core.by_token(&token));
         if let Some(link) = link {
             bytes.advance(16);
-            link.parcel(bytes);
+            link.control_frame(bytes);
         }
         Ok(())
     }

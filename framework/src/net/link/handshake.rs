@@ -12,7 +12,7 @@ use super::{
     peer_identity::{Certified, is_client},
     rejection::{ConnectionRejectReason, MYSELF, Rejection},
     wire::{
-        Answer, Confirm, Hello, Nonce, Purpose, SenderIdentity, Token, Welcome, read_message,
+        Confirm, Hello, Nonce, Purpose, Response, SenderIdentity, Token, Welcome, read_message,
         send_message, send_rejection,
     },
 };
@@ -101,7 +101,7 @@ async fn accept_on<T>(
         ));
     }
     let mine = nonce(entropy);
-    send_message(wire, &Answer { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
+    send_message(wire, &Response { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
     let confirm: Confirm = read_message(wire).await?;
     if confirm.echo != mine {
         return Err(Rejection::new(
@@ -126,25 +126,25 @@ async fn dial_on<T>(
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
     send_message(wire, hello).await?;
-    let answer: Answer = read_message(wire).await?;
-    check_claim(secured.certified.as_ref(), &answer.speaker, me)?;
-    if is_client(answer.speaker.member) {
+    let response: Response = read_message(wire).await?;
+    check_claim(secured.certified.as_ref(), &response.speaker, me)?;
+    if is_client(response.speaker.member) {
         return Err(Rejection::new(ConnectionRejectReason::Role, "the dialed peer is a client"));
     }
-    if answer.echo != hello.nonce {
+    if response.echo != hello.nonce {
         return Err(Rejection::new(
             ConnectionRejectReason::Replay,
-            format!("by {}", answer.speaker.member),
+            format!("by {}", response.speaker.member),
         ));
     }
-    let met = peer_info(hello, &answer.speaker, hello.nonce, answer.nonce);
+    let met = peer_info(hello, &response.speaker, hello.nonce, response.nonce);
     let (decided, lost) = decide(&met)?;
-    send_message(wire, &Confirm { echo: answer.nonce, lost }).await?;
+    send_message(wire, &Confirm { echo: response.nonce, lost }).await?;
     let welcome: Welcome = read_message(wire).await?;
     if welcome.echo != hello.nonce {
         return Err(Rejection::new(
             ConnectionRejectReason::Replay,
-            format!("by {}", answer.speaker.member),
+            format!("by {}", response.speaker.member),
         ));
     }
     Ok((met, decided))

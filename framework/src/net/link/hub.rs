@@ -64,14 +64,14 @@ struct Subscribers {
 
 /// The announcer of session starts and ends.
 #[derive(Default)]
-pub(crate) struct Hub {
+pub(crate) struct EventHub {
     pub(crate) receivers: Arc<Receivers>,
     /// Held while sessions start or end and while receivers change, so that each receiver gets each
     /// event exactly once.
     changing: Mutex<Subscribers>,
 }
 
-impl Hub {
+impl EventHub {
     fn changing(&self) -> std::sync::MutexGuard<'_, Subscribers> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }

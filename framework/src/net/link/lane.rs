@@ -119,7 +119,7 @@ async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::
         if wire.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
-        link.pulse.saw_activity();
+        link.heartbeat.saw_activity();
     }
 }
 

@@ -114,6 +114,11 @@ pub(crate) use peer_identity::{JOINING_INCARNATION, is_client, random_client_id}
 pub use rejection::{ConnectionRejectReason, RejectionCounts};
 pub use tls::{TlsError, TlsFiles};
 
+// Former names.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use rejection::{Refusal, Refusals};
+
 use self::{core::LinkContext, gateway::Gateway};
 
 /// A node's links to other nodes: the [`Transport`] of a real cluster.
@@ -191,6 +196,13 @@ impl Links {
     #[must_use]
     pub fn rejections(&self) -> RejectionCounts {
         self.core.book.counts()
+    }
+
+    /// The former name of [`rejections`](Self::rejections).
+    #[deprecated(note = "renamed to `rejections`")]
+    #[must_use]
+    pub fn refusals(&self) -> RejectionCounts {
+        self.rejections()
     }
 
     /// Returns why the latest attempt to dial an address failed, or `None` if it succeeded or the
@@ -316,6 +328,6 @@ impl Transport for Links {
     }
 
     fn phi(&self, peer: Member) -> Option<f64> {
-        self.core.link(peer).filter(|link| link.is_up())?.pulse.phi()
+        self.core.link(peer).filter(|link| link.is_up())?.heartbeat.phi()
     }
 }

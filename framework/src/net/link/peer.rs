@@ -92,7 +92,7 @@ pub(crate) struct Link {
     phase: RwLock<Phase>,
     /// Whether frames may be sent.
     announced: AtomicBool,
-    pub(crate) pulse: HeartbeatMonitor,
+    pub(crate) heartbeat: HeartbeatMonitor,
     /// The credit of the Control, Data and Bulk classes.
     credit: [Credit; 3],
     outbox: Mutex<Outbox>,
@@ -131,7 +131,7 @@ impl Link {
             receivers,
             phase: RwLock::new(Phase::Forming),
             announced: AtomicBool::new(false),
-            pulse: HeartbeatMonitor::new(config),
+            heartbeat: HeartbeatMonitor::new(config),
             credit: [
                 Credit::new(config.control_window_bytes),
                 Credit::new(config.data_window_bytes),
@@ -298,11 +298,11 @@ impl Link {
         if outbox.records.is_empty() {
             return;
         }
-        let mut parcel = Vec::with_capacity(self.token.len() + outbox.records.len());
-        parcel.extend_from_slice(&self.token);
-        parcel.append(&mut outbox.records);
+        let mut control_frame = Vec::with_capacity(self.token.len() + outbox.records.len());
+        control_frame.extend_from_slice(&self.token);
+        control_frame.append(&mut outbox.records);
         outbox.busy = true;
-        if remote_gateway.cast(ControlFrame(parcel)).is_err() {
+        if remote_gateway.cast(ControlFrame(control_frame)).is_err() {
             self.close("the session's actor has stopped");
         }
     }
@@ -318,7 +318,7 @@ impl LaneQueue {
 // Receiving.
 impl Link {
     /// Handles a control frame from the session.
-    pub(crate) fn parcel(&self, records: Bytes) {
+    pub(crate) fn control_frame(&self, records: Bytes) {
         let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
         match *phase {
             Phase::Forming => {
@@ -357,7 +357,7 @@ impl Link {
     fn take_record(&self, head: Head, bytes: Bytes) -> bool {
         match head.kind {
             Kind::Beat => {
-                self.pulse.record_heartbeat();
+                self.heartbeat.record_heartbeat();
                 true
             }
             Kind::Credit => self.take_credit(&bytes),

@@ -111,7 +111,7 @@ impl AsyncRead for SessionRead {
         if polled.is_ready()
             && let Some(link) = self.link.upgrade()
         {
-            link.pulse.saw_activity();
+            link.heartbeat.saw_activity();
         }
         if let Some(limiter) = &mut self.limiter {
             limiter.count(buffer.filled().len() - before);

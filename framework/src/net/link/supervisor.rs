@@ -78,14 +78,14 @@ async fn spawn(core: &Arc<LinkContext>, link: &Arc<Link>, wire: Wire) -> Result<
     let Some(overseer) = core.root_supervisor.get() else {
         return Err("the links are not started".to_owned());
     };
-    let keeper = LinkSupervisor { core: core.clone(), link: link.clone() };
-    let (keeper, _) = Actor::spawn_linked(None, keeper, wire, overseer.clone())
+    let supervisor = LinkSupervisor { core: core.clone(), link: link.clone() };
+    let (supervisor, _) = Actor::spawn_linked(None, supervisor, wire, overseer.clone())
         .await
         .map_err(|error| error.to_string())?;
-    link.set_supervisor(keeper.get_cell());
+    link.set_supervisor(supervisor.get_cell());
     // The link may have ended before its supervisor was registered.
     if !link.is_forming() && !link.is_up() {
-        keeper.stop(None);
+        supervisor.stop(None);
     }
     Ok(())
 }
@@ -119,7 +119,7 @@ impl Actor for LinkSupervisor {
         server.cast(NodeServerMessage::SubscribeToEvents {
             id: "keeper".to_owned(),
             subscription: Box::new(Subscription {
-                keeper: myself,
+                supervisor: myself,
                 label: self.link.peer.to_string(),
             }),
         })?;
@@ -189,7 +189,7 @@ impl LinkSupervisor {
 /// Forwards the events of the link's session to its supervisor. The server also has a listener;
 /// connections to it are closed, and their end does not end the link.
 struct Subscription {
-    keeper: ActorRef<SupervisorMessage>,
+    supervisor: ActorRef<SupervisorMessage>,
     /// The server's label for the link's session, taken from its stream. Any other session is
     /// labeled with an address.
     label: String,
@@ -212,12 +212,12 @@ impl NodeEventSubscription for Subscription {
 
     // The supervisor has stopped only if the link has already ended.
     fn node_session_ready(&self, session: NodeServerSessionInformation) {
-        let _ = self.keeper.cast(SupervisorMessage::Ready(session.actor));
+        let _ = self.supervisor.cast(SupervisorMessage::Ready(session.actor));
     }
 
     fn node_session_disconnected(&self, session: NodeServerSessionInformation) {
         if self.is_ours(&session) {
-            let _ = self.keeper.cast(SupervisorMessage::Over);
+            let _ = self.supervisor.cast(SupervisorMessage::Over);
         }
     }
 }

@@ -10,7 +10,7 @@
 //! └────────┴──────┴──────────┴──────────┴────────┴──────────────┘
 //! ```
 //!
-//! The dialer sends `Hello`, receives `Answer`, sends `Confirm` and receives `Welcome`. Either side
+//! The dialer sends `Hello`, receives `Response`, sends `Confirm` and receives `Welcome`. Either side
 //! may send `Refuse` instead, which ends the handshake.
 //!
 //! Records follow, either individually or batched into a control frame of the session:
@@ -69,7 +69,7 @@ pub(crate) enum Purpose {
     Bulk(Token),
 }
 
-/// The sender's identity in `Hello` and `Answer`.
+/// The sender's identity in `Hello` and `Response`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SenderIdentity {
     pub(crate) cluster: String,
@@ -90,7 +90,7 @@ pub(crate) struct Hello {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) speaker: SenderIdentity,
     pub(crate) nonce: Nonce,
     /// The dialer's nonce.
@@ -125,7 +125,7 @@ pub(crate) trait Message: Serialize + DeserializeOwned {
 impl Message for Hello {
     const KIND: u8 = 1;
 }
-impl Message for Answer {
+impl Message for Response {
     const KIND: u8 = 2;
 }
 impl Message for Confirm {

@@ -24,11 +24,11 @@ use crate::{
 };
 
 /// Waits until this node owns the shard.
-pub(super) async fn begin(slot: &Mailbox) -> Result<OwnershipEpoch, Halt> {
-    let Some(hold) = slot.hold() else { return Err(Halt::Deposed) };
+pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
+    let Some(hold) = mailbox.hold() else { return Err(Halt::Deposed) };
     match timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await {
         Ok(started) => started.map_err(|_| Halt::Deposed),
-        Err(_) => Err(Halt::Refuse(not_claimed(slot.shard))),
+        Err(_) => Err(Halt::Refuse(not_claimed(mailbox.shard))),
     }
 }
 
@@ -40,14 +40,14 @@ impl Incarnation {
         if self.ownership_guard.is_none() && self.is_owner() {
             // Callers check the ownership epoch again before they start any work.
             self.ownership_guard =
-                Some(OwnershipGuard::enter(&self.slot.kind.shared, self.slot.shard));
-            self.slot.working.store(true, SeqCst);
+                Some(OwnershipGuard::enter(&self.mailbox.kind.shared, self.mailbox.shard));
+            self.mailbox.working.store(true, SeqCst);
         }
     }
 
     /// Releases the ownership guard, once nothing is in flight and nothing will start by itself.
     pub(super) fn leave_shard(&mut self) {
-        self.slot.working.store(false, SeqCst);
+        self.mailbox.working.store(false, SeqCst);
         self.ownership_guard = None;
     }
 
@@ -55,8 +55,8 @@ impl Incarnation {
     /// just found that it does not. The incarnation then starts nothing new, and ends once it knows
     /// the outcomes of its writes.
     pub(super) fn check_ownership(&mut self) -> bool {
-        let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return false };
-        let epoch = self.tenure.epoch;
+        let (Some(hold), Some(core)) = (self.mailbox.hold(), &mut self.core) else { return false };
+        let epoch = self.ownership_epoch.epoch;
         if hold.is_held(epoch) {
             return false;
         }
@@ -64,9 +64,9 @@ impl Incarnation {
             let reason =
                 "the shard's owner changed, and the journal did not report the outcome in time"
                     .to_owned();
-            let error = JournalError::OutcomeUnknown { shard: self.slot.shard, reason };
+            let error = JournalError::OutcomeUnknown { shard: self.mailbox.shard, reason };
             if let Some(envelope) = core.take_considered() {
-                self.slot.refuse(envelope, AskError::journal(error.clone()));
+                self.mailbox.reject(envelope, AskError::journal(error.clone()));
             }
             if core.pipeline().fail_in_flight(&error) {
                 self.release();
@@ -75,7 +75,7 @@ impl Incarnation {
         if matches!(self.end, End::Deposed | End::Crash(_)) {
             return false;
         }
-        tracing::debug!(entity = %self.slot.id, epoch = epoch.0, "deposed");
+        tracing::debug!(entity = %self.mailbox.id, epoch = epoch.0, "deposed");
         self.end = End::Deposed;
         self.timers.clear();
         self.stop_background_work();
@@ -85,17 +85,17 @@ impl Incarnation {
     /// Requests a confirmation of the epoch if reads are waiting for one, unless the journal has
     /// already confirmed it.
     pub(super) fn confirm_reads(&mut self) {
-        let (Some(hold), Some(core)) = (self.slot.hold(), &mut self.core) else { return };
+        let (Some(hold), Some(core)) = (self.mailbox.hold(), &mut self.core) else { return };
         if !core.pipeline().needs_confirmation() {
             return;
         }
-        let epoch = self.tenure.epoch;
-        let shared = &self.slot.kind.shared;
-        if hold.is_held(epoch) && shared.journal.is_confirmed(self.slot.shard, epoch) {
+        let epoch = self.ownership_epoch.epoch;
+        let shared = &self.mailbox.kind.shared;
+        if hold.is_held(epoch) && shared.journal.is_confirmed(self.mailbox.shard, epoch) {
             core.pipeline().all_confirmed();
             return self.release();
         }
-        match hold.join(epoch, self.slot.clone(), self.generation) {
+        match hold.join(epoch, self.mailbox.clone(), self.generation) {
             Ok(JoinedRound { round, begin }) => {
                 core.pipeline().asked(round);
                 if begin {

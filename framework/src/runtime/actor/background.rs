@@ -104,32 +104,32 @@ impl Inner {
 impl Incarnation {
     /// Parks a batch until the entity is in the wakeup index for the batch's due time.
     pub(super) fn park_batch(&mut self, draft: PendingBatch) {
-        self.errands.inner.get_or_insert_default().held.push_back(draft);
+        self.background_work.inner.get_or_insert_default().held.push_back(draft);
         self.enter();
     }
 
     fn enter(&mut self) {
-        let Some(inner) = &mut self.errands.inner else { return };
+        let Some(inner) = &mut self.background_work.inner else { return };
         let Some(due) = inner.held.iter().filter_map(|draft| draft.due).min() else { return };
-        let Some(diary) = self.slot.kind.shared.wakeups.get() else { return };
+        let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() else { return };
         if inner.entering.is_some() {
             return;
         }
         inner.entering = Some(due);
-        let (slot, generation) = (self.slot.clone(), self.generation);
-        let done = move |result| slot.notice(generation, Notice::Entered(result));
-        diary.enter(&self.slot.id, self.slot.shard, Some(due), false, Box::new(done));
+        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+        let done = move |result| mailbox.notice(generation, Notice::Entered(result));
+        scheduler.enter(&self.mailbox.id, self.mailbox.shard, Some(due), false, Box::new(done));
     }
 
     /// Handles the result of a registration in the wakeup index.
     pub(super) fn entered(&mut self, result: Result<(), AskError>) {
-        let Some(inner) = &mut self.errands.inner else { return };
+        let Some(inner) = &mut self.background_work.inner else { return };
         let due = inner.entering.take();
         if let Err(error) = result {
-            return self.reject_parked(&refusal(self.slot.shard, error));
+            return self.reject_parked(&rejection(self.mailbox.shard, error));
         }
         inner.entered = [inner.entered, due].into_iter().flatten().min();
-        while let Some(inner) = &mut self.errands.inner
+        while let Some(inner) = &mut self.background_work.inner
             && inner.held.front().is_some_and(|draft| inner.covers(draft.due))
             && let Some(draft) = inner.held.pop_front()
         {
@@ -139,7 +139,9 @@ impl Incarnation {
     }
 
     fn reject_parked(&mut self, error: &JournalError) {
-        let (Some(inner), Some(core)) = (&mut self.errands.inner, &mut self.core) else { return };
+        let (Some(inner), Some(core)) = (&mut self.background_work.inner, &mut self.core) else {
+            return;
+        };
         for draft in mem::take(&mut inner.held) {
             core.resolve(draft.last, Err(error.clone()));
         }
@@ -148,10 +150,10 @@ impl Incarnation {
     /// Stops all background work after this node has lost the shard, and fails the parked batches.
     /// The wakeup index is on the same shard, so it waits for the next owner too.
     pub(super) fn stop_background_work(&mut self) {
-        if let Some(inner) = &mut self.errands.inner {
+        if let Some(inner) = &mut self.background_work.inner {
             inner.running.clear();
         }
-        if let Some(error) = self.slot.hold().map(ShardOwnership::not_owner) {
+        if let Some(error) = self.mailbox.hold().map(ShardOwnership::not_owner) {
             self.reject_parked(&error);
             self.release();
         }
@@ -160,39 +162,41 @@ impl Incarnation {
     /// Returns whether all of the background work has been failing for some time and is backing
     /// off.
     pub(super) fn is_only_backing_off(&self) -> bool {
-        let resting = self.slot.backing_off.load(Relaxed);
+        let resting = self.mailbox.backing_off.load(Relaxed);
         let backing_off = |inner: &Inner| inner.held.is_empty() && inner.running.len() <= resting;
-        self.errands.is_busy() && self.errands.inner.as_deref().is_some_and(backing_off)
+        self.background_work.is_busy()
+            && self.background_work.inner.as_deref().is_some_and(backing_off)
     }
 
     /// Updates the wakeup index as the incarnation is passivated with everything committed.
     /// `forget` means that it asked not to be restarted automatically.
     pub(super) fn update_wakeup_index(&mut self, forget: bool) {
         let Some(core) = &self.core else { return };
-        let forget = forget && self.slot.kind.settings().remember;
+        let forget = forget && self.mailbox.kind.settings().remember;
         let due = core.meta().due();
         let used = core.meta().assigned_numbers() != AssignedNumbers::default();
-        let known = used || self.errands.inner.as_ref().is_some_and(|it| it.entered.is_some());
-        let (id, shard) = (&self.slot.id, self.slot.shard);
-        let Some(diary) = self.slot.kind.shared.wakeups.get() else { return };
-        let has_left = self.errands.inner.as_ref().is_some_and(|it| !it.left.is_empty());
+        let known =
+            used || self.background_work.inner.as_ref().is_some_and(|it| it.entered.is_some());
+        let (id, shard) = (&self.mailbox.id, self.mailbox.shard);
+        let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() else { return };
+        let has_left = self.background_work.inner.as_ref().is_some_and(|it| !it.left.is_empty());
         // If the entity was asked to passivate in the middle of work, it is woken again
         // immediately.
         if self.is_only_backing_off() && !forget {
-            diary.postpone(id, shard, BACKOFF_WAKEUP_DELAY);
-        } else if has_left && !self.errands.is_busy() {
-            diary.postpone(id, shard, UNSUPPORTED_WORK_DELAY);
+            scheduler.postpone(id, shard, BACKOFF_WAKEUP_DELAY);
+        } else if has_left && !self.background_work.is_busy() {
+            scheduler.postpone(id, shard, UNSUPPORTED_WORK_DELAY);
         } else if forget || (known && due != Some(Timestamp(0))) {
-            diary.leave(id, shard, due, forget);
+            scheduler.leave(id, shard, due, forget);
         } else if known {
-            diary.recheck(id, shard, Duration::ZERO);
+            scheduler.recheck(id, shard, Duration::ZERO);
         }
     }
 
     /// Schedules a wakeup for an incarnation that ends prematurely and may have work pending.
     pub(super) fn wake_if_work_pending(&self) {
         let Some(core) = &self.core else { return };
-        let remembered = self.slot.kind.settings().remember;
+        let remembered = self.mailbox.kind.settings().remember;
         // An apparent absence of work may rest on uncommitted events, such as the completion of the
         // last reminder.
         if !remembered && core.meta().is_empty() {
@@ -203,21 +207,21 @@ impl Incarnation {
 
     /// Schedules another wakeup, because the entity has work pending.
     pub(super) fn wake_again(&self) {
-        if let Some(diary) = self.slot.kind.shared.wakeups.get() {
-            diary.recheck(&self.slot.id, self.slot.shard, REWAKE_DELAY);
+        if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
+            scheduler.recheck(&self.mailbox.id, self.mailbox.shard, REWAKE_DELAY);
         }
     }
 }
 
 /// Registers an entity to be woken after a restart or a shard move.
-pub(super) async fn remember(slot: &Mailbox) -> Result<(), Halt> {
-    let Some(diary) = slot.kind.shared.wakeups.get() else { return Ok(()) };
+pub(super) async fn remember(mailbox: &Mailbox) -> Result<(), Halt> {
+    let Some(scheduler) = mailbox.kind.shared.wakeups.get() else { return Ok(()) };
     let (result_tx, result_rx) = oneshot::channel();
     let done = move |result| {
         // The receiver has been dropped if the actor was killed.
         let _ = result_tx.send(result);
     };
-    diary.enter(&slot.id, slot.shard, None, true, Box::new(done));
+    scheduler.enter(&mailbox.id, mailbox.shard, None, true, Box::new(done));
     match result_rx.await.unwrap_or(Err(AskError::ShuttingDown)) {
         Ok(()) => Ok(()),
         Err(AskError::NotOwner { .. }) => Err(Halt::Deposed),
@@ -232,15 +236,15 @@ impl Incarnation {
     /// Records that everything up to `committed` is committed, and starts the work that is due.
     pub(super) fn start_due_work(&mut self, committed: AssignedNumbers) {
         let Some(core) = &self.core else { return };
-        let shared = &self.slot.kind.shared;
+        let shared = &self.mailbox.kind.shared;
         let quiet = shared.wakeups.get().is_none() || shared.closed_error().is_some();
         if core.meta().is_empty() || quiet {
             return;
         }
-        let known = &mut self.errands.inner.get_or_insert_default().committed;
+        let known = &mut self.background_work.inner.get_or_insert_default().committed;
         known.delivery = known.delivery.max(committed.delivery);
         known.reminder = known.reminder.max(committed.reminder);
-        let now = self.slot.kind.shared.env.clock.now();
+        let now = self.mailbox.kind.shared.env.clock.now();
         self.begin_deliveries();
         self.begin_reminders(now);
         self.plan(now);
@@ -256,11 +260,11 @@ impl Incarnation {
     pub(super) fn woken(&mut self) {
         let Some(core) = &mut self.core else { return };
         if core.meta().due().is_none() {
-            let settled = core.pipeline().is_empty() && !self.errands.is_busy();
-            if settled && !self.slot.kind.settings().remember {
-                self.errands.forget_registration();
-                if let Some(diary) = self.slot.kind.shared.wakeups.get() {
-                    diary.leave(&self.slot.id, self.slot.shard, None, false);
+            let settled = core.pipeline().is_empty() && !self.background_work.is_busy();
+            if settled && !self.mailbox.kind.settings().remember {
+                self.background_work.forget_registration();
+                if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
+                    scheduler.leave(&self.mailbox.id, self.mailbox.shard, None, false);
                 }
             }
             return;
@@ -269,11 +273,11 @@ impl Incarnation {
     }
 
     /// Handles the end of a work item.
-    pub(super) fn work_item_done(&mut self, errand: WorkItem, done: WorkOutcome) {
-        if let Some(inner) = &mut self.errands.inner {
-            inner.running.remove(&errand);
+    pub(super) fn work_item_done(&mut self, work_item: WorkItem, done: WorkOutcome) {
+        if let Some(inner) = &mut self.background_work.inner {
+            inner.running.remove(&work_item);
             if done == WorkOutcome::Left {
-                inner.left.insert(errand);
+                inner.left.insert(work_item);
             }
         }
         self.start_due_work(AssignedNumbers::default());
@@ -281,42 +285,47 @@ impl Incarnation {
 
     /// Starts at most one delivery per receiver at a time, which preserves their order.
     fn begin_deliveries(&mut self) {
-        let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
+        let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
+            return;
+        };
         let Some(outbox) = core.meta().outbox() else { return };
-        let is_delivery = |errand: &&WorkItem| matches!(errand, WorkItem::To(_));
+        let is_delivery = |work_item: &&WorkItem| matches!(work_item, WorkItem::To(_));
         if inner.running.keys().filter(is_delivery).count() >= outbox.pending().len() {
             return;
         }
         for (number, pending) in outbox.pending().range(..=inner.committed.delivery) {
-            let errand = WorkItem::To(pending.to.clone());
-            if inner.left.contains(&errand) {
+            let work_item = WorkItem::To(pending.to.clone());
+            if inner.left.contains(&work_item) {
                 continue;
             }
-            if let Entry::Vacant(free) = inner.running.entry(errand.clone()) {
-                let (slot, turns) = (self.slot.clone(), inner.turns.clone());
-                let work = deliver(slot, turns, *number, pending.clone());
-                free.insert(begin(&self.slot, self.generation, errand, work));
+            if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
+                let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
+                let work = deliver(mailbox, turns, *number, pending.clone());
+                free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
     }
 
     fn begin_reminders(&mut self, now: Timestamp) {
-        let (Some(core), Some(inner)) = (&self.core, &mut self.errands.inner) else { return };
+        let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
+            return;
+        };
         let Some(reminders) = core.meta().reminders() else { return };
-        let is_reminder = |errand: &&WorkItem| matches!(errand, WorkItem::Reminder(_));
+        let is_reminder = |work_item: &&WorkItem| matches!(work_item, WorkItem::Reminder(_));
         let mut free = MAX_CONCURRENT_REMINDERS
             .saturating_sub(inner.running.keys().filter(is_reminder).count());
         let committed = inner.committed.reminder;
         for (name, reminder) in reminders.by_name().iter().filter(|(_, it)| it.id <= committed) {
-            let errand = WorkItem::Reminder(reminder.id);
-            let is_started = inner.running.contains_key(&errand) || inner.left.contains(&errand);
+            let work_item = WorkItem::Reminder(reminder.id);
+            let is_started =
+                inner.running.contains_key(&work_item) || inner.left.contains(&work_item);
             let is_due = reminder.due <= now && !is_started;
             if is_due && free > 0 {
                 free -= 1;
-                let (slot, call) = (self.slot.clone(), reminder.call.clone());
-                let work = remind(slot, reminder.id, name.clone(), call);
-                let task = begin(&self.slot, self.generation, errand.clone(), work);
-                inner.running.insert(errand, task);
+                let (mailbox, call) = (self.mailbox.clone(), reminder.call.clone());
+                let work = remind(mailbox, reminder.id, name.clone(), call);
+                let task = begin(&self.mailbox, self.generation, work_item.clone(), work);
+                inner.running.insert(work_item, task);
             }
         }
     }
@@ -326,23 +335,23 @@ impl Incarnation {
         let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
         let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
         if let Some(next) = due.filter(|due| *due > now).min()
-            && let Some(diary) = self.slot.kind.shared.wakeups.get()
+            && let Some(scheduler) = self.mailbox.kind.shared.wakeups.get()
         {
-            diary.plan(&self.slot.id, self.slot.shard, next);
+            scheduler.plan(&self.mailbox.id, self.mailbox.shard, next);
         }
     }
 
     /// Counts a crash on a work item, so that it is not retried forever.
     pub(super) fn crashed_on(&self, origin: Option<&Origin>) {
-        if let (Some(work), Some(diary)) =
-            (origin.and_then(work_key), self.slot.kind.shared.wakeups.get())
+        if let (Some(work), Some(scheduler)) =
+            (origin.and_then(work_key), self.mailbox.kind.shared.wakeups.get())
         {
-            diary.crashed(&self.slot.id, self.slot.shard, work);
+            scheduler.crashed(&self.mailbox.id, self.mailbox.shard, work);
         }
     }
 }
 
-fn refusal(shard: ShardId, error: AskError) -> JournalError {
+fn rejection(shard: ShardId, error: AskError) -> JournalError {
     match error {
         AskError::NotOwner { shard, leader } => JournalError::NotLeader { shard, leader },
         error => {
@@ -353,14 +362,14 @@ fn refusal(shard: ShardId, error: AskError) -> JournalError {
 }
 
 fn begin(
-    slot: &Arc<Mailbox>,
+    mailbox: &Arc<Mailbox>,
     generation: u32,
-    errand: WorkItem,
+    work_item: WorkItem,
     work: impl Future<Output = WorkOutcome> + Send + 'static,
 ) -> AbortOnDrop {
-    let slot = slot.clone();
+    let mailbox = mailbox.clone();
     AbortOnDrop::new(&spawn(Box::pin(async move {
         let done = work.await;
-        slot.notice(generation, Notice::Errand(errand, done));
+        mailbox.notice(generation, Notice::WorkItem(work_item, done));
     })))
 }

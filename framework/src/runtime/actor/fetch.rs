@@ -15,21 +15,21 @@ use crate::{
 /// Fetches and decodes a snapshot at `least` or later. `reason` explains why it is needed. `unread`
 /// means that the local store could not be read and may contain one.
 pub(super) async fn fetch(
-    slot: &Mailbox,
+    mailbox: &Mailbox,
     least: Seq,
     (reason, unread): (String, bool),
 ) -> Result<Box<StateMachine>, Halt> {
     let no_snapshot = |reason| if unread { Halt::Retry(reason) } else { Halt::Quarantine(reason) };
-    let shared = &slot.kind.shared;
+    let shared = &mailbox.kind.shared;
     let Some(replicas) = &shared.replicator else { return Err(no_snapshot(reason)) };
-    let keep = slot.kind.settings().keep_snapshots;
-    match replicas.fetch(slot.shard, &slot.id, least, keep).await {
+    let keep = mailbox.kind.settings().keep_snapshots;
+    match replicas.fetch(mailbox.shard, &mailbox.id, least, keep).await {
         Fetched::Found(found) => {
             // Save it for the next recovery without waiting: the store may spend minutes verifying
             // its file, or may not accept writes.
             drop(shared.snapshots.save(vec![found.clone()], Retention::newest(keep)));
             // If the local store could not be read, it may still contain a usable older snapshot.
-            snapshot::decode(slot, &found).map_err(no_snapshot)
+            snapshot::decode(mailbox, &found).map_err(no_snapshot)
         }
         Fetched::Nothing => {
             Err(no_snapshot(format!("{reason}; no other node has a covering snapshot")))

@@ -62,17 +62,17 @@ trait DynIncarnation: Send {
 
 /// One incarnation of an entity, from spawn to termination.
 struct Incarnation {
-    slot: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     generation: u32,
     /// `None` before recovery and after the incarnation has ended.
     core: Option<Box<StateMachine>>,
     timers: Vec<Timer>,
     next_timer: u64,
     /// The entity's background work.
-    errands: BackgroundWork,
+    background_work: BackgroundWork,
     end: End,
     /// The ownership epoch, set by recovery. The incarnation never acts under another.
-    tenure: OwnershipEpoch,
+    ownership_epoch: OwnershipEpoch,
     /// Held while work is in progress, so that a shard handoff waits for it.
     ownership_guard: Option<OwnershipGuard>,
     /// The task that queries the decision on a prepared transaction.
@@ -173,20 +173,20 @@ impl DynIncarnation for Incarnation {
 impl Incarnation {
     /// Runs the recovery phases.
     async fn read(&mut self) -> Result<Box<StateMachine>, Halt> {
-        self.tenure = await_ownership::begin(&self.slot).await?;
-        let core = recover_state(&self.slot).await?;
-        if self.slot.kind.settings().remember {
-            background::remember(&self.slot).await?;
+        self.ownership_epoch = await_ownership::begin(&self.mailbox).await?;
+        let core = recover_state(&self.mailbox).await?;
+        if self.mailbox.kind.settings().remember {
+            background::remember(&self.mailbox).await?;
         }
         Ok(core)
     }
 
     fn is_owner(&self) -> bool {
-        self.slot.hold().is_some_and(|hold| hold.is_held(self.tenure.epoch))
+        self.mailbox.hold().is_some_and(|hold| hold.is_held(self.ownership_epoch.epoch))
     }
 
     fn deposed(&self, myself: &ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
-        self.slot.vacate_deposed();
+        self.mailbox.vacate_deposed();
         myself.stop(None);
         Ok(())
     }
@@ -195,10 +195,10 @@ impl Incarnation {
         let started = Instant::now();
         match self.read().await {
             Ok(mut core) => {
-                if !self.tenure.permanent {
+                if !self.ownership_epoch.permanent {
                     core.pipeline().confirm_reads();
                 }
-                let (entity, events) = (&self.slot.id, core.seq().0);
+                let (entity, events) = (&self.mailbox.id, core.seq().0);
                 let took = started.elapsed();
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");
                 #[cfg(feature = "planted")]
@@ -208,9 +208,9 @@ impl Incarnation {
                 }
                 self.core = Some(core);
                 self.watch(true);
-                let now = self.slot.kind.shared.millis(Instant::now());
-                self.slot.open(myself);
-                self.slot.kind.activated(&self.slot, now);
+                let now = self.mailbox.kind.shared.millis(Instant::now());
+                self.mailbox.open(myself);
+                self.mailbox.kind.activated(&self.mailbox, now);
                 self.enter_shard();
                 if self.is_owner() {
                     self.resume_background_work();
@@ -226,7 +226,7 @@ impl Incarnation {
             }
             Err(Halt::Deposed) => self.deposed(&myself),
             Err(Halt::Refuse(error)) => {
-                if self.slot.vacate_rejecting(&error) {
+                if self.mailbox.vacate_rejecting(&error) {
                     // The task that woke the entity waits one second and then assumes that it is
                     // awake.
                     self.wake_again();
@@ -235,14 +235,14 @@ impl Incarnation {
                 Ok(())
             }
             Err(Halt::Quarantine(reason) | Halt::Missing { reason, .. }) => {
-                tracing::error!(entity = %self.slot.id, reason, "quarantined");
-                self.slot.quarantine(&reason);
+                tracing::error!(entity = %self.mailbox.id, reason, "quarantined");
+                self.mailbox.quarantine(&reason);
                 myself.stop(None);
                 Ok(())
             }
             Err(Halt::Retry(reason)) => Err(reason.into()),
             Err(Halt::NodeFailed(cause)) => {
-                self.slot.kind.shared.fail(&cause);
+                self.mailbox.kind.shared.fail(&cause);
                 Err(cause.into())
             }
         }
@@ -251,18 +251,18 @@ impl Incarnation {
 
 /// Recovers the state, starting from the cached replica state if possible. The recovery permit is
 /// released on return, because the next steps may require other entities to recover.
-async fn recover_state(slot: &Mailbox) -> Result<Box<StateMachine>, Halt> {
-    if let Some(known) = slot.kind.shadows.take(&slot.id)
+async fn recover_state(mailbox: &Mailbox) -> Result<Box<StateMachine>, Halt> {
+    if let Some(known) = mailbox.kind.shadows.take(&mailbox.id)
         && !buggify("shadow_unused")
-        && let Ok(core) = replay::replay(slot, known, false).await
+        && let Ok(core) = replay::replay(mailbox, known, false).await
     {
         return Ok(core);
     }
-    let _permit = permit::acquire(slot).await?;
-    match load(slot, false).await {
+    let _permit = permit::acquire(mailbox).await?;
+    match load(mailbox, false).await {
         Err(Halt::Missing { least, reason, unread }) => {
-            let core = fetch::fetch(slot, least, (reason, unread)).await?;
-            match replay::replay(slot, core, false).await {
+            let core = fetch::fetch(mailbox, least, (reason, unread)).await?;
+            match replay::replay(mailbox, core, false).await {
                 // More events were deleted in the meantime. The next attempt finds the snapshot
                 // that covers them.
                 Err(Halt::Missing { reason, .. }) => Err(Halt::Retry(reason)),
@@ -273,11 +273,11 @@ async fn recover_state(slot: &Mailbox) -> Result<Box<StateMachine>, Halt> {
     }
 }
 
-async fn load(slot: &Mailbox, may_lag: bool) -> Result<Box<StateMachine>, Halt> {
+async fn load(mailbox: &Mailbox, may_lag: bool) -> Result<Box<StateMachine>, Halt> {
     let mut missed = None;
     loop {
-        let (core, may_have_others) = snapshot::load(slot).await;
-        match replay::replay(slot, core, may_lag).await {
+        let (core, may_have_others) = snapshot::load(mailbox).await;
+        match replay::replay(mailbox, core, may_lag).await {
             Err(Halt::Missing { least, reason, .. }) if may_have_others => {
                 return Err(Halt::Missing { least, reason, unread: true });
             }
@@ -295,15 +295,15 @@ impl Drop for Incarnation {
     fn drop(&mut self) {
         self.wake_if_work_pending();
         let Some(mut core) = self.core.take() else { return };
-        let lost = || AskError::Lost { entity: self.slot.id.clone() };
+        let lost = || AskError::Lost { entity: self.mailbox.id.clone() };
         for envelope in core.take_stash() {
-            self.slot.refuse(envelope, AskError::ShuttingDown);
+            self.mailbox.reject(envelope, AskError::ShuttingDown);
         }
         if let Some(envelope) = core.take_considered() {
-            self.slot.refuse(envelope, lost());
+            self.mailbox.reject(envelope, lost());
         }
         for envelope in core.pipeline().drain().filter_map(|held| held.envelope) {
-            self.slot.refuse(envelope, lost());
+            self.mailbox.reject(envelope, lost());
         }
     }
 }
@@ -313,14 +313,14 @@ impl Startable for Mailbox {
         Box::pin(async move {
             let generation = self.generation();
             let incarnation = Incarnation {
-                slot: self.clone(),
+                mailbox: self.clone(),
                 generation,
                 core: None,
                 timers: Vec::new(),
                 next_timer: 0,
-                errands: BackgroundWork::default(),
+                background_work: BackgroundWork::default(),
                 end: End::No,
-                tenure: OwnershipEpoch { epoch: Term(0), permanent: false },
+                ownership_epoch: OwnershipEpoch { epoch: Term(0), permanent: false },
                 ownership_guard: None,
                 watch: None,
                 unproven: true,
@@ -345,7 +345,7 @@ impl ReplicaRead for Mailbox {
         Box::pin(async move { replica_state::refresh(&self).await })
     }
 
-    fn look(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq> {
-        Box::pin(async move { replica_state::look(&self, envelope).await })
+    fn inspect(self: Arc<Self>, envelope: BoxEnvelope) -> BoxFuture<'static, Seq> {
+        Box::pin(async move { replica_state::inspect(&self, envelope).await })
     }
 }

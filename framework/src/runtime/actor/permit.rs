@@ -1,7 +1,7 @@
 //! Recovery permits. They limit the number of concurrent recoveries on a node, so that a burst of
 //! commands to passivated entities does not become a burst of reads.
 //!
-//! Previous phase: [`tenure`](super::await_ownership). Next phase: [`snapshot`](super::snapshot).
+//! Previous phase: [`ownership_epoch`](super::await_ownership). Next phase: [`snapshot`](super::snapshot).
 
 use std::{pin::pin, time::Duration};
 
@@ -21,13 +21,13 @@ use crate::{
 /// positions and delay later ones.
 ///
 /// System entities need no permit, because users' commands wait for their replies.
-pub(super) async fn acquire(slot: &Mailbox) -> Result<Option<OwnedSemaphorePermit>, Halt> {
-    if is_reserved(slot.kind.rules.entity.kind()) {
+pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePermit>, Halt> {
+    if is_reserved(mailbox.kind.rules.entity.kind()) {
         return Ok(None);
     }
     // With a zero timeout, the loop would never yield.
-    let max_wait = (slot.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
-    let mut acquisition = pin!(slot.kind.shared.permits.clone().acquire_owned());
+    let max_wait = (mailbox.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
+    let mut acquisition = pin!(mailbox.kind.shared.permits.clone().acquire_owned());
     loop {
         match timeout(max_wait, acquisition.as_mut()).await {
             Ok(Ok(permit)) => return Ok(Some(permit)),
@@ -36,13 +36,13 @@ pub(super) async fn acquire(slot: &Mailbox) -> Result<Option<OwnedSemaphorePermi
             }
             // A caller arrived later or has a longer timeout, so the entity keeps its queue
             // position.
-            Err(_) if slot.is_awaited_after(deadline(max_wait)) => {}
+            Err(_) if mailbox.is_awaited_after(deadline(max_wait)) => {}
             Err(_) => {
                 let reason = format!(
                     "too many entities are recovering; no permit became available within \
                      {max_wait:?}"
                 );
-                return Err(Halt::Refuse(AskError::Unavailable { shard: slot.shard, reason }));
+                return Err(Halt::Refuse(AskError::Unavailable { shard: mailbox.shard, reason }));
             }
         }
     }

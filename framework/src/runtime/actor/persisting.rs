@@ -25,8 +25,8 @@ impl Incarnation {
     pub(super) fn batch(&self, draft: PendingBatch) -> AppendBatch {
         let PendingBatch { expected, timestamp, request, events, .. } = draft;
         AppendBatch {
-            entity: self.slot.id.clone(),
-            epoch: self.tenure.epoch,
+            entity: self.mailbox.id.clone(),
+            epoch: self.ownership_epoch.epoch,
             expected_seq: expected,
             timestamp,
             request,
@@ -37,15 +37,19 @@ impl Incarnation {
     /// Submits a batch to the journal, first registering the entity in the wakeup index if
     /// necessary.
     pub(super) fn submit(&mut self, draft: PendingBatch) {
-        if self.errands.may_write(draft.due) { self.write(draft) } else { self.park_batch(draft) }
+        if self.background_work.may_write(draft.due) {
+            self.write(draft)
+        } else {
+            self.park_batch(draft)
+        }
     }
 
     pub(super) fn write(&mut self, draft: PendingBatch) {
         let (last, batch) = (draft.last, self.batch(draft));
-        let shared = &self.slot.kind.shared;
-        let (slot, generation) = (self.slot.clone(), self.generation);
+        let shared = &self.mailbox.kind.shared;
+        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let done = move |result: Result<Appended, _>| {
-            slot.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
+            mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
         };
         shared.journal.submit(batch, Box::new(done));
     }
@@ -57,13 +61,13 @@ impl Incarnation {
             match notice {
                 Notice::Batch { last, result } => {
                     if let Err(error) = &result {
-                        self.slot.kind.shared.on_journal_error(error);
+                        self.mailbox.kind.shared.on_journal_error(error);
                     }
                     core.resolve(last, result);
                 }
                 Notice::Confirmed { round, result } => core.pipeline().confirmed(round, result),
                 Notice::Entered(result) => self.entered(result),
-                Notice::Errand(errand, done) => self.work_item_done(errand, done),
+                Notice::WorkItem(work_item, done) => self.work_item_done(work_item, done),
                 Notice::Settled(settled) => self.settled(settled),
             }
         }
@@ -83,11 +87,11 @@ impl Incarnation {
                     if matches!(&error, AskError::Journal(error) if is_batch_rejected(error)) {
                         self.crashed_on(envelope.options().origin.as_deref());
                     }
-                    self.slot.refuse(envelope, error);
+                    self.mailbox.reject(envelope, error);
                 }
                 (Some(envelope), None) => {
                     self.reset_failures();
-                    self.slot.finish(envelope);
+                    self.mailbox.finish(envelope);
                     self.after(after, until);
                 }
                 (None, Some(_)) => {}
@@ -104,7 +108,7 @@ impl Incarnation {
 
     fn reset_failures(&mut self) {
         if std::mem::take(&mut self.unproven) {
-            self.slot.failures.store(0, Relaxed);
+            self.mailbox.failures.store(0, Relaxed);
         }
     }
 }

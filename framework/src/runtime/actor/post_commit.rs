@@ -46,9 +46,9 @@ pub(super) struct Timer {
 struct Task(Arc<Mailbox>);
 
 impl Task {
-    fn begin(slot: &Arc<Mailbox>) -> Self {
-        slot.begin_task();
-        Self(slot.clone())
+    fn begin(mailbox: &Arc<Mailbox>) -> Self {
+        mailbox.begin_task();
+        Self(mailbox.clone())
     }
 }
 
@@ -76,9 +76,9 @@ impl Incarnation {
     }
 
     fn side(&self, side: SideEffect, revision: Seq) {
-        let Some(kinds) = self.slot.kind.shared.kinds.get() else { return };
+        let Some(kinds) = self.mailbox.kind.shared.kinds.get() else { return };
         let context =
-            SideEffectContext { entity: self.slot.id.clone(), revision, kinds: kinds.clone() };
+            SideEffectContext { entity: self.mailbox.id.clone(), revision, kinds: kinds.clone() };
         let log = |context: &SideEffectContext, error: &dyn std::fmt::Display| {
             let (entity, revision) = (&context.entity, context.revision);
             tracing::warn!(%entity, %revision, %error, "a side effect failed");
@@ -90,7 +90,7 @@ impl Incarnation {
                 }
             }
             SideEffect::Task(make) => {
-                let task_guard = Task::begin(&self.slot);
+                let task_guard = Task::begin(&self.mailbox);
                 let work = async move {
                     let run = async { make(context.clone()).await };
                     let ran = tokio::select! {
@@ -116,11 +116,12 @@ impl Incarnation {
 
     fn set_timer(&mut self, name: String, after: Duration, command: BoxEnvelope) {
         self.cancel_timer(&name);
-        let (slot, generation, number) = (self.slot.clone(), self.generation, self.next_timer);
+        let (mailbox, generation, number) =
+            (self.mailbox.clone(), self.generation, self.next_timer);
         self.next_timer += 1;
         let fire = async move {
             tokio::time::sleep(after).await;
-            slot.tell(generation, Signal::Timer(number));
+            mailbox.tell(generation, Signal::Timer(number));
         };
         let task = AbortOnDrop::new(&spawn(Box::pin(fire)));
         self.timers.push(Timer { number, name, command, _task: task });
@@ -131,7 +132,7 @@ impl Incarnation {
         // The timer may have been cancelled in the meantime.
         let Some(at) = self.timers.iter().position(|timer| timer.number == number) else { return };
         let Timer { name, command, .. } = self.timers.remove(at);
-        match self.slot.kind.offer(&self.slot.id, command) {
+        match self.mailbox.kind.offer(&self.mailbox.id, command) {
             // Reschedule the timer, because nothing else would.
             Err(RejectedCommand {
                 error: AskError::Busy { .. } | AskError::NodeBusy { .. },
@@ -140,7 +141,7 @@ impl Incarnation {
                 return self.set_timer(name, BUSY_RETRY_DELAY, envelope);
             }
             Err(RejectedCommand { error, .. }) => {
-                tracing::warn!(entity = %self.slot.id, name, %error, "a timer's command was rejected");
+                tracing::warn!(entity = %self.mailbox.id, name, %error, "a timer's command was rejected");
             }
             Ok(()) => {}
         }
@@ -153,21 +154,21 @@ impl Incarnation {
     pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
         let Some(core) = &mut self.core else { return };
         core.snapshot_saved(true);
-        let shared = self.slot.kind.shared.clone();
-        let settings = self.slot.kind.settings();
+        let shared = self.mailbox.kind.shared.clone();
+        let settings = self.mailbox.kind.settings();
         let snapshot = Snapshot {
-            entity: self.slot.id.clone(),
+            entity: self.mailbox.id.clone(),
             seq,
             timestamp: shared.env.clock.now(),
             schema_version: settings.state_version,
             state,
         };
         let retention = Retention::newest(settings.keep_snapshots);
-        let (task_guard, generation) = (Task::begin(&self.slot), self.generation);
-        let epoch = self.tenure.epoch;
+        let (task_guard, generation) = (Task::begin(&self.mailbox), self.generation);
+        let epoch = self.ownership_epoch.epoch;
         spawn(Box::pin(async move {
-            let slot = &task_guard.0;
-            let (of, image) = (slot.clone(), snapshot.clone());
+            let mailbox = &task_guard.0;
+            let (of, image) = (mailbox.clone(), snapshot.clone());
             let check = move || {
                 let checked = catch_unwind(AssertUnwindSafe(|| check(&of, &image)));
                 checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
@@ -181,28 +182,28 @@ impl Incarnation {
                 false => check(),
             };
             if let Err(reason) = checked {
-                tracing::error!(entity = %slot.id, reason, "snapshot skipped: the encoded state \
+                tracing::error!(entity = %mailbox.id, reason, "snapshot skipped: the encoded state \
                                                             cannot be decoded");
-                slot.tell(generation, Signal::Saved);
+                mailbox.tell(generation, Signal::Saved);
                 return;
             }
             match shared.snapshots.save(vec![snapshot.clone()], retention).await {
                 Ok(saved) => {
-                    tracing::debug!(entity = %slot.id, %seq, "snapshot saved");
+                    tracing::debug!(entity = %mailbox.id, %seq, "snapshot saved");
                     if let Some(saved) = saved.first() {
-                        replicate_snapshot(slot, snapshot, *saved, epoch).await;
+                        replicate_snapshot(mailbox, snapshot, *saved, epoch).await;
                     }
                 }
                 // Later snapshots will fail too, unless the state shrinks.
                 Err(error @ SnapshotError::TooLarge { .. }) => {
-                    tracing::error!(entity = %slot.id, %seq, %error, "the state is too large for a snapshot; recovery will get \
+                    tracing::error!(entity = %mailbox.id, %seq, %error, "the state is too large for a snapshot; recovery will get \
                              progressively slower");
                 }
                 Err(error) => {
-                    tracing::warn!(entity = %slot.id, %seq, %error, "failed to save a snapshot")
+                    tracing::warn!(entity = %mailbox.id, %seq, %error, "failed to save a snapshot")
                 }
             }
-            slot.tell(generation, Signal::Saved);
+            mailbox.tell(generation, Signal::Saved);
             drop(task_guard);
         }));
     }
@@ -228,35 +229,36 @@ impl Incarnation {
 
 /// Checks that a snapshot is usable, because older snapshots and events may be deleted on the
 /// strength of it.
-fn check(slot: &Mailbox, snapshot: &Snapshot) -> Result<(), String> {
-    let rules = &slot.kind.rules;
+fn check(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<(), String> {
+    let rules = &mailbox.kind.rules;
     let version = snapshot.schema_version;
     image::check(&*rules.entity, &rules.settings, version, &snapshot.state)
 }
 
 /// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.
-async fn replicate_snapshot(slot: &Mailbox, snapshot: Snapshot, saved: Saved, epoch: Term) {
-    let settings = slot.kind.settings();
-    let (to, sharing) = match &slot.kind.shared.replicator {
+async fn replicate_snapshot(mailbox: &Mailbox, snapshot: Snapshot, saved: Saved, epoch: Term) {
+    let settings = mailbox.kind.settings();
+    let (to, sharing) = match &mailbox.kind.shared.replicator {
         None => (saved.oldest, None),
         Some(replicas) => {
-            let shared = replicas.share(slot.shard, snapshot, settings.keep_snapshots, saved).await;
+            let shared =
+                replicas.share(mailbox.shard, snapshot, settings.keep_snapshots, saved).await;
             let Some((to, sharing)) = shared else {
-                tracing::debug!(entity = %slot.id, "the snapshot has not reached a quorum yet");
+                tracing::debug!(entity = %mailbox.id, "the snapshot has not reached a quorum yet");
                 return;
             };
             (to, Some(sharing))
         }
     };
     if settings.delete_events {
-        delete_events(slot, to, epoch).await;
+        delete_events(mailbox, to, epoch).await;
     }
     drop(sharing);
 }
 
-async fn delete_events(slot: &Mailbox, to: Seq, epoch: Term) {
-    match slot.kind.shared.journal.delete_to(&slot.id, to, epoch).await {
-        Ok(()) => tracing::debug!(entity = %slot.id, %to, "events deleted"),
-        Err(error) => tracing::warn!(entity = %slot.id, %to, %error, "failed to delete events"),
+async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
+    match mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await {
+        Ok(()) => tracing::debug!(entity = %mailbox.id, %to, "events deleted"),
+        Err(error) => tracing::warn!(entity = %mailbox.id, %to, %error, "failed to delete events"),
     }
 }

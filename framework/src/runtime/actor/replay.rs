@@ -26,13 +26,13 @@ use crate::{
 /// snapshot, because snapshots are replicated as soon as their events are committed. The snapshot
 /// is then the newest local state.
 pub(super) async fn replay(
-    slot: &Mailbox,
+    mailbox: &Mailbox,
     mut core: Box<StateMachine>,
     may_lag: bool,
 ) -> Result<Box<StateMachine>, Halt> {
-    let journal = &slot.kind.shared.journal;
+    let journal = &mailbox.kind.shared.journal;
     let base = core.seq();
-    let mut chunks = journal.replay(&slot.id, ReplayRange::from(base.next()));
+    let mut chunks = journal.replay(&mailbox.id, ReplayRange::from(base.next()));
     while let Some(chunk) = chunks.next().await {
         for record in chunk.map_err(halt)? {
             if core.seq() == base && record.seq > base.next() {
@@ -40,13 +40,13 @@ pub(super) async fn replay(
                     format!("event {} is missing: the next one is {}", base.next(), record.seq);
                 return Err(Halt::Missing { least: Seq(record.seq.0 - 1), reason, unread: false });
             }
-            take(&mut core, record, slot.kind.settings())?;
+            take(&mut core, record, mailbox.kind.settings())?;
         }
     }
     if core.seq() == base {
         // No events follow the snapshot. Check whether the stream ends here or later events were
         // deleted.
-        let head = journal.head(&slot.id).await.map_err(halt)?;
+        let head = journal.head(&mailbox.id).await.map_err(halt)?;
         // On a follower, new events may have arrived since the replay.
         let is_complete = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
         if !is_complete {

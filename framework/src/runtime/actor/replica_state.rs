@@ -14,33 +14,33 @@ use crate::{
 };
 
 /// Updates an entity's cached state from the local replica.
-pub(super) async fn refresh(slot: &Mailbox) {
-    let (kind, now) = (&slot.kind, slot.kind.shared.millis(Instant::now()));
-    let shadow = kind.shadows.get(&slot.id, now);
-    let mut held = shadow.lock().await;
-    match read(slot, held.take()).await {
+pub(super) async fn refresh(mailbox: &Mailbox) {
+    let (kind, now) = (&mailbox.kind, mailbox.kind.shared.millis(Instant::now()));
+    let replica_state = kind.shadows.get(&mailbox.id, now);
+    let mut held = replica_state.lock().await;
+    match read(mailbox, held.take()).await {
         Ok(core) => *held = Some(core),
         Err(halt) => {
-            tracing::debug!(entity = %slot.id, ?halt, "failed to refresh the cached replica state")
+            tracing::debug!(entity = %mailbox.id, ?halt, "failed to refresh the cached replica state")
         }
     }
 }
 
 /// Runs a read-only command against the cached state and sends its reply. Returns the revision that
 /// it read.
-pub(super) async fn look(slot: &Mailbox, mut envelope: BoxEnvelope) -> Seq {
-    let shared = &slot.kind.shared;
-    let shadow = slot.kind.shadows.get(&slot.id, shared.millis(Instant::now()));
-    let mut held = shadow.lock().await;
+pub(super) async fn inspect(mailbox: &Mailbox, mut envelope: BoxEnvelope) -> Seq {
+    let shared = &mailbox.kind.shared;
+    let replica_state = mailbox.kind.shadows.get(&mailbox.id, shared.millis(Instant::now()));
+    let mut held = replica_state.lock().await;
     let mut revision = Seq::ZERO;
-    match read(slot, held.take()).await {
+    match read(mailbox, held.take()).await {
         Ok(mut core) => {
             revision = core.seq();
-            if core.look(&slot.kind.rules, shared.env.clock.now(), envelope.as_mut()) {
+            if core.inspect(&mailbox.kind.rules, shared.env.clock.now(), envelope.as_mut()) {
                 *held = Some(core);
             }
         }
-        Err(halt) => envelope.refuse(refusal(slot, halt)),
+        Err(halt) => envelope.reject(rejection(mailbox, halt)),
     }
     envelope.send();
     revision
@@ -49,20 +49,20 @@ pub(super) async fn look(slot: &Mailbox, mut envelope: BoxEnvelope) -> Seq {
 /// Replays the newest events onto the cached state. If there is none or that fails, recovers from
 /// scratch.
 pub(super) async fn read(
-    slot: &Mailbox,
+    mailbox: &Mailbox,
     known: Option<Box<StateMachine>>,
 ) -> Result<Box<StateMachine>, Halt> {
     if let Some(core) = known
-        && let Ok(core) = replay::replay(slot, core, true).await
+        && let Ok(core) = replay::replay(mailbox, core, true).await
     {
         return Ok(core);
     }
-    let _permit = permit::acquire(slot).await?;
-    load(slot, true).await
+    let _permit = permit::acquire(mailbox).await?;
+    load(mailbox, true).await
 }
 
-fn refusal(slot: &Mailbox, halt: Halt) -> AskError {
-    let (entity, shard) = (slot.id.clone(), slot.shard);
+fn rejection(mailbox: &Mailbox, halt: Halt) -> AskError {
+    let (entity, shard) = (mailbox.id.clone(), mailbox.shard);
     match halt {
         Halt::Quarantine(reason) => AskError::Quarantined { entity, reason: reason.into() },
         Halt::NodeFailed(cause) => AskError::NodeFailed { cause: cause.into() },

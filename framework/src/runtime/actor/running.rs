@@ -22,7 +22,7 @@ const TIME_SLICE: Duration = Duration::from_millis(1);
 impl Incarnation {
     /// Processes the mailbox. Returns true if more work may remain.
     pub(super) fn run(&mut self, myself: &ActorRef<Signal>) -> Result<bool, ActorProcessingErr> {
-        let shared = self.slot.kind.shared.clone();
+        let shared = self.mailbox.kind.shared.clone();
         let (now, wall) = (Instant::now(), shared.env.clock.now());
         self.enter_shard();
         for _ in 0..BURST {
@@ -30,11 +30,11 @@ impl Incarnation {
                 return Ok(false);
             }
             self.check_ownership();
-            match self.slot.next(self.admission()) {
+            match self.mailbox.next(self.admission()) {
                 Work::Notices(notices) => self.resolve(notices),
                 Work::Command(envelope) => {
                     if envelope.is_use() {
-                        self.slot.usage.touch(shared.millis(now));
+                        self.mailbox.usage.touch(shared.millis(now));
                     }
                     let wake = envelope.is_wake();
                     self.command(envelope, now, wall);
@@ -66,28 +66,28 @@ impl Incarnation {
 
     fn command(&mut self, envelope: BoxEnvelope, now: Instant, wall: Timestamp) {
         let Some(core) = &mut self.core else { return };
-        let expired = || AskError::Expired { entity: self.slot.id.clone() };
+        let expired = || AskError::Expired { entity: self.mailbox.id.clone() };
         for stashed in core.take_expired(now) {
-            self.slot.refuse(stashed, expired());
+            self.mailbox.reject(stashed, expired());
         }
         if envelope.options().is_expired(now) {
-            return self.slot.refuse(envelope, expired());
+            return self.mailbox.reject(envelope, expired());
         }
-        core.set_backpressure(self.slot.kind.shared.journal.shortage(self.slot.shard));
+        core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard));
         // The span adds the command to everything logged while it is handled. Nothing is formatted
         // if the span is disabled.
         let span = tracing::debug_span!(
             target: "duractor::command",
             "command",
-            entity = %self.slot.id,
+            entity = %self.mailbox.id,
             command = envelope.name(),
             request = envelope.options().request_id.as_ref().map(RequestId::as_str),
         );
         let (decision, unstashed) = span.in_scope(|| {
             tracing::debug!(target: "duractor::command", "handling");
-            core.command(&self.slot.kind.rules, wall, envelope)
+            core.command(&self.mailbox.kind.rules, wall, envelope)
         });
-        self.slot.put_back(unstashed.into_iter());
+        self.mailbox.put_back(unstashed.into_iter());
         let is_step = core.is_held() || self.watch.is_some();
         match decision {
             Decision::Held => {}
@@ -95,9 +95,9 @@ impl Incarnation {
             Decision::Considered(offer) => self.offer(offer),
             Decision::Crashed(envelope, reason) => {
                 self.crashed_on(envelope.options().origin.as_deref());
-                let entity = self.slot.id.clone();
+                let entity = self.mailbox.id.clone();
                 self.end = End::Crash(reason.clone());
-                self.slot.refuse(envelope, AskError::Crashed { entity, reason });
+                self.mailbox.reject(envelope, AskError::Crashed { entity, reason });
             }
         }
         if is_step {

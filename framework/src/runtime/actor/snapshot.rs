@@ -19,46 +19,46 @@ use crate::{
 
 /// Loads the newest usable snapshot, logging and skipping unusable ones. Also returns whether other
 /// snapshots may exist because the store could not read its file, which it then reopens.
-pub(super) async fn load(slot: &Mailbox) -> (Box<StateMachine>, bool) {
+pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
     let mut newest = Some(Seq::MAX);
     loop {
-        let found = read(slot, newest).await;
+        let found = read(mailbox, newest).await;
         let may_have_others = found.is_err();
         let Ok(Some(snapshot)) = found else {
             let (state, kept) = (
-                slot.kind.rules.entity.default_state(),
+                mailbox.kind.rules.entity.default_state(),
                 (DedupWindow::default(), SystemState::default()),
             );
             return (
-                Box::new(StateMachine::new(slot.id.clone(), state, Seq::ZERO, kept)),
+                Box::new(StateMachine::new(mailbox.id.clone(), state, Seq::ZERO, kept)),
                 may_have_others,
             );
         };
-        let reason = match decode(slot, &snapshot) {
+        let reason = match decode(mailbox, &snapshot) {
             Ok(core) => return (core, false),
             Err(reason) => reason,
         };
-        tracing::warn!(entity = %slot.id, seq = %snapshot.seq, reason, "skipping an unusable snapshot");
+        tracing::warn!(entity = %mailbox.id, seq = %snapshot.seq, reason, "skipping an unusable snapshot");
         newest = snapshot.seq.0.checked_sub(1).map(Seq);
     }
 }
 
 /// Decodes a snapshot, or returns why it is unusable.
-pub(super) fn decode(slot: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
-    let rules = &slot.kind.rules;
+pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
+    let rules = &mailbox.kind.rules;
     let decoded = catch_unwind(AssertUnwindSafe(|| {
         let (version, state) = (snapshot.schema_version, &snapshot.state);
         image::decode(&*rules.entity, &rules.settings, version, state)
     }));
     let (state, window, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
-    Ok(Box::new(StateMachine::new(slot.id.clone(), state, snapshot.seq, (window, meta))))
+    Ok(Box::new(StateMachine::new(mailbox.id.clone(), state, snapshot.seq, (window, meta))))
 }
 
 /// Reads the newest verified snapshot at or before `newest`, if any.
-async fn read(slot: &Mailbox, newest: Option<Seq>) -> Result<Option<Snapshot>, SnapshotError> {
+async fn read(mailbox: &Mailbox, newest: Option<Seq>) -> Result<Option<Snapshot>, SnapshotError> {
     let Some(newest) = newest else { return Ok(None) };
-    let loaded = slot.kind.shared.snapshots.load(&slot.id, Criteria::up_to(newest)).await;
+    let loaded = mailbox.kind.shared.snapshots.load(&mailbox.id, Criteria::up_to(newest)).await;
     loaded.inspect_err(|error| {
-        tracing::warn!(entity = %slot.id, %error, "failed to read a snapshot");
+        tracing::warn!(entity = %mailbox.id, %error, "failed to read a snapshot");
     })
 }

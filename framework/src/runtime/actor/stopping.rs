@@ -38,7 +38,7 @@ impl Incarnation {
         if let (Some(error), false) = (core.pipeline().failed(), matches!(self.end, End::Deposed)) {
             if is_about_shard(error) {
                 // The entity is not at fault, so its restart backoff does not grow.
-                self.slot.failures.store(0, Relaxed);
+                self.mailbox.failures.store(0, Relaxed);
             }
             self.end = match error {
                 // The node is about to learn of the change. Until then, the next incarnation would
@@ -49,7 +49,7 @@ impl Incarnation {
         }
         match mem::replace(&mut self.end, End::No) {
             End::No => {
-                if let Some(error) = self.slot.kind.shared.closed_error() {
+                if let Some(error) = self.mailbox.kind.shared.closed_error() {
                     self.close(&error, myself);
                 } else if buggify("early_passivation") {
                     self.passivate(myself);
@@ -59,32 +59,32 @@ impl Incarnation {
                 Ok(())
             }
             End::Passivate => {
-                self.slot.put_back(core.take_stash().into_iter());
+                self.mailbox.put_back(core.take_stash().into_iter());
                 self.save_deferred_snapshot();
                 self.update_wakeup_index(true);
                 self.leave(myself);
-                self.slot.vacate();
+                self.mailbox.vacate();
                 Ok(())
             }
             End::Deposed => {
-                self.slot.put_back(core.take_stash().into_iter());
+                self.mailbox.put_back(core.take_stash().into_iter());
                 // If only the journal knows of the change so far, delay the restart. The next
                 // incarnation would otherwise get the same error immediately, in an endless loop.
-                let notice_pending = self.is_owner() && self.slot.died(self.generation);
+                let notice_pending = self.is_owner() && self.mailbox.died(self.generation);
                 self.leave(myself);
                 if notice_pending {
-                    restart_after_ownership_notice(&self.slot, self.tenure.epoch);
+                    restart_after_ownership_notice(&self.mailbox, self.ownership_epoch.epoch);
                 } else {
-                    self.slot.vacate_deposed();
+                    self.mailbox.vacate_deposed();
                 }
                 Ok(())
             }
             End::Crash(reason) => {
-                self.slot.put_back(core.take_stash().into_iter());
+                self.mailbox.put_back(core.take_stash().into_iter());
                 self.wake_if_work_pending();
                 self.core = None;
                 self.timers.clear();
-                self.errands.clear();
+                self.background_work.clear();
                 self.watch = None;
                 Err(reason.into())
             }
@@ -96,14 +96,14 @@ impl Incarnation {
     pub(super) fn passivate(&mut self, myself: &ActorRef<Signal>) {
         let expired = self.core.as_mut().map(|core| core.take_expired(Instant::now()));
         for stashed in expired.into_iter().flatten() {
-            self.slot.refuse(stashed, AskError::Expired { entity: self.slot.id.clone() });
+            self.mailbox.reject(stashed, AskError::Expired { entity: self.mailbox.id.clone() });
         }
         // Work that has been failing for some time can wait in the wakeup index instead. One
         // unavailable receiver must not keep all of its senders in memory.
         let is_idle =
             self.is_idle() || self.is_idle_except_background() && self.is_only_backing_off();
-        let may_leave = self.is_owner() && is_idle && !self.slot.kind.settings().remember;
-        if !may_leave || self.slot.is_busy() {
+        let may_leave = self.is_owner() && is_idle && !self.mailbox.kind.settings().remember;
+        if !may_leave || self.mailbox.is_busy() {
             return;
         }
         // No snapshot is being saved any more, but the notification may not have arrived yet.
@@ -111,17 +111,17 @@ impl Incarnation {
         // Do this before vacating the mailbox. The next incarnation may register in the wakeup
         // index immediately, and must stay registered.
         self.update_wakeup_index(false);
-        if self.slot.vacate_if_idle() {
-            tracing::debug!(entity = %self.slot.id, "passivated");
+        if self.mailbox.vacate_if_idle() {
+            tracing::debug!(entity = %self.mailbox.id, "passivated");
             self.leave(myself);
         } else {
-            self.errands.forget_registration();
+            self.background_work.forget_registration();
         }
     }
 
     /// Returns whether nothing is in flight and nothing will start by itself.
     fn is_idle(&self) -> bool {
-        !self.errands.is_busy() && self.is_idle_except_background()
+        !self.background_work.is_busy() && self.is_idle_except_background()
     }
 
     /// Like `is_idle`, but ignores background work.
@@ -136,13 +136,13 @@ impl Incarnation {
         self.save_deferred_snapshot();
         let Some(core) = &mut self.core else { return };
         for envelope in core.take_stash() {
-            self.slot.refuse(envelope, error.clone());
+            self.mailbox.reject(envelope, error.clone());
         }
         if core.is_held() {
             // The decision can no longer arrive here. The next owner queries it.
-            self.slot.reject_queued(error);
+            self.mailbox.reject_queued(error);
         }
-        if self.slot.vacate_if_empty() {
+        if self.mailbox.vacate_if_empty() {
             self.leave(myself);
         }
     }
@@ -151,7 +151,7 @@ impl Incarnation {
     fn leave(&mut self, myself: &ActorRef<Signal>) {
         self.core = None;
         self.timers.clear();
-        self.errands.clear();
+        self.background_work.clear();
         self.watch = None;
         self.leave_shard();
         myself.stop(None);
@@ -171,34 +171,34 @@ fn is_about_shard(error: &JournalError) -> bool {
 
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
-pub(super) fn ended(slot: &Arc<Mailbox>, generation: u32, failure: &str) {
-    if !slot.died(generation) {
+pub(super) fn ended(mailbox: &Arc<Mailbox>, generation: u32, failure: &str) {
+    if !mailbox.died(generation) {
         return;
     }
-    let shared = &slot.kind.shared;
+    let shared = &mailbox.kind.shared;
     if shared.closed_error().is_some() {
-        return slot.close(true);
+        return mailbox.close(true);
     }
-    let failures = slot.failures.fetch_add(1, Relaxed);
-    let delay = backoff(slot.kind.settings(), failures, shared.env.entropy.next_u64());
-    tracing::warn!(entity = %slot.id, failure, ?delay, "entity failed; restarting it after a \
+    let failures = mailbox.failures.fetch_add(1, Relaxed);
+    let delay = backoff(mailbox.kind.settings(), failures, shared.env.entropy.next_u64());
+    tracing::warn!(entity = %mailbox.id, failure, ?delay, "entity failed; restarting it after a \
                                                         delay");
-    let slot = slot.clone();
+    let mailbox = mailbox.clone();
     spawn(Box::pin(async move {
         tokio::time::sleep(delay).await;
-        slot.restart();
+        mailbox.restart();
     }));
 }
 
 /// Starts the next incarnation once this node learns who owns the shard, or after a timeout.
-fn restart_after_ownership_notice(slot: &Arc<Mailbox>, epoch: Term) {
-    let slot = slot.clone();
+fn restart_after_ownership_notice(mailbox: &Arc<Mailbox>, epoch: Term) {
+    let mailbox = mailbox.clone();
     spawn(Box::pin(async move {
-        if let Some(hold) = slot.hold() {
+        if let Some(hold) = mailbox.hold() {
             // Retry in either case.
             let _ = timeout(OWNERSHIP_NOTICE_TIMEOUT, hold.lost(epoch)).await;
         }
-        slot.restart();
+        mailbox.restart();
     }));
 }
 

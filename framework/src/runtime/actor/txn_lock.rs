@@ -41,7 +41,7 @@ pub(super) struct DecisionWatcher {
 impl Incarnation {
     /// Returns which commands may currently be taken from the mailbox.
     pub(super) fn admission(&self) -> Admission {
-        let settings = self.slot.kind.settings();
+        let settings = self.mailbox.kind.settings();
         match &self.core {
             Some(core) if matches!(self.end, End::No) && !core.has_failed() => {
                 if core.is_held() || !core.has_capacity(settings) {
@@ -59,13 +59,14 @@ impl Incarnation {
         // The command was evaluated on state that includes rejected batches, or parked ones that
         // may never be written. The journal would not detect this for a read-only participant.
         let rejected = self.core.as_mut().is_some_and(|core| core.pipeline().has_rejected_batch());
-        if rejected || !self.errands.may_write(None) {
+        if rejected || !self.background_work.may_write(None) {
             return self.settled(Settled::Aborted);
         }
         let Offer { draft, reply, ready } = offer;
         let batch = draft.map(|draft| self.batch(draft));
-        let (slot, generation) = (self.slot.clone(), self.generation);
-        let settle = Settle::new(move |settled| slot.notice(generation, Notice::Settled(settled)));
+        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+        let settle =
+            Settle::new(move |settled| mailbox.notice(generation, Notice::Settled(settled)));
         if let Err(Ready { settle, .. }) = ready.send(Ready { batch, reply, settle }) {
             // The transaction is no longer waiting, so nothing is written.
             settle.settle(Settled::Aborted);
@@ -75,7 +76,7 @@ impl Incarnation {
     /// Applies the outcome of a single-shard transaction.
     pub(super) fn settled(&mut self, settled: Settled) {
         let Some(core) = &mut self.core else { return };
-        if core.settle(&self.slot.kind.rules, settled) && matches!(self.end, End::No) {
+        if core.settle(&self.mailbox.kind.rules, settled) && matches!(self.end, End::No) {
             let reason = "the outcome of a transaction is unknown".to_owned();
             self.end = End::Crash(reason);
         }
@@ -95,21 +96,21 @@ impl Incarnation {
                 undecided.timeout = Duration::ZERO;
             }
             let number = undecided.number;
-            let task = spawn(Box::pin(ask(self.slot.clone(), undecided)));
+            let task = spawn(Box::pin(ask(self.mailbox.clone(), undecided)));
             DecisionWatcher { number, _task: AbortOnDrop::new(&task) }
         });
     }
 }
 
 /// Queries the decision repeatedly. The task is aborted once the entity has applied it.
-async fn ask(slot: Arc<Mailbox>, undecided: Undecided) {
-    let Undecided { tx, number, timeout: patience } = undecided;
-    sleep(patience).await;
-    let shared = slot.kind.shared.clone();
-    let resolve = Resolve { attempt: tx.attempt, entity: slot.id.clone(), number };
+async fn ask(mailbox: Arc<Mailbox>, undecided: Undecided) {
+    let Undecided { tx, number, timeout } = undecided;
+    sleep(timeout).await;
+    let shared = mailbox.kind.shared.clone();
+    let resolve = Resolve { attempt: tx.attempt, entity: mailbox.id.clone(), number };
     let mut wait = WAIT_MIN;
     loop {
-        slot.reject_expired();
+        mailbox.reject_expired();
         let reply = match coordinator(&tx.id) {
             Ok(to) => {
                 dispatch::ask(&shared, &to, &resolve, (true, Instant::now() + QUERY_TIMEOUT)).await
@@ -118,11 +119,11 @@ async fn ask(slot: Arc<Mailbox>, undecided: Undecided) {
         };
         match reply {
             Ok(commit) => {
-                tracing::debug!(entity = %slot.id, id = tx.id, commit, "received the transaction's decision from the coordinator");
-                decide(&slot, Step::Decide { tx: tx.clone(), number: Some(number), commit });
+                tracing::debug!(entity = %mailbox.id, id = tx.id, commit, "received the transaction's decision from the coordinator");
+                decide(&mailbox, Step::Decide { tx: tx.clone(), number: Some(number), commit });
             }
             Err(error) => {
-                tracing::debug!(entity = %slot.id, id = tx.id, %error, "query for the transaction's decision failed; retrying");
+                tracing::debug!(entity = %mailbox.id, id = tx.id, %error, "query for the transaction's decision failed; retrying");
             }
         }
         let random = shared.env.entropy.next_u64() % (wait.as_millis() as u64 + 1);
@@ -131,11 +132,11 @@ async fn ask(slot: Arc<Mailbox>, undecided: Undecided) {
     }
 }
 
-fn decide(slot: &Arc<Mailbox>, step: Step) {
+fn decide(mailbox: &Arc<Mailbox>, step: Step) {
     let step = StepEnvelope::boxed(step, "duractor.decide", Options::default(), None);
-    if let Err(rejected) = slot.kind.offer(&slot.id, step) {
+    if let Err(rejected) = mailbox.kind.offer(&mailbox.id, step) {
         let error: AskError = rejected.into();
-        tracing::debug!(entity = %slot.id, %error, "the entity did not accept the transaction's \
+        tracing::debug!(entity = %mailbox.id, %error, "the entity did not accept the transaction's \
                                                     decision; retrying");
     }
 }

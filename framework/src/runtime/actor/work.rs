@@ -1,6 +1,6 @@
 //! Background work items: sending a delivery and firing a reminder.
 //!
-//! [`errands`](super::background) starts them. Each runs until its outcome is committed, and is
+//! [`background_work`](super::background) starts them. Each runs until its outcome is committed, and is
 //! dropped with its incarnation.
 
 use std::{
@@ -112,16 +112,16 @@ impl DeliveryLimits {
 
 /// Sends a delivery to its receiver, and records its completion or outcome.
 pub(super) async fn deliver(
-    slot: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     turns: Arc<DeliveryLimits>,
     number: u64,
     pending: Pending,
 ) -> WorkOutcome {
-    let settings = slot.kind.settings();
+    let settings = mailbox.kind.settings();
     let (mut rejected, mut backoff, mut is_first) = (0, Backoff(RETRY_MIN), true);
     let outcome = loop {
         let origin = Origin::Delivery {
-            from: slot.id.clone(),
+            from: mailbox.id.clone(),
             number,
             since: pending.since,
             wants_reply: pending.then.is_some(),
@@ -129,7 +129,7 @@ pub(super) async fn deliver(
         // The semaphore is never closed. The permit is released before the backoff.
         let permit = turns.of(is_first).acquire().await;
         let (shared, within) =
-            (&slot.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
+            (&mailbox.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
         let result = dispatch(shared, &pending.to, &pending.call, Some(origin), within).await;
         drop(permit);
         is_first = false;
@@ -137,15 +137,15 @@ pub(super) async fn deliver(
             Ok(reply) => break Ok(reply),
             Err(error) => error,
         };
-        if slot.kind.shared.closed_error().is_some() {
+        if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
         let is_final = matches!(error, AskError::Forgotten { .. });
         // During an upgrade, another node's release may know the command, or the receiver's soon
         // will.
-        let waits = is_unreadable(&error) && slot.kind.shared.mixed_versions.load(Relaxed);
+        let waits = is_unreadable(&error) && mailbox.kind.shared.mixed_versions.load(Relaxed);
         rejected += u32::from(is_rejection(&error) && !waits);
-        let (entity, to, command) = (&slot.id, &pending.to, &pending.call.command);
+        let (entity, to, command) = (&mailbox.id, &pending.to, &pending.call.command);
         if is_final || rejected >= settings.delivery_attempts {
             tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
             break Err(short(&error));
@@ -153,9 +153,9 @@ pub(super) async fn deliver(
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
         // The rejection count exists only in memory, so the entity must not be passivated once it
         // is nonzero.
-        backoff.wait((rejected == 0).then_some(&slot.backing_off)).await;
+        backoff.wait((rejected == 0).then_some(&mailbox.backing_off)).await;
     };
-    record(&slot, number, &pending, outcome).await
+    record(&mailbox, number, &pending, outcome).await
 }
 
 /// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
@@ -167,43 +167,48 @@ fn is_rejection(error: &AskError) -> bool {
 }
 
 async fn record(
-    slot: &Arc<Mailbox>,
+    mailbox: &Arc<Mailbox>,
     number: u64,
     pending: &Pending,
     outcome: Result<Bytes, String>,
 ) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
     let origin = Origin::Outcome { number, given_up };
-    let Some(then) = &pending.then else { return record_completion(slot, origin).await };
+    let Some(then) = &pending.then else { return record_completion(mailbox, origin).await };
     let payload = match delivery_outcome::payload(&pending.to, number, outcome) {
         Ok(payload) => payload,
-        Err(error) => return abandon(slot, origin, &error.to_string()).await,
+        Err(error) => return abandon(mailbox, origin, &error.to_string()).await,
     };
     let call = Call { command: then.command.clone(), version: then.version, payload };
-    handle(slot, origin, call).await
+    handle(mailbox, origin, call).await
 }
 
-pub(super) async fn remind(slot: Arc<Mailbox>, id: u64, name: String, call: Call) -> WorkOutcome {
-    tracing::debug!(entity = %slot.id, name, "a reminder is due");
-    handle(&slot, Origin::Reminder { id, given_up: None }, call).await
+pub(super) async fn remind(
+    mailbox: Arc<Mailbox>,
+    id: u64,
+    name: String,
+    call: Call,
+) -> WorkOutcome {
+    tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
+    handle(&mailbox, Origin::Reminder { id, given_up: None }, call).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
-async fn handle(slot: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutcome {
-    let limit = slot.kind.settings().delivery_attempts;
-    let diary = slot.kind.shared.wakeups.get();
+async fn handle(mailbox: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutcome {
+    let limit = mailbox.kind.settings().delivery_attempts;
+    let scheduler = mailbox.kind.shared.wakeups.get();
     let crashes = work_key(&origin)
-        .zip(diary)
-        .map_or(0, |(work, diary)| diary.crashes(&slot.id, slot.shard, work));
+        .zip(scheduler)
+        .map_or(0, |(work, scheduler)| scheduler.crashes(&mailbox.id, mailbox.shard, work));
     if crashes >= limit {
-        return abandon(slot, origin, "the handler fails on every attempt").await;
+        return abandon(mailbox, origin, "the handler fails on every attempt").await;
     }
     let (mut rejected, mut backoff) = (0, Backoff(RETRY_MIN));
-    while let Err(error) = offer(slot, &origin, &call).await {
-        if slot.kind.shared.closed_error().is_some() {
+    while let Err(error) = offer(mailbox, &origin, &call).await {
+        if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
-        let (entity, command) = (&slot.id, &call.command);
+        let (entity, command) = (&mailbox.id, &call.command);
         if is_unreadable(&error) {
             tracing::error!(%entity, command, %error, "this release cannot decode a reminder or \
                                                        delivery outcome; leaving it for another \
@@ -212,20 +217,20 @@ async fn handle(slot: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutcome 
         }
         rejected += u32::from(is_rejection(&error));
         if rejected >= limit {
-            return abandon(slot, origin, &short(&error)).await;
+            return abandon(mailbox, origin, &short(&error)).await;
         }
         tracing::warn!(%entity, command, %error, "handling a reminder or delivery outcome \
                                                   failed; retrying");
         // The reply in a delivery outcome may exist only in memory.
         let may_passivate = rejected == 0 && matches!(origin, Origin::Reminder { .. });
-        backoff.wait(may_passivate.then_some(&slot.backing_off)).await;
+        backoff.wait(may_passivate.then_some(&mailbox.backing_off)).await;
     }
     WorkOutcome::Ended
 }
 
-async fn offer(slot: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(), AskError> {
+async fn offer(mailbox: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(), AskError> {
     let Call { command, version, payload } = call.clone();
-    let (kind, id) = (&slot.kind, &slot.id);
+    let (kind, id) = (&mailbox.kind, &mailbox.id);
     let Some(door) = door(&*kind.rules.entity, &command) else {
         return Err(AskError::UnknownCommand {
             kind: kind.rules.entity.kind().to_owned(),
@@ -245,8 +250,8 @@ async fn offer(slot: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(), 
     result_rx.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
-async fn abandon(slot: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutcome {
-    tracing::error!(entity = %slot.id, ?origin, reason, "reminder or delivery outcome abandoned; \
+async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutcome {
+    tracing::error!(entity = %mailbox.id, ?origin, reason, "reminder or delivery outcome abandoned; \
                                                          it will not be retried");
     let given_up = Some(reason.to_owned());
     let origin = match origin {
@@ -254,24 +259,24 @@ async fn abandon(slot: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutco
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
         delivery @ Origin::Delivery { .. } => delivery,
     };
-    record_completion(slot, origin).await
+    record_completion(mailbox, origin).await
 }
 
 /// Records that a work item is complete.
-async fn record_completion(slot: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
+async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
     let mut backoff = Backoff(RETRY_MIN);
     loop {
         let (result_tx, result_rx) = oneshot::channel();
         let envelope: BoxEnvelope = note(origin.clone(), result_tx);
-        let result = match slot.kind.offer(&slot.id, envelope) {
+        let result = match mailbox.kind.offer(&mailbox.id, envelope) {
             Ok(()) => result_rx.await.unwrap_or(Err(AskError::ShuttingDown)),
             Err(rejected) => Err(rejected.into()),
         };
         match result {
             Ok(()) => return WorkOutcome::Ended,
-            Err(_) if slot.kind.shared.closed_error().is_some() => return WorkOutcome::Ended,
+            Err(_) if mailbox.kind.shared.closed_error().is_some() => return WorkOutcome::Ended,
             Err(error) => {
-                tracing::debug!(entity = %slot.id, %error, "failed to record the completion of \
+                tracing::debug!(entity = %mailbox.id, %error, "failed to record the completion of \
                                                             background work; retrying")
             }
         }

@@ -64,7 +64,7 @@ impl Mailbox {
         };
         for envelope in queue {
             let (entity, reason) = (self.id.clone(), reason.clone());
-            self.refuse(envelope, AskError::Quarantined { entity, reason });
+            self.reject(envelope, AskError::Quarantined { entity, reason });
         }
         self.working.store(true, SeqCst);
         self.deactivated();
@@ -127,7 +127,7 @@ impl Mailbox {
 
     fn reject_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
         for envelope in envelopes {
-            self.refuse(envelope, error.clone());
+            self.reject(envelope, error.clone());
         }
     }
 
@@ -180,10 +180,10 @@ impl Mailbox {
     }
 
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
-    /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `refuse`.
-    pub(crate) fn evict(self: &Arc<Self>, refuse: Option<&AskError>) {
+    /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `reject`.
+    pub(crate) fn evict(self: &Arc<Self>, reject: Option<&AskError>) {
         let mut inner = self.lock();
-        let rejected = if refuse.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
+        let rejected = if reject.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
         // Failures under the previous owner say nothing about the next.
         self.failures.store(0, Relaxed);
         match inner.phase {
@@ -200,18 +200,18 @@ impl Mailbox {
         if crate::support::planted::is(crate::support::planted::Planted::BufferDropped) {
             return;
         }
-        if let Some(error) = refuse {
+        if let Some(error) = reject {
             self.reject_all(rejected, error);
         }
     }
 
     /// Asks the actor to finish and stop, because the node accepts no more commands. Queued
-    /// commands are rejected if `refuse` is set or there is no actor to handle them.
-    pub(crate) fn close(self: &Arc<Self>, refuse: bool) {
+    /// commands are rejected if `reject` is set or there is no actor to handle them.
+    pub(crate) fn close(self: &Arc<Self>, reject: bool) {
         let mut inner = self.lock();
         let restarting = matches!(inner.phase, Phase::Restarting);
         let rejected =
-            if refuse || restarting { mem::take(&mut inner.queue) } else { VecDeque::new() };
+            if reject || restarting { mem::take(&mut inner.queue) } else { VecDeque::new() };
         match inner.phase {
             Phase::Restarting => self.unregister(&mut inner),
             Phase::Quarantined(_) => {

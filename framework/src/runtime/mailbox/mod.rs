@@ -84,7 +84,7 @@ pub(crate) enum Notice {
     /// The outcome of a registration in the wakeup index.
     Entered(Result<(), AskError>),
     /// A background work item ended.
-    Errand(WorkItem, WorkOutcome),
+    WorkItem(WorkItem, WorkOutcome),
     /// The outcome of the entity's single-shard transaction.
     Settled(Settled),
 }
@@ -123,7 +123,7 @@ pub(crate) struct EntityRegistry {
     pub(crate) rules: Rules,
     pub(crate) shared: Arc<NodeContext>,
     /// Used for lookups. It is iterated only to close all mailboxes, and then in id order.
-    pub(crate) slots: DashMap<EntityId, Arc<Mailbox>>,
+    pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>>,
     pub(crate) active: AtomicUsize,
     pub(crate) shadows: ReplicaCache,
     idle: Mutex<IdleTracker<Mailbox>>,
@@ -174,7 +174,7 @@ impl EntityRegistry {
         Arc::new(Self {
             rules: Rules::new(entity, shared.limits),
             shared,
-            slots: DashMap::new(),
+            mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
             shadows: ReplicaCache::new(),
             idle: Mutex::new(IdleTracker::new()),
@@ -190,8 +190,8 @@ impl EntityRegistry {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remove(&self, slot: &Arc<Mailbox>) {
-        self.slots.remove_if(&slot.id, |_, known| Arc::ptr_eq(known, slot));
+    fn remove(&self, mailbox: &Arc<Mailbox>) {
+        self.mailboxes.remove_if(&mailbox.id, |_, known| Arc::ptr_eq(known, mailbox));
     }
 }
 
@@ -368,8 +368,8 @@ impl Mailbox {
     }
 
     /// Rejects a command.
-    pub(crate) fn refuse(&self, mut envelope: BoxEnvelope, error: AskError) {
-        envelope.refuse(error);
+    pub(crate) fn reject(&self, mut envelope: BoxEnvelope, error: AskError) {
+        envelope.reject(error);
         self.finish(envelope);
     }
 

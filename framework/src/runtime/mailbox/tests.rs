@@ -23,7 +23,7 @@ struct World {
     journal: Arc<MemoryJournal>,
     node: Node,
     one: EntityRef<Sum>,
-    slot: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
 }
 
 /// Starts a node with one active entity.
@@ -38,8 +38,8 @@ async fn world() -> World {
         .unwrap();
     let one = node.entity::<Sum>("one").unwrap();
     assert_eq!(one.ask(Get).await.unwrap(), 0);
-    let slot = one.kind.find(&one.id).unwrap();
-    World { journal, node, one, slot }
+    let mailbox = one.kind.find(&one.id).unwrap();
+    World { journal, node, one, mailbox }
 }
 
 /// Runs every task that can make progress without advancing time.
@@ -53,16 +53,16 @@ async fn settle() {
 /// is removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_for_removed_mailbox_goes_to_its_replacement() {
-    let World { node, one, slot, .. } = world().await;
+    let World { node, one, mailbox, .. } = world().await;
     let ask = {
-        let mut inner = slot.lock();
-        let holders = Arc::strong_count(&slot);
+        let mut inner = mailbox.lock();
+        let holders = Arc::strong_count(&mailbox);
         let ask = tokio::spawn(async move { one.ask(Add(1)).await });
-        while Arc::strong_count(&slot) == holders {
+        while Arc::strong_count(&mailbox) == holders {
             std::thread::yield_now();
         }
         inner.phase = Phase::Gone;
-        slot.kind.remove(&slot);
+        mailbox.kind.remove(&mailbox);
         ask
     };
     assert_eq!(ask.await.unwrap().unwrap(), 1);
@@ -73,17 +73,17 @@ async fn command_for_removed_mailbox_goes_to_its_replacement() {
 /// turns.
 #[tokio::test(start_paused = true)]
 async fn entity_does_not_passivate_with_queued_commands() {
-    let World { node, one, slot, .. } = world().await;
+    let World { node, one, mailbox, .. } = world().await;
     let asks: Vec<_> = (0..200).map(|_| one.ask(Get).into_future()).collect();
-    slot.request_passivation();
+    mailbox.request_passivation();
     settle().await;
-    assert!(slot.is_active());
-    for answer in join_all(asks).await {
-        assert_eq!(answer.unwrap(), 0);
+    assert!(mailbox.is_active());
+    for reply in join_all(asks).await {
+        assert_eq!(reply.unwrap(), 0);
     }
-    slot.request_passivation();
+    mailbox.request_passivation();
     settle().await;
-    assert!(!slot.is_active(), "the mailbox is empty, so the entity should passivate");
+    assert!(!mailbox.is_active(), "the mailbox is empty, so the entity should passivate");
     node.kill().await;
 }
 
@@ -92,29 +92,29 @@ async fn entity_does_not_passivate_with_queued_commands() {
 /// including the one that writes its events. Fix: the entity yields between turns.
 #[tokio::test(start_paused = true)]
 async fn busy_entity_yields_to_other_tasks() {
-    let World { node, one, slot, .. } = world().await;
+    let World { node, one, mailbox, .. } = world().await;
     settle().await;
     for _ in 0..1000 {
         one.tell(Get).unwrap();
     }
     tokio::task::yield_now().await;
-    let waiting = slot.lock().queue.len();
+    let waiting = mailbox.lock().queue.len();
     assert!((1000 - 64..1000).contains(&waiting), "{waiting} commands are queued");
     settle().await;
-    assert_eq!(slot.lock().queue.len(), 0);
+    assert_eq!(mailbox.lock().queue.len(), 0);
     node.kill().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn entity_does_not_passivate_with_commit_in_flight() {
-    let World { journal, node, one, slot } = world().await;
+    let World { journal, node, one, mailbox } = world().await;
     journal.hold();
     let ask = one.ask(Add(1)).into_future();
     settle().await;
     assert_eq!(journal.held(), 1);
-    slot.request_passivation();
+    mailbox.request_passivation();
     settle().await;
-    assert!(slot.is_active());
+    assert!(mailbox.is_active());
     journal.release();
     assert_eq!(ask.await.unwrap(), 1);
     node.kill().await;
@@ -123,20 +123,20 @@ async fn entity_does_not_passivate_with_commit_in_flight() {
 /// The batch that triggers passivation commits before a later batch does.
 #[tokio::test(start_paused = true)]
 async fn passivation_waits_for_later_commands() {
-    let World { journal, node, one, slot } = world().await;
+    let World { journal, node, one, mailbox } = world().await;
     journal.hold();
     let leave = one.ask(AddAndLeave(1)).into_future();
     let mut add = one.ask(Add(1)).into_future();
     settle().await;
     assert_eq!(journal.held(), 2);
-    slot.notice(slot.generation(), Notice::Batch { last: Seq(1), result: Ok(()) });
+    mailbox.notice(mailbox.generation(), Notice::Batch { last: Seq(1), result: Ok(()) });
     assert_eq!(leave.await.unwrap(), 1);
     settle().await;
-    assert!(slot.is_active() && futures_util::poll!(&mut add).is_pending());
+    assert!(mailbox.is_active() && futures_util::poll!(&mut add).is_pending());
     journal.release();
     assert_eq!(add.await.unwrap(), 2);
     settle().await;
-    assert!(!slot.is_active());
+    assert!(!mailbox.is_active());
     assert_eq!(one.ask(Get).await.unwrap(), 2);
     node.kill().await;
 }
@@ -146,23 +146,23 @@ async fn passivation_waits_for_later_commands() {
 /// thousands of idle entities. Fix: idle entities are stopped later.
 #[tokio::test(start_paused = true)]
 async fn forwarding_commands_does_not_wake_idle_entities() {
-    let World { node, one, slot, .. } = world().await;
+    let World { node, one, mailbox, .. } = world().await;
     let two = node.entity::<Sum>("two").unwrap();
     assert_eq!(two.ask(Get).await.unwrap(), 0);
     settle().await;
     let idle = two.kind.find(&two.id).unwrap();
-    let kind: Arc<dyn DynRegistry> = slot.kind.clone();
-    let follower = OwnershipWatcher::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
+    let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
+    let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
 
-    let (shard, to) = (slot.shard, Member::new(2, 1));
+    let (shard, to) = (mailbox.shard, Member::new(2, 1));
     let (done, _stopped) = oneshot::channel();
     follower.handle_message(OwnershipMessage::Handoff { number: 0, shard, to, done });
     let waits = one.ask(Get).into_future();
     follower.take(shard, Ownership::Other { leader: Some(to) });
-    assert!(slot.lock().awake && !idle.lock().awake);
-    let refused = waits.await;
-    assert!(matches!(refused, Err(AskError::NotOwner { leader: Some(_), .. })), "{refused:?}");
+    assert!(mailbox.lock().awake && !idle.lock().awake);
+    let rejected = waits.await;
+    assert!(matches!(rejected, Err(AskError::NotOwner { leader: Some(_), .. })), "{rejected:?}");
     node.kill().await;
 }
 
@@ -171,16 +171,16 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
 /// those of its new owner. Fix: a separate task stops the entities.
 #[tokio::test(start_paused = true)]
 async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
-    let World { node, slot, .. } = world().await;
+    let World { node, mailbox, .. } = world().await;
     settle().await;
-    let kind: Arc<dyn DynRegistry> = slot.kind.clone();
-    let follower = OwnershipWatcher::start(slot.kind.shared.clone(), Arc::new(vec![kind])).await;
+    let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
+    let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
-    assert!(!slot.lock().awake);
-    follower.take(slot.shard, Ownership::Other { leader: None });
-    assert!(slot.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
-    assert!(!slot.lock().awake, "entities are notified later");
+    assert!(!mailbox.lock().awake);
+    follower.take(mailbox.shard, Ownership::Other { leader: None });
+    assert!(mailbox.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
+    assert!(!mailbox.lock().awake, "entities are notified later");
     settle().await;
-    assert!(!slot.is_active());
+    assert!(!mailbox.is_active());
     node.kill().await;
 }

@@ -62,7 +62,7 @@ pub(crate) struct Wakeups {
 
 /// The wakeup state of one shard.
 struct ShardWakeups {
-    agenda: EntityId,
+    wakeup_index: EntityId,
     book: Mutex<WakeupQueue>,
     changed: Notify,
 }
@@ -81,8 +81,8 @@ impl Wakeups {
     ) -> Result<Arc<Self>, InvalidId> {
         let count = shared.journal.shards();
         let of = |shard| {
-            let agenda = wakeup_index_of(ShardId(shard), count)?;
-            Ok(ShardWakeups { agenda, book: Mutex::default(), changed: Notify::new() })
+            let wakeup_index = wakeup_index_of(ShardId(shard), count)?;
+            Ok(ShardWakeups { wakeup_index, book: Mutex::default(), changed: Notify::new() })
         };
         Ok(Arc::new(Self {
             shared: Arc::downgrade(shared),
@@ -110,10 +110,11 @@ impl Wakeups {
         let (Some(of), Some(kind)) = (self.of(shard), self.kind.upgrade()) else {
             return done(Err(AskError::ShuttingDown));
         };
-        let reply = RemoteReply::new(of.agenda.clone(), move |answer| done(answer.map(drop)));
+        let reply = RemoteReply::new(of.wakeup_index.clone(), move |answer| done(answer.map(drop)));
         let envelope = remote::<WakeupIndex, C>(command, Options::default(), reply);
-        if let Err(RejectedCommand { error, mut envelope }) = kind.offer(&of.agenda, envelope) {
-            envelope.refuse(error);
+        if let Err(RejectedCommand { error, mut envelope }) = kind.offer(&of.wakeup_index, envelope)
+        {
+            envelope.reject(error);
             envelope.send();
         }
     }

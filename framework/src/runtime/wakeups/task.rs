@@ -14,7 +14,7 @@ use crate::{
     entity::error::AskError,
     runtime::{
         node_context::{NodeContext, OwnershipGuard},
-        system_commands::look,
+        system_commands::inspect,
     },
 };
 
@@ -33,7 +33,7 @@ pub(crate) async fn empty_index_epoch(
     shard: ShardId,
 ) -> Option<Term> {
     let epoch = shared.shard(shard)?.hold.epoch()?;
-    let head = shared.journal.head(&wakeups.of(shard)?.agenda).await.ok()?;
+    let head = shared.journal.head(&wakeups.of(shard)?.wakeup_index).await.ok()?;
     (head.last_seq == Seq::ZERO).then_some(epoch)
 }
 
@@ -73,7 +73,7 @@ async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empt
         match read(shared, wakeups, of).await {
             Ok(entries) => break entries,
             Err(error) => {
-                tracing::debug!(agenda = %of.agenda, %error, "failed to read the wakeup index; will retry");
+                tracing::debug!(wakeup_index = %of.wakeup_index, %error, "failed to read the wakeup index; will retry");
                 sleep(READ_RETRY_DELAY).await;
             }
         }
@@ -111,13 +111,16 @@ async fn read(
     wakeups: &Wakeups,
     of: &ShardWakeups,
 ) -> Result<Entries, AskError> {
-    let head = shared.journal.head(&of.agenda).await;
+    let head = shared.journal.head(&of.wakeup_index).await;
     let head = head.map_err(|error: JournalError| AskError::journal(error))?;
     if head.last_seq == Seq::ZERO {
         return Ok(Entries::new());
     }
     let kind = wakeups.kind.upgrade().ok_or(AskError::ShuttingDown)?;
-    look::<super::WakeupIndex, _>(&kind, &of.agenda, |entries: &Entries, _| entries.clone()).await
+    inspect::<super::WakeupIndex, _>(&kind, &of.wakeup_index, |entries: &Entries, _| {
+        entries.clone()
+    })
+    .await
 }
 
 /// Wakes entities as they become due. Never returns.

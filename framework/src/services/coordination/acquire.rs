@@ -9,7 +9,7 @@ use super::{
     deadlock::detect_deadlock,
     error::CoordinationError,
     ids::{SessionId, Ticket},
-    permits::{Acquire, Acquired, Flavor, Holding, Locks, Look, MAX_WAITERS, Permits},
+    permits::{Acquire, Acquired, Flavor, Holding, Inspect, Locks, MAX_WAITERS, Permits},
     session::{RETRY_DELAY, Session},
     side::MAX_TICKETS,
     wanted::{ReleaseFn, TicketGuard},
@@ -244,7 +244,7 @@ impl<F: Flavor> PermitHandle<F> {
     }
 
     pub(super) async fn holding(&self) -> Result<Holding, CoordinationError> {
-        Ok(self.entity.ask(Look {}).await?)
+        Ok(self.entity.ask(Inspect {}).await?)
     }
 
     pub(super) async fn holders(&self) -> Result<Vec<HolderInfo>, CoordinationError> {

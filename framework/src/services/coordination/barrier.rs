@@ -41,12 +41,12 @@ const SWEEP_TIMER: &str = "look";
 
 /// The barrier entity.
 pub(crate) struct Barriers {
-    warden: Arc<LeaseManager>,
+    lease_manager: Arc<LeaseManager>,
 }
 
 impl Barriers {
-    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
-        Self { warden }
+    pub(crate) fn new(lease_manager: Arc<LeaseManager>) -> Self {
+        Self { lease_manager }
     }
 }
 
@@ -187,7 +187,7 @@ impl Barriers {
             };
             !gathering.arrived.iter().all(lives)
         };
-        self.warden.with(cx.id(), dead).unwrap_or(false)
+        self.lease_manager.with(cx.id(), dead).unwrap_or(false)
     }
 }
 
@@ -201,8 +201,8 @@ impl Handle<Arrive> for Barriers {
         if gathering.arrived.contains_key(&me) && !planted!(PartyCountedTwice) {
             return Effect::reply(Outcome::Waits);
         }
-        let standing = self.warden.with(cx.id(), |table, now| table.ticket_status(now, me));
-        match standing {
+        let status = self.lease_manager.with(cx.id(), |table, now| table.ticket_status(now, me));
+        match status {
             Some(TicketStatus::Good) => {}
             Some(TicketStatus::Unknown) | None => return Effect::reply(Outcome::NoLease),
             Some(TicketStatus::Over) => return Effect::reply(Outcome::LeaseOver),
@@ -236,7 +236,7 @@ impl Handle<Arrive> for Barriers {
 impl Handle<Leave> for Barriers {
     fn handle(&self, gathering: &Gathering, leave: Leave, cx: &Context) -> Effect<Self, bool> {
         let me = ticket(leave.session, leave.era, leave.number);
-        self.warden.with(cx.id(), |table, _| table.give_up(cx.id(), me));
+        self.lease_manager.with(cx.id(), |table, _| table.give_up(cx.id(), me));
         if gathering.arrived.contains_key(&me) {
             return Self::persist(Gathered::Broken {}).unstash().reply_with(true);
         }
@@ -255,7 +255,7 @@ impl Handle<Await> for Barriers {
         };
         let after = (Duration::from_millis(*ttl_ms) / SWEEPS_PER_LEASE).max(MIN_SWEEP_INTERVAL);
         let look = |table: &mut LeaseTable, now| table.schedule_sweep(now, cx.id(), after);
-        match self.warden.with(cx.id(), look) {
+        match self.lease_manager.with(cx.id(), look) {
             Some(false) => Effect::stash(wait),
             _ => Effect::stash(wait).timer(SWEEP_TIMER, after, Sweep {}),
         }
@@ -264,7 +264,7 @@ impl Handle<Await> for Barriers {
 
 impl Handle<Sweep> for Barriers {
     fn handle(&self, gathering: &Gathering, _: Sweep, cx: &Context) -> Effect<Self, ()> {
-        self.warden.with(cx.id(), |table, _| table.clear_sweep(cx.id()));
+        self.lease_manager.with(cx.id(), |table, _| table.clear_sweep(cx.id()));
         let broken = self.has_dead(gathering, cx).then_some(Gathered::Broken {});
         // The unstashed waiters schedule the next sweep.
         Self::persist_all(broken.into_iter().collect()).unstash().no_reply()

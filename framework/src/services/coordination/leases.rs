@@ -22,12 +22,12 @@ const KIND: &str = "duractor.leases";
 
 /// The lease renewal entity.
 pub(crate) struct Leases {
-    warden: Arc<LeaseManager>,
+    lease_manager: Arc<LeaseManager>,
 }
 
 impl Leases {
-    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
-        Self { warden }
+    pub(crate) fn new(lease_manager: Arc<LeaseManager>) -> Self {
+        Self { lease_manager }
     }
 
     /// Returns the key of a shard's lease entity: the first number that hashes to that shard.
@@ -50,7 +50,7 @@ pub(crate) struct Nothing {}
 
 /// Renews or starts a session's lease.
 #[derive(Debug, Clone, Command)]
-#[command(name = "Renew", reply = Standing)]
+#[command(name = "Renew", reply = LeaseStatus)]
 pub(crate) struct Renew {
     pub(crate) session: u128,
     pub(crate) era: u32,
@@ -62,7 +62,7 @@ pub(crate) struct Renew {
 
 /// The reply to a renewal. Add new variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Standing {
+pub(crate) enum LeaseStatus {
     Renewed,
     Over,
     TooManySessions,
@@ -89,7 +89,7 @@ impl EventSourced for Leases {
 }
 
 impl Handle<Renew> for Leases {
-    fn handle(&self, (): &(), renew: Renew, cx: &Context) -> Effect<Self, Standing> {
+    fn handle(&self, (): &(), renew: Renew, cx: &Context) -> Effect<Self, LeaseStatus> {
         let Renew { session, era, ttl_ms, next, wanted, waits } = renew;
         let wait = |(kind, key, ticket, since_ms): Waits| {
             let entity = EntityId::new(&kind, &key).ok()?;
@@ -103,19 +103,19 @@ impl Handle<Renew> for Leases {
             wanted: wanted.into_iter().collect(),
             waits: waits.into_iter().filter_map(wait).collect(),
         };
-        let renewed = self.warden.with(cx.id(), |table, now| table.renew(now, renewal));
+        let renewed = self.lease_manager.with(cx.id(), |table, now| table.renew(now, renewal));
         Effect::reply(match renewed {
-            Some(Renewed::Yes) => Standing::Renewed,
-            Some(Renewed::Full) => Standing::TooManySessions,
+            Some(Renewed::Yes) => LeaseStatus::Renewed,
+            Some(Renewed::Full) => LeaseStatus::TooManySessions,
             // Without a lease table this node does not own the shard, so the reply is never sent.
-            Some(Renewed::Over) | None => Standing::Over,
+            Some(Renewed::Over) | None => LeaseStatus::Over,
         })
     }
 }
 
 impl Handle<End> for Leases {
     fn handle(&self, (): &(), end: End, cx: &Context) -> Effect<Self, ()> {
-        self.warden.with(cx.id(), |table, now| table.end(now, SessionId(end.session)));
+        self.lease_manager.with(cx.id(), |table, now| table.end(now, SessionId(end.session)));
         Effect::reply(())
     }
 }

@@ -27,7 +27,7 @@ fn command_names_are_stable() {
     assert_eq!(leases::End::NAME, "End");
     assert_eq!(permits::Acquire::NAME, "Acquire");
     assert_eq!(permits::Release::NAME, "Release");
-    assert_eq!(permits::Look::NAME, "Look");
+    assert_eq!(permits::Inspect::NAME, "Look");
     assert_eq!(permits::Sweep::NAME, "Sweep");
     assert_eq!(permits::Blocked::NAME, "Blocked");
 }

@@ -61,13 +61,13 @@ impl Flavor for Semaphores {
 
 /// The entity behind a lock or semaphore.
 pub(crate) struct Permits<F> {
-    warden: Arc<LeaseManager>,
+    lease_manager: Arc<LeaseManager>,
     flavor: PhantomData<fn() -> F>,
 }
 
 impl<F> Permits<F> {
-    pub(crate) fn new(warden: Arc<LeaseManager>) -> Self {
-        Self { warden, flavor: PhantomData }
+    pub(crate) fn new(lease_manager: Arc<LeaseManager>) -> Self {
+        Self { lease_manager, flavor: PhantomData }
     }
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct Release {
 /// Queries the holders and the number of waiters.
 #[derive(Debug, Clone, Command)]
 #[command(name = "Look", reply = Holding)]
-pub(crate) struct Look {}
+pub(crate) struct Inspect {}
 
 /// The holders and the number of waiters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,7 +201,7 @@ impl<F: Flavor> EventSourced for Permits<F> {
     const KIND: &'static str = F::KIND;
     type State = Table;
     type Event = Changed;
-    type Commands = (Acquire, Release, Look, Sweep, Blocked);
+    type Commands = (Acquire, Release, Inspect, Sweep, Blocked);
 
     fn apply(table: &mut Table, event: &Changed) {
         match event.clone() {
@@ -270,7 +270,7 @@ impl<F: Flavor> Handle<Acquire> for Permits<F> {
     fn handle(&self, table: &Table, acquire: Acquire, cx: &Context) -> Effect<Self, Acquired> {
         let decide =
             |lease_table: &mut LeaseTable, now| decide(lease_table, now, table, &acquire, cx);
-        match self.warden.with(cx.id(), decide) {
+        match self.lease_manager.with(cx.id(), decide) {
             // This node does not own the shard, so the reply is never sent.
             None => Effect::reply(Acquired::NoLease),
             Some(Decision::Reply(reply)) => Effect::reply(reply),
@@ -386,7 +386,7 @@ impl<F: Flavor> Handle<Release> for Permits<F> {
             let event = Changed::Released { session, era, number, lost: false };
             return Self::persist(event).unstash().reply_with(true);
         }
-        self.warden.with(cx.id(), |lease_table, _| lease_table.give_up(cx.id(), me));
+        self.lease_manager.with(cx.id(), |lease_table, _| lease_table.give_up(cx.id(), me));
         nothing::<Self>().unstash().reply_with(false)
     }
 }
@@ -395,15 +395,15 @@ fn nothing<E: EventSourced>() -> EffectBuilder<E> {
     E::persist_all(Vec::new())
 }
 
-impl<F: Flavor> Handle<Look> for Permits<F> {
-    fn handle(&self, table: &Table, _: Look, cx: &Context) -> Effect<Self, Holding> {
+impl<F: Flavor> Handle<Inspect> for Permits<F> {
+    fn handle(&self, table: &Table, _: Inspect, cx: &Context) -> Effect<Self, Holding> {
         let size = table.size();
         let look = |lease_table: &mut LeaseTable, now| {
             let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let holders = table.holders.iter().filter(alive).cloned().collect();
             Holding { size, holders, waiting: lease_table.waiting(now, cx.id()) as u64 }
         };
-        let holding = self.warden.with(cx.id(), look);
+        let holding = self.lease_manager.with(cx.id(), look);
         Effect::reply(holding.unwrap_or(Holding { size, holders: Vec::new(), waiting: 0 }))
     }
 }
@@ -416,7 +416,7 @@ impl<F: Flavor> Handle<Sweep> for Permits<F> {
             let dead: Vec<_> = table.holders.iter().filter(|holder| !alive(holder)).collect();
             free(lease_table, now, &dead)
         };
-        let events = self.warden.with(cx.id(), sweep).unwrap_or_default();
+        let events = self.lease_manager.with(cx.id(), sweep).unwrap_or_default();
         // The unstashed waiters schedule the next sweep.
         Self::change(events).no_reply()
     }
@@ -458,7 +458,7 @@ impl<F: Flavor> Handle<Blocked> for Permits<F> {
             };
             table.holders.iter().filter(alive).map(blocker).collect()
         };
-        Effect::reply(self.warden.with(cx.id(), look).unwrap_or_default())
+        Effect::reply(self.lease_manager.with(cx.id(), look).unwrap_or_default())
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
     error::CoordinationError,
     ids::{SessionId, Ticket},
     lease::MAX_SESSIONS,
-    leases::{End, Leases, Renew, Standing},
+    leases::{End, LeaseStatus, Leases, Renew},
     options::SessionOptions,
     permits::{Flavor, Locks, Permits, Semaphores, Sweep, Waits},
     side::SessionLease,
@@ -351,16 +351,16 @@ impl Inner {
         let (era, sent) = (renew.era, Instant::now());
         let timeout = ATTEMPT_TIMEOUT.min(self.ttl / 4);
         match self.leases(shard)?.ask(renew).timeout(timeout).await? {
-            Standing::Renewed => {
+            LeaseStatus::Renewed => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
                     side.rejected = false;
                     side.renewed(Instant::now(), era, sent);
                 }
             }
-            Standing::Over => {
+            LeaseStatus::Over => {
                 self.over(shard, era);
             }
-            Standing::TooManySessions => {
+            LeaseStatus::TooManySessions => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
                     side.rejected = true;
                 }
@@ -464,8 +464,8 @@ mod tests {
         let mut side = SessionLease::new(TTL);
         side.rejected = true;
         session.lock().sides.insert(SHARD, side);
-        let refused = session.leased(SHARD, 0, None).await;
-        assert!(matches!(refused, Err(CoordinationError::TooManySessions { .. })), "{refused:?}");
+        let rejected = session.leased(SHARD, 0, None).await;
+        assert!(matches!(rejected, Err(CoordinationError::TooManySessions { .. })), "{rejected:?}");
     }
 
     /// This lets the owner distinguish a new lease from the continuation of one.

@@ -3,7 +3,7 @@
 use super::{
     barrier::{Arrive, Await, Gathered, Leave},
     leases::{End, Renew},
-    permits::{Acquire, Blocked, Changed, Look, Release, Sweep},
+    permits::{Acquire, Blocked, Changed, Inspect, Release, Sweep},
 };
 use crate::{golden, golden_command};
 
@@ -50,7 +50,7 @@ fn command_encodings_are_stable() {
         "Acquire:01026d658180808020ac02030282808080808080808002904e00",
     )]);
     golden_command(&[(&Release { session, era, number }, 1, "Release:01ac0282808080808080808002")]);
-    golden_command(&[(&Look {}, 1, "Look:")]);
+    golden_command(&[(&Inspect {}, 1, "Look:")]);
     golden_command(&[(&Sweep {}, 1, "Sweep:")]);
     golden_command(&[(&Blocked {}, 1, "Blocked:")]);
     let waits = vec![("duractor.lock".to_owned(), "a".to_owned(), 299, 5)];

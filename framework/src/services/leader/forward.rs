@@ -22,7 +22,7 @@ use super::{
     wire::{Call, Frame},
 };
 use crate::{
-    net::{framing::Refusal, pending_requests::PendingRequests},
+    net::{framing::Rejection, pending_requests::PendingRequests},
     sharding::router::{DeferredReplies, class_of},
     support::task::deadline,
 };
@@ -57,7 +57,7 @@ pub(super) trait Host: Send + Sync {
 pub(super) struct Links {
     transport: Arc<dyn Transport>,
     host: OnceLock<Weak<dyn Host>>,
-    pending: PendingRequests<Result<Bytes, Refusal>>,
+    pending: PendingRequests<Result<Bytes, Rejection>>,
     late: Arc<DeferredReplies>,
     handled: Arc<Semaphore>,
     me: Weak<Links>,
@@ -101,7 +101,7 @@ impl Links {
             return Err(unreachable(error.to_string(), CommitStatus::None));
         }
         match timeout(time_limit, &mut request.response).await {
-            Ok(Ok(answer)) => answer.map_err(|refusal| refusal.leader_error(to)),
+            Ok(Ok(reply)) => reply.map_err(|rejection| rejection.leader_error(to)),
             Ok(Err(_)) => Err(unreachable(
                 "the link to the leader was lost".to_owned(),
                 CommitStatus::Unknown,
@@ -115,10 +115,10 @@ impl Links {
         let until = deadline(Duration::from_millis(timeout_ms));
         let back = (from, id, until);
         let Some(host) = self.host.get().and_then(Weak::upgrade) else {
-            return self.answer(back, Err(LeaderError::NotLeader { leader: None }));
+            return self.reply(back, Err(LeaderError::NotLeader { leader: None }));
         };
         let Ok(permit) = self.handled.clone().try_acquire_owned() else {
-            return self.answer(back, Err(LeaderError::Busy { limit: MAX_CALLS }));
+            return self.reply(back, Err(LeaderError::Busy { limit: MAX_CALLS }));
         };
         let handled = host.handle(LeaderCall { name, version, payload });
         let links = Arc::downgrade(self);
@@ -126,7 +126,7 @@ impl Links {
             let handled = timeout_at(until, handled).await;
             drop(permit);
             if let Some(links) = links.upgrade() {
-                links.answer(back, handled.unwrap_or(Err(LeaderError::Timeout)));
+                links.reply(back, handled.unwrap_or(Err(LeaderError::Timeout)));
             }
         });
     }
@@ -136,8 +136,8 @@ impl Links {
     }
 
     /// Sends the result of a call to its remote caller, which waits until `until`.
-    fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, LeaderError>) {
-        let frame = Frame::Answer { id, answer: answer.map_err(Refusal::from) }.encode();
+    fn reply(&self, (to, id, until): (Member, u64, Instant), reply: Result<Bytes, LeaderError>) {
+        let frame = Frame::Reply { id, reply: reply.map_err(Rejection::from) }.encode();
         let sent = frame.and_then(|frame| match self.send_frame(to, &frame) {
             Err(SendError::Full) if self.late.send(to, frame.clone(), until) => Ok(()),
             sent => sent.map_err(|error| error.to_string()),
@@ -151,7 +151,7 @@ impl Links {
     fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
         match Frame::decode(frame) {
             Ok(Frame::Call(call)) => self.on_call(from, call),
-            Ok(Frame::Answer { id, answer }) => self.pending.on_response(from, id, answer),
+            Ok(Frame::Reply { id, reply }) => self.pending.on_response(from, id, reply),
             Err(error) => {
                 tracing::error!(%from, error, "received a malformed frame on the leader channel")
             }
@@ -227,10 +227,10 @@ mod tests {
         let time_limit = Duration::from_secs(1);
         for bytes in [0, 1 << 20] {
             let payload = Bytes::from(vec![0; bytes]);
-            links.answer((PEER, 1, Instant::now() + time_limit), Ok(payload.clone()));
+            links.reply((PEER, 1, Instant::now() + time_limit), Ok(payload.clone()));
             let call = LeaderCall { name: "Put".to_owned(), version: 1, payload };
-            let answer = links.clone().ask(PEER, call, time_limit).await;
-            assert!(matches!(answer, Err(LeaderError::Timeout)), "the mock link never replies");
+            let reply = links.clone().ask(PEER, call, time_limit).await;
+            assert!(matches!(reply, Err(LeaderError::Timeout)), "the mock link never replies");
         }
         let sent = link.sent.lock().unwrap().clone();
         assert_eq!(sent, [Priority::Data, Priority::Data, Priority::Bulk, Priority::Bulk]);
@@ -245,7 +245,7 @@ mod tests {
         let links = Links::start(link.clone(), &Env::production());
         let time_limit = Duration::from_secs(1);
         link.full.store(true, SeqCst);
-        links.answer((PEER, 1, Instant::now() + time_limit), Ok(Bytes::new()));
+        links.reply((PEER, 1, Instant::now() + time_limit), Ok(Bytes::new()));
         let call = LeaderCall { name: "Put".to_owned(), version: 1, payload: Bytes::new() };
         let error = links.clone().ask(PEER, call, time_limit).await.unwrap_err();
         assert_eq!(

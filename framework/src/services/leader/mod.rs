@@ -232,7 +232,7 @@ struct LeaderWork<F> {
     shared: Arc<NodeContext>,
     token: Term,
     work: F,
-    _guest: OwnershipGuard,
+    _client_node: OwnershipGuard,
 }
 
 impl<F: Future> LeaderWork<F> {
@@ -293,13 +293,13 @@ impl Inner {
     ) -> Result<LeaderWork<F>, LeaderError> {
         let not_leader = || LeaderError::NotLeader { leader: self.current() };
         let token = self.token().ok_or_else(not_leader)?;
-        let guest = OwnershipGuard::enter(&self.shared, SYSTEM_SHARD);
+        let client_node = OwnershipGuard::enter(&self.shared, SYSTEM_SHARD);
         // A handoff ends the ownership epoch and then counts the ownership guards, so check again.
         if self.token() != Some(token) {
             return Err(not_leader());
         }
         let work = work(Leadership { token: token.0 })?;
-        Ok(LeaderWork { shared: self.shared.clone(), token, work, _guest: guest })
+        Ok(LeaderWork { shared: self.shared.clone(), token, work, _client_node: client_node })
     }
 
     /// Makes one attempt, either locally or at the current leader.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::error::{LeaderError, LeaderInfo};
 use crate::{
     codec::CodecError,
-    net::framing::{Refusal, open, pack, short, unpack},
+    net::framing::{Rejection, open, pack, short, unpack},
 };
 
 const VERSION: u8 = 1;
@@ -18,9 +18,9 @@ const VERSION: u8 = 1;
 pub(super) enum Frame {
     Call(Call),
     /// The result of the call with this id.
-    Answer {
+    Reply {
         id: u64,
-        answer: Result<Bytes, Refusal>,
+        reply: Result<Bytes, Rejection>,
     },
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Call {
     pub(super) payload: Bytes,
 }
 
-/// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
+/// Error details for a remote caller, beyond what every [`Rejection`] carries. Add new variants at
 /// the end; a release that does not know one returns [`LeaderError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum ErrorDetail {
@@ -79,21 +79,26 @@ impl ErrorDetail {
     }
 }
 
-impl From<LeaderError> for Refusal {
+impl From<LeaderError> for Rejection {
     fn from(error: LeaderError) -> Self {
         let text = error.to_string();
-        Refusal::new(error.commit_status(), error.is_transient(), text, ErrorDetail::of(error))
+        Rejection::new(error.commit_status(), error.is_transient(), text, ErrorDetail::of(error))
     }
 }
 
-impl Refusal {
+impl Rejection {
     /// Converts this into the error for a caller that contacted `leader`.
     pub(super) fn leader_error(self, leader: Member) -> LeaderError {
-        let Some(why) = self.why::<ErrorDetail>() else {
-            let (effect, may_pass) = (self.effect(), self.may_pass);
-            return LeaderError::Remote { leader, error: self.text, effect, may_pass };
+        let Some(reason) = self.reason::<ErrorDetail>() else {
+            let (effect, is_transient) = (self.effect(), self.is_transient);
+            return LeaderError::Remote {
+                leader,
+                error: self.text,
+                effect,
+                may_pass: is_transient,
+            };
         };
-        match why {
+        match reason {
             ErrorDetail::NotLeader { leader } => {
                 let info =
                     |(member, address)| LeaderInfo { member: Member::from_u64(member), address };
@@ -118,7 +123,7 @@ impl Frame {
     pub(super) fn encode(&self) -> Result<Bytes, String> {
         match self {
             Frame::Call(call) => pack(VERSION, 1, call),
-            Frame::Answer { id, answer } => pack(VERSION, 2, &(id, answer)),
+            Frame::Reply { id, reply } => pack(VERSION, 2, &(id, reply)),
         }
     }
 
@@ -128,8 +133,8 @@ impl Frame {
         Ok(match what {
             1 => Frame::Call(unpack(fields)?),
             2 => {
-                let (id, answer) = unpack(fields)?;
-                Frame::Answer { id, answer }
+                let (id, reply) = unpack(fields)?;
+                Frame::Reply { id, reply }
             }
             what => return Err(format!("unknown frame kind {what}")),
         })
@@ -142,8 +147,8 @@ pub(crate) fn any_bytes(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
     let again = frame.encode().and_then(|bytes| Frame::decode(&bytes));
     assert_eq!(again.as_ref(), Ok(&frame));
-    if let Frame::Answer { answer: Err(refusal), .. } = frame {
-        drop(refusal.leader_error(Member::new(1, 1)));
+    if let Frame::Reply { reply: Err(rejection), .. } = frame {
+        drop(rejection.leader_error(Member::new(1, 1)));
     }
 }
 
@@ -168,11 +173,11 @@ mod tests {
         let frames: [(Frame, &[u8]); 3] = [
             (Frame::Call(call), b"\x01\x01\x07\x06Report\x01\x88\x27\x01\x2a"),
             (
-                Frame::Answer { id: 7, answer: Ok(Bytes::from_static(b"\x02")) },
+                Frame::Reply { id: 7, reply: Ok(Bytes::from_static(b"\x02")) },
                 b"\x01\x02\x07\x00\x01\x02",
             ),
             (
-                Frame::Answer { id: 7, answer: Err(Refusal::from(not_leader)) },
+                Frame::Reply { id: 7, reply: Err(Rejection::from(not_leader)) },
                 b"\x01\x02\x07\x01\x00\x01\x2athis node is not the leader; 2.1 is at b:1\
                   \x0c\x00\x01\x81\x80\x80\x80\x20\x01\x03b:1",
             ),
@@ -195,7 +200,7 @@ mod tests {
             CodecError::Malformed { name: name(), version: 2, reason: "r".into() },
         ] {
             let received =
-                Refusal::from(LeaderError::Codec(error.clone())).leader_error(Member::new(1, 1));
+                Rejection::from(LeaderError::Codec(error.clone())).leader_error(Member::new(1, 1));
             assert!(matches!(received, LeaderError::Codec(same) if same == error), "{error:?}");
         }
     }
@@ -204,10 +209,10 @@ mod tests {
     #[test]
     fn unknown_error_detail_falls_back_to_remote_error() {
         let frame = b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a";
-        let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
+        let Ok(Frame::Reply { id: 7, reply: Err(rejection) }) = Frame::decode(frame) else {
             panic!("{frame:?}")
         };
-        let received = refusal.leader_error(Member::new(1, 1));
+        let received = rejection.leader_error(Member::new(1, 1));
         assert!(
             matches!(&received, LeaderError::Remote { error, .. } if error == "new"),
             "{received}"
@@ -232,7 +237,7 @@ mod tests {
             unreachable(CommitStatus::None),
             unreachable(CommitStatus::Unknown),
         ] {
-            let received = Refusal::from(error.clone()).leader_error(leader);
+            let received = Rejection::from(error.clone()).leader_error(leader);
             assert_eq!(
                 received.commit_status(),
                 error.commit_status(),

@@ -79,9 +79,9 @@ impl Search {
         if missing == 0 || self.shard.0 >= self.shards {
             return Ok(None);
         }
-        let agenda = wakeup_index_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
+        let wakeup_index = wakeup_index_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
         let (kind, after) = (self.kind.to_owned(), self.after.clone());
-        Ok(Some((agenda, Keys { kind, after, max: missing as u64 })))
+        Ok(Some((wakeup_index, Keys { kind, after, max: missing as u64 })))
     }
 
     /// Adds a page of results and advances the position.
@@ -121,11 +121,11 @@ pub(crate) fn arrived(shared: Arc<NodeContext>, arrived: InboundCommand) {
     tokio::spawn(async move {
         let InboundCommand { entity, version, payload, reply, .. } = arrived;
         let shard = entity.shard(shared.journal.shards());
-        reply.send(answer(&shared, shard, version, &payload).await);
+        reply.send(execute(&shared, shard, version, &payload).await);
     });
 }
 
-async fn answer(
+async fn execute(
     shared: &NodeContext,
     shard: ShardId,
     version: u16,
@@ -175,8 +175,8 @@ mod tests {
 
         let mut search = Search::begin("k", None, 5, 2).expect("valid");
         for (shard, missing, found) in [(0, 5, found(9)), (0, 3, end), (1, 1, found(1))] {
-            let (agenda, keys) = search.next_request().expect("valid").expect("not done");
-            assert_eq!((agenda.shard(2), keys.max), (ShardId(shard), missing));
+            let (wakeup_index, keys) = search.next_request().expect("valid").expect("not done");
+            assert_eq!((wakeup_index.shard(2), keys.max), (ShardId(shard), missing));
             search.add_page(found);
         }
         assert!(search.next_request().expect("valid").is_none(), "enough keys were found");

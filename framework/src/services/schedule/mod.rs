@@ -17,5 +17,5 @@ mod runner;
 pub use calendar::Schedule;
 pub use runner::Occurrence;
 
-pub(crate) use record::{CountAnew, Schedules};
+pub(crate) use record::{ResetSchedule, Schedules};
 pub(crate) use runner::plan;

@@ -80,7 +80,7 @@ pub(crate) struct Advance {
 /// Replies whether it did.
 #[derive(Debug, Clone, Command)]
 #[command(reply = bool, name = "count-anew")]
-pub(crate) struct CountAnew {}
+pub(crate) struct ResetSchedule {}
 
 /// A later run of the singleton has taken over, or another occurrence is running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -121,7 +121,7 @@ impl EventSourced for Schedules {
     const KIND: &'static str = KIND;
     type State = Record;
     type Event = Recorded;
-    type Commands = (Advance, CountAnew);
+    type Commands = (Advance, ResetSchedule);
 
     fn apply(record: &mut Record, event: &Recorded) {
         match event {
@@ -165,8 +165,8 @@ impl Handle<Advance> for Schedules {
     }
 }
 
-impl Handle<CountAnew> for Schedules {
-    fn handle(&self, record: &Record, _: CountAnew, context: &Context) -> Effect<Self, bool> {
+impl Handle<ResetSchedule> for Schedules {
+    fn handle(&self, record: &Record, _: ResetSchedule, context: &Context) -> Effect<Self, bool> {
         let to = context.now();
         if record.is_ahead(to) {
             Self::persist(Recorded::Skipped { to }).reply_with(true)

@@ -134,11 +134,19 @@ pub struct ReplyKey<C> {
     command: PhantomData<fn() -> C>,
 }
 
+/// The former name of [`ReplyKey`].
+#[deprecated(note = "renamed to `ReplyKey`")]
+pub type Ticket<C> = ReplyKey<C>;
+
 /// The replies of a committed transaction.
 #[derive(Debug, Clone)]
 pub struct TransactionReplies {
     replies: Vec<(EntityId, Bytes)>,
 }
+
+/// The former name of [`TransactionReplies`].
+#[deprecated(note = "renamed to `TransactionReplies`")]
+pub type Done = TransactionReplies;
 
 impl TransactionReplies {
     /// Returns the reply to the command identified by `ticket`.
@@ -235,6 +243,12 @@ impl Transaction {
         self
     }
 
+    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
+    #[deprecated(note = "renamed to `with_generated_request_id`")]
+    pub fn once(self) -> Self {
+        self.with_generated_request_id()
+    }
+
     /// Executes the transaction.
     ///
     /// If this future is dropped, an attempt that has started still runs to completion, but no
@@ -299,7 +313,7 @@ impl Transaction {
             let random = shared.env.entropy.next_u64() % (wait.as_micros() as u64 + 1);
             let pause = wait / 2 + Duration::from_micros(random);
             let known = matches!(error, TransactionError::OutcomeUnknown { .. }) && repeatable;
-            let again = may_pass(&error) || known;
+            let again = is_transient(&error) || known;
             if self.once || !again || Instant::now() + pause >= deadline {
                 // A veto proves that no earlier attempt has locked the entity or has committed.
                 let is_certain = !together && matches!(error, TransactionError::Vetoed(_));
@@ -352,7 +366,7 @@ fn transaction_key(id: &RequestId, parts: &[Part]) -> String {
 }
 
 /// Returns whether a retry may succeed soon.
-fn may_pass(error: &TransactionError) -> bool {
+fn is_transient(error: &TransactionError) -> bool {
     match error {
         TransactionError::Conflict { .. } | TransactionError::Aborted => true,
         TransactionError::Failed { error, .. } => matches!(

@@ -47,12 +47,12 @@ pub(super) async fn ask(
     let command = DoTogether { parts: parts.to_vec(), request_id };
     let done = dispatch::ask_tracking_attempts(shared, &first.entity, &command, tries).await;
     let (together, unknown) = done.map_err(|error| transaction_error(first, error))?;
-    let (part, why) = match together {
+    let (part, reason) = match together {
         Together::Done(replies) => return Ok(replies),
-        Together::Stopped { part, why } => (part, why),
+        Together::Stopped { part, reason } => (part, reason),
     };
     let entity = parts.get(part as usize).unwrap_or(first).entity.clone();
-    let error = match why {
+    let error = match reason {
         Stopped::Vetoed(reply) => TransactionError::Vetoed(Veto { entity, reply }),
         Stopped::Conflict | Stopped::UnderWay => TransactionError::Conflict { entity },
         Stopped::Failed(reason) => {
@@ -66,12 +66,12 @@ pub(super) async fn ask(
 }
 
 /// Executes a transaction that arrived at the shard's owner.
-pub(crate) fn arrived(
+pub(crate) fn inbound(
     shared: Arc<NodeContext>,
     kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
-    arrived: InboundCommand,
+    inbound: InboundCommand,
 ) {
-    let InboundCommand { entity, version, payload, options, reply, .. } = arrived;
+    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
     let command = match DoTogether::decode(version, &payload) {
         Ok(command) => command,
         Err(error) => return reply.send(Err(AskError::Codec(error))),
@@ -177,7 +177,7 @@ async fn await_vote(
         Ok(Ok(ready)) => Vote::Ready(ready, reply_result),
         Ok(Err(Ok(Ok(bytes)))) => match decode_reply::<Prepare>(&bytes) {
             Ok(Promise::Prepared { reply, .. }) => Vote::Repeat(reply),
-            Ok(Promise::Stopped(why)) => Vote::Stopped(why),
+            Ok(Promise::Stopped(reason)) => Vote::Stopped(reason),
             Err(error) => Vote::Failed(AskError::Codec(error)),
         },
         Ok(Err(Ok(Err(error)))) => Vote::Failed(error),
@@ -226,15 +226,15 @@ async fn write(
     let mut readies = Vec::new();
     let mut replies = Vec::new();
     for (place, voted) in voted.into_iter().enumerate() {
-        let stop = |why| Ok(Together::Stopped { part: place as u32, why });
+        let stop = |reason| Ok(Together::Stopped { part: place as u32, reason });
         match voted {
             Vote::Repeat(reply) => replies.push(reply),
             // The entity did not veto the committed run, and this reply would be mistaken for a
             // rejection of it.
             Vote::Stopped(Stopped::Vetoed(_)) if before => replies.push(Bytes::new()),
             Vote::Stopped(Stopped::UnderWay) => {
-                let why = "an earlier attempt of the transaction is still in progress";
-                open.get_or_insert(outcome_unknown(shared, parts, why));
+                let reason = "an earlier attempt of the transaction is still in progress";
+                open.get_or_insert(outcome_unknown(shared, parts, reason));
             }
             // The transaction is one log entry, so all of it committed. This entity has forgotten
             // the request and its reply.
@@ -246,8 +246,8 @@ async fn write(
                 replies.push(reply);
                 readies.push((batch, settle, reply_result));
             }
-            Vote::Stopped(why) => {
-                stopped.get_or_insert(stop(why));
+            Vote::Stopped(reason) => {
+                stopped.get_or_insert(stop(reason));
             }
             Vote::Failed(error) if may_repeat && !checked_duplicate(&error) => {
                 open.get_or_insert(without_effect(error));
@@ -261,10 +261,10 @@ async fn write(
         readies.into_iter().for_each(|(_, settle, _)| settle.settle(Settled::Aborted));
         return match before {
             true => {
-                let why = format!(
+                let reason = format!(
                     "the transaction already committed, but this retry failed with: {stopped:?}"
                 );
-                Err(outcome_unknown(shared, parts, &why))
+                Err(outcome_unknown(shared, parts, &reason))
             }
             false => stopped,
         };
@@ -279,7 +279,7 @@ async fn write(
         true => Vec::new(),
         false => match shared.journal.append_all(batches).await {
             Ok(written) => written,
-            Err(error) => return Err(refused(shared, waiting, error)),
+            Err(error) => return Err(rejected(shared, waiting, error)),
         },
     }
     .into_iter();
@@ -314,7 +314,7 @@ async fn write(
 type Waiting = (bool, crate::entity::txn::Settle, oneshot::Receiver<Result<Bytes, AskError>>);
 
 /// Reports a failed journal append to the entities and returns the error for the caller.
-fn refused(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalError) -> AskError {
+fn rejected(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalError) -> AskError {
     let settled = match error.commit_status() {
         CommitStatus::None => Settled::Aborted,
         CommitStatus::Unknown => Settled::Unknown(error.clone()),
@@ -332,9 +332,9 @@ fn refused(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalError
     }
 }
 
-fn outcome_unknown(shared: &Arc<NodeContext>, parts: &[Part], why: &str) -> AskError {
+fn outcome_unknown(shared: &Arc<NodeContext>, parts: &[Part], reason: &str) -> AskError {
     let shard = parts[0].entity.shard(shared.journal.shards());
-    AskError::OutcomeUnknown { shard, reason: why.to_owned() }
+    AskError::OutcomeUnknown { shard, reason: reason.to_owned() }
 }
 
 /// Marks an error as having had no effect: the entity only evaluated its command, so nothing was

@@ -36,7 +36,7 @@ use crate::{
     entity::{
         error::AskError,
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
-        txn_coordinator::{Commit, Look, Verdict, coordinator},
+        txn_coordinator::{Commit, Inspect, Verdict, coordinator},
     },
     runtime::{dispatch, node_context::NodeContext},
 };
@@ -93,7 +93,7 @@ async fn committed_replies(
     deadline: Instant,
 ) -> Result<Option<Vec<Bytes>>, TransactionError> {
     let to = coordinator(&tx.id).map_err(|error| failed(&parts[0], error))?;
-    let found = dispatch::ask(shared, &to, &Look {}, (true, deadline)).await;
+    let found = dispatch::ask(shared, &to, &Inspect {}, (true, deadline)).await;
     // The query changes nothing itself, but if it fails, the outcome of earlier attempts is
     // unknown.
     found.map_err(|error| TransactionError::OutcomeUnknown { error })

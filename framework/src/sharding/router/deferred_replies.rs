@@ -35,12 +35,12 @@ pub(crate) fn class_of(frame: &Bytes) -> Priority {
     if frame.len() > BULK_THRESHOLD { Priority::Bulk } else { Priority::Data }
 }
 
-fn cost(answer: &Bytes) -> usize {
-    answer.len() + REPLY_OVERHEAD
+fn cost(reply: &Bytes) -> usize {
+    reply.len() + REPLY_OVERHEAD
 }
 
 /// A reply and its caller's deadline.
-type Answer = (Bytes, Instant);
+type DeferredReply = (Bytes, Instant);
 
 /// A destination and priority class, so that small replies do not wait behind large ones.
 type Lane = (Member, Priority);
@@ -48,7 +48,7 @@ type Lane = (Member, Priority);
 /// The replies queued for a lane, in order.
 #[derive(Default)]
 struct Queue {
-    replies: VecDeque<Answer>,
+    replies: VecDeque<DeferredReply>,
     bytes: usize,
 }
 
@@ -90,7 +90,7 @@ impl DeferredReplies {
         true
     }
 
-    fn next(&self, lane: Lane) -> Option<Answer> {
+    fn next(&self, lane: Lane) -> Option<DeferredReply> {
         let mut waiting = self.lock();
         let queue = waiting.get_mut(&lane)?;
         let Some((frame, until)) = queue.replies.pop_front() else {
@@ -101,7 +101,7 @@ impl DeferredReplies {
         Some((frame, until))
     }
 
-    fn put_back(&self, lane: Lane, (frame, until): Answer) {
+    fn put_back(&self, lane: Lane, (frame, until): DeferredReply) {
         let mut waiting = self.lock();
         let queue = waiting.entry(lane).or_default();
         queue.bytes += cost(&frame);
@@ -198,8 +198,8 @@ mod tests {
         let until = Instant::now() + Duration::from_secs(60);
         let replies: Vec<_> =
             (0..100).map(|number| (Priority::Data, Bytes::from(vec![number]))).collect();
-        for (_, answer) in &replies {
-            assert!(late.send(PEER, answer.clone(), until));
+        for (_, reply) in &replies {
+            assert!(late.send(PEER, reply.clone(), until));
         }
         sleep(10 * RETRY_INTERVAL).await;
         let tries = link.tries.load(SeqCst);
@@ -236,7 +236,7 @@ mod tests {
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
         for (id, bytes) in [(1, 0), (2, BULK_THRESHOLD + 1)] {
-            router.answer((PEER, id, until), Ok(Bytes::from(vec![0; bytes])));
+            router.reply((PEER, id, until), Ok(Bytes::from(vec![0; bytes])));
         }
         assert_eq!(link.classes(), [Priority::Data, Priority::Bulk]);
     }
@@ -249,14 +249,14 @@ mod tests {
         let link = LimitedLink::new(usize::MAX);
         let router = Router::start(link.clone(), 1, &Env::production());
         let entity = EntityId::new("file", "1").unwrap();
-        for (bytes, told) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
+        for (bytes, reported) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
             let payload = Bytes::from(vec![0; bytes]);
-            let options = Options { told, ..Options::default() };
+            let options = Options { reported, ..Options::default() };
             let (entity, payload, options) = (&entity, &payload, &options);
             let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
             let until = Instant::now() + Duration::from_secs(1);
-            let answer = router.ask(PEER, &outgoing, false, until).await;
-            assert!(matches!(answer, Err(AskError::Timeout { .. })), "the mock link never replies");
+            let reply = router.ask(PEER, &outgoing, false, until).await;
+            assert!(matches!(reply, Err(AskError::Timeout { .. })), "the mock link never replies");
         }
         assert_eq!(link.classes(), [Priority::Data, Priority::Bulk, Priority::Data]);
     }
@@ -285,12 +285,14 @@ mod tests {
         let router = Router::start(link.clone(), 1, &Env::production());
         let until = Instant::now() + Duration::from_secs(60);
         for id in 1..=3 {
-            router.answer((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));
+            router.reply((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));
         }
         let sent = link.sent.lock().unwrap().clone();
         let [(Priority::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
-        let told = Frame::decode(frame).expect("a frame");
-        let Frame::Answer { id: 3, answer: Err(refusal) } = &told else { panic!("{told:?}") };
-        assert!(refusal.text.starts_with("executed") && refusal.may_pass, "{refusal:?}");
+        let reported = Frame::decode(frame).expect("a frame");
+        let Frame::Reply { id: 3, reply: Err(rejection) } = &reported else {
+            panic!("{reported:?}")
+        };
+        assert!(rejection.text.starts_with("executed") && rejection.is_transient, "{rejection:?}");
     }
 }

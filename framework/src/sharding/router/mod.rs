@@ -58,7 +58,7 @@ use crate::{
         error::AskError,
         system_state::{Origin, is_reserved},
     },
-    net::{framing::Refusal, link::is_client, pending_requests::PendingRequests},
+    net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
     support::task::deadline,
 };
 
@@ -85,7 +85,7 @@ pub(crate) struct InboundCommand {
 
 /// The handler of inbound commands. Must not block.
 pub(crate) trait Host: Send + Sync {
-    fn arrived(&self, arrived: InboundCommand);
+    fn inbound(&self, inbound: InboundCommand);
 
     /// Preloads entities that will be needed soon.
     fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()>;
@@ -105,7 +105,7 @@ pub(crate) struct Router {
     transport: Arc<dyn Transport>,
     shards: u16,
     host: OnceLock<Arc<dyn Host>>,
-    pending: PendingRequests<Result<Bytes, Refusal>>,
+    pending: PendingRequests<Result<Bytes, Rejection>>,
     late: Arc<DeferredReplies>,
     /// Each shard's leader as last reported by other nodes, or 0 if unknown.
     leaders: Vec<AtomicU64>,
@@ -223,7 +223,7 @@ impl Router {
             payload: (*payload).clone(),
             lease_read: options.lease_read,
         };
-        let unavailable = |why: String| AskError::Unavailable { shard, reason: why };
+        let unavailable = |reason: String| AskError::Unavailable { shard, reason };
         let frame = match options.origin.as_deref() {
             Some(Origin::Delivery { from, number, since, wants_reply }) => {
                 let (kind, key) = (from.kind().to_owned(), from.key().to_owned());
@@ -234,25 +234,26 @@ impl Router {
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.
-        let class = if options.told { Priority::Data } else { class_of(&frame) };
+        let class = if options.reported { Priority::Data } else { class_of(&frame) };
         match self.transport.send(to, Channel::Entities, class, frame) {
             Ok(()) => {}
             // A retry would fail too.
             Err(error @ SendError::TooLarge { .. }) => {
-                let (error, effect, may_pass) = (error.to_string(), CommitStatus::None, false);
-                return Err(AskError::Remote { node: to, error, effect, may_pass });
+                let (error, effect, is_transient) = (error.to_string(), CommitStatus::None, false);
+                return Err(AskError::Remote { node: to, error, effect, may_pass: is_transient });
             }
             Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
         }
         match timeout_at(deadline, &mut request.response).await {
             // That node's release does not support relaying.
-            Ok(Ok(Err(refusal)))
-                if pass_on && refusal.why::<ErrorDetail>() == Some(ErrorDetail::UnknownCommand) =>
+            Ok(Ok(Err(rejection)))
+                if pass_on
+                    && rejection.reason::<ErrorDetail>() == Some(ErrorDetail::UnknownCommand) =>
             {
                 Err(unavailable(format!("node {to} does not support relaying commands")))
             }
-            Ok(Ok(answer)) => {
-                answer.map_err(|refusal| refusal.ask_error(to, entity, command, self.shards))
+            Ok(Ok(reply)) => {
+                reply.map_err(|rejection| rejection.ask_error(to, entity, command, self.shards))
             }
             Ok(Err(_)) => {
                 let reason = format!("the link to node {to} was lost before it replied");
@@ -263,30 +264,31 @@ impl Router {
     }
 
     /// Sends the result of a command to its remote caller, which waits until `until`.
-    fn answer(&self, (to, id, until): (Member, u64, Instant), answer: Result<Bytes, AskError>) {
-        let outcome = if answer.is_ok() { "executed" } else { "failed" };
-        let answer = answer.map_err(|error| Refusal::from(&error));
+    fn reply(&self, (to, id, until): (Member, u64, Instant), reply: Result<Bytes, AskError>) {
+        let outcome = if reply.is_ok() { "executed" } else { "failed" };
+        let reply = reply.map_err(|error| Rejection::from(&error));
         let sent =
-            Frame::Answer { id, answer }.encode().map(|frame| (self.send_frame(to, &frame), frame));
-        let (may_pass, why) = match sent {
+            Frame::Reply { id, reply }.encode().map(|frame| (self.send_frame(to, &frame), frame));
+        let (is_transient, reason) = match sent {
             // If the link is lost, the caller notices that itself.
             Ok((Ok(()) | Err(SendError::NotConnected), _)) => return,
             Ok((Err(SendError::Full), frame)) if self.late.send(to, frame.clone(), until) => return,
             Ok((Err(error), _)) => (error == SendError::Full, error.to_string()),
             Err(error) => (false, error),
         };
-        tracing::warn!(%to, why, "cannot send the reply to a remote command");
-        let text = format!("{outcome}, and the reply cannot be sent: {why}");
-        let answer = Err(Refusal::new(CommitStatus::Unknown, may_pass, text, None::<ErrorDetail>));
+        tracing::warn!(%to, reason, "cannot send the reply to a remote command");
+        let text = format!("{outcome}, and the reply cannot be sent: {reason}");
+        let reply =
+            Err(Rejection::new(CommitStatus::Unknown, is_transient, text, None::<ErrorDetail>));
         // This frame is small. If it does not arrive either, the caller times out.
-        let _ = Frame::Answer { id, answer }.encode().map(|frame| self.send_frame(to, &frame));
+        let _ = Frame::Reply { id, reply }.encode().map(|frame| self.send_frame(to, &frame));
     }
 
     fn send_frame(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {
         self.transport.send(to, Channel::Entities, class_of(frame), frame.clone())
     }
 
-    fn arrived(self: &Arc<Self>, from: Member, mut ask: Ask, origin: Option<Box<Origin>>) {
+    fn inbound(self: &Arc<Self>, from: Member, mut ask: Ask, origin: Option<Box<Origin>>) {
         let pass_on = unmark(&mut ask.command);
         let (entity, request_id) = match ask.target() {
             Ok(target) => target,
@@ -299,11 +301,11 @@ impl Router {
         let is_system = is_reserved(entity.kind()) || is_reserved(&ask.command);
         if is_client(from) && is_system && ask.command != KEYS_COMMAND {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
-            return self.answer(back, Err(AskError::UnknownCommand { kind, command }));
+            return self.reply(back, Err(AskError::UnknownCommand { kind, command }));
         }
         let Some(host) = self.host.get() else {
             let shard = entity.shard(self.shards);
-            return self.answer(back, Err(AskError::NotOwner { shard, leader: None }));
+            return self.reply(back, Err(AskError::NotOwner { shard, leader: None }));
         };
         let (router, is_delivery) = (Arc::downgrade(self), origin.is_some());
         let shard = entity.shard(self.shards);
@@ -312,7 +314,7 @@ impl Router {
             expected_revision: ask.expected_revision.map(Seq),
             lease_read: ask.lease_read,
             deadline: Some(until),
-            told: false,
+            reported: false,
             origin,
         };
         let Ask { command, version, payload, .. } = ask;
@@ -321,7 +323,7 @@ impl Router {
             Relay { entity, command, version, payload, options: options.clone() }
         });
         let reply = RemoteReply::new(entity.clone(), move |answer: Result<Bytes, AskError>| {
-            let told =
+            let reported =
                 |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
             let Some(router) = router.upgrade() else { return };
             match (answer, relay) {
@@ -330,10 +332,10 @@ impl Router {
                 {
                     router.pass_on(leader, relay, back);
                 }
-                (answer, _) => router.answer(back, answer.map_err(told)),
+                (answer, _) => router.reply(back, answer.map_err(reported)),
             }
         });
-        host.arrived(InboundCommand { entity, command, version, payload, options, reply });
+        host.inbound(InboundCommand { entity, command, version, payload, options, reply });
     }
 
     /// Asks another node to preload these entities. Returns when it has finished or failed, and
@@ -360,24 +362,24 @@ impl Router {
             }
             if let Some(router) = router.upgrade() {
                 // Preloading is only an optimization, so a few attempts suffice.
-                router.answer((from, id, Instant::now() + 10 * RETRY_INTERVAL), Ok(Bytes::new()));
+                router.reply((from, id, Instant::now() + 10 * RETRY_INTERVAL), Ok(Bytes::new()));
             }
         });
     }
 
     fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
         match Frame::decode(frame) {
-            Ok(Frame::Ask(ask)) => self.arrived(from, ask, None),
+            Ok(Frame::Ask(ask)) => self.inbound(from, ask, None),
             Ok(Frame::Deliver { .. } | Frame::Ready { .. }) if is_client(from) => {
                 tracing::warn!(%from, "ignoring a delivery or preload request from a client, \
                                        which may only send commands");
             }
             Ok(Frame::Deliver { ask, sender }) => match sender.origin() {
-                Ok(origin) => self.arrived(from, ask, Some(Box::new(origin))),
+                Ok(origin) => self.inbound(from, ask, Some(Box::new(origin))),
                 Err(error) => tracing::error!(%from, error, "received a malformed delivery"),
             },
             Ok(Frame::Ready { id, entities }) => self.make_ready(from, id, entities),
-            Ok(Frame::Answer { id, answer }) => self.pending.on_response(from, id, answer),
+            Ok(Frame::Reply { id, reply }) => self.pending.on_response(from, id, reply),
             Err(error) => {
                 tracing::error!(%from, error, "received a malformed frame on the entity channel")
             }

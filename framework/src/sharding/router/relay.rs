@@ -76,8 +76,8 @@ impl Router {
             let Relay { entity, command, version, payload, options } = &relay;
             let command = command.as_str();
             let outgoing = Outgoing { entity, command, version: *version, payload, options };
-            let answer = self.ask(to, &outgoing, false, back.2).await;
-            self.answer(back, answer);
+            let reply = self.ask(to, &outgoing, false, back.2).await;
+            self.reply(back, reply);
         };
         begin(passed.boxed());
     }
@@ -99,7 +99,7 @@ mod tests {
     use crate::{
         entity::error::AskError,
         net::{
-            framing::Refusal,
+            framing::Rejection,
             mock_transport::{MockTransport, PEER, Wire},
         },
         sharding::router::wire::Frame,
@@ -118,8 +118,8 @@ mod tests {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
             self.received.lock().expect("lock").push(ask.command.clone());
             let unknown = AskError::UnknownCommand { kind: ask.kind, command: ask.command };
-            let answer = Frame::Answer { id: ask.id, answer: Err(Refusal::from(&unknown)) };
-            let frame = answer.encode().expect("encodes");
+            let reply = Frame::Reply { id: ask.id, reply: Err(Rejection::from(&unknown)) };
+            let frame = reply.encode().expect("encodes");
             self.receiver.get().expect("set").event(Event::Frame { from: PEER, session: 1, frame });
             Ok(())
         }

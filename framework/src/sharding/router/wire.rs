@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::CodecError,
     entity::{error::AskError, system_state::Origin},
-    net::framing::{Refusal, open, pack, short, unpack},
+    net::framing::{Rejection, open, pack, short, unpack},
 };
 
 /// Name of the key listing query, the only framework command that clients may send.
@@ -30,7 +30,7 @@ pub(super) enum Frame {
     /// and is sent on completion.
     Ready { id: u64, entities: Vec<(String, String)> },
     /// The result of the request with this id.
-    Answer { id: u64, answer: Result<Bytes, Refusal> },
+    Reply { id: u64, reply: Result<Bytes, Rejection> },
 }
 
 /// A command for an entity on the receiving node.
@@ -62,7 +62,7 @@ pub(super) struct Sender {
     pub(super) wants_reply: bool,
 }
 
-/// Error details for a remote caller, beyond what every [`Refusal`] carries. Add new variants at
+/// Error details for a remote caller, beyond what every [`Rejection`] carries. Add new variants at
 /// the end; a release that does not know one returns [`AskError::Remote`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ErrorDetail {
@@ -126,13 +126,13 @@ impl ErrorDetail {
     }
 }
 
-impl From<&AskError> for Refusal {
+impl From<&AskError> for Rejection {
     fn from(error: &AskError) -> Self {
-        Refusal::new(error.commit_status(), error.is_transient(), error, ErrorDetail::of(error))
+        Rejection::new(error.commit_status(), error.is_transient(), error, ErrorDetail::of(error))
     }
 }
 
-impl Refusal {
+impl Rejection {
     /// Converts this into the error for a caller that contacted `node`.
     pub(super) fn ask_error(
         self,
@@ -141,13 +141,13 @@ impl Refusal {
         command: &str,
         shards: u16,
     ) -> AskError {
-        let Some(why) = self.why::<ErrorDetail>() else {
-            let (effect, may_pass) = (self.effect(), self.may_pass);
-            return AskError::Remote { node, error: self.text, effect, may_pass };
+        let Some(reason) = self.reason::<ErrorDetail>() else {
+            let (effect, is_transient) = (self.effect(), self.is_transient);
+            return AskError::Remote { node, error: self.text, effect, may_pass: is_transient };
         };
         let shard = entity.shard(shards);
         let (entity, with_node) = (entity.clone(), |text: String| format!("node {node}: {text}"));
-        match why {
+        match reason {
             ErrorDetail::UnknownCommand => AskError::UnknownCommand {
                 kind: entity.kind().to_owned(),
                 command: command.to_owned(),
@@ -210,7 +210,7 @@ impl Frame {
         match self {
             Frame::Ask(ask) => pack(VERSION, if ask.lease_read { 4 } else { 1 }, ask),
             Frame::Ready { id, entities } => pack(VERSION, 5, &(id, entities)),
-            Frame::Answer { id, answer } => pack(VERSION, 2, &(id, answer)),
+            Frame::Reply { id, reply } => pack(VERSION, 2, &(id, reply)),
             Frame::Deliver { ask, sender } => pack(VERSION, 3, &(ask, sender)),
         }
     }
@@ -226,8 +226,8 @@ impl Frame {
                 Frame::Ready { id, entities }
             }
             2 => {
-                let (id, answer) = unpack(fields)?;
-                Frame::Answer { id, answer }
+                let (id, reply) = unpack(fields)?;
+                Frame::Reply { id, reply }
             }
             3 => {
                 let (ask, sender) = unpack(fields)?;
@@ -247,12 +247,12 @@ pub(crate) fn any_bytes(data: &[u8]) {
     match frame {
         Frame::Ask(ask) => drop(ask.target()),
         Frame::Deliver { ask, sender } => drop((ask.target(), sender.origin())),
-        Frame::Ready { .. } | Frame::Answer { answer: Ok(_), .. } => {}
-        Frame::Answer { answer: Err(refusal), .. } => {
+        Frame::Ready { .. } | Frame::Reply { reply: Ok(_), .. } => {}
+        Frame::Reply { reply: Err(rejection), .. } => {
             let entity = EntityId::new("order", "17").expect("a valid id");
-            let error = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let error = rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12);
             // The error may be relayed to a further caller.
-            let relayed = Refusal::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            let relayed = Rejection::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
             assert_eq!(
                 relayed.commit_status(),
                 error.commit_status(),
@@ -289,7 +289,7 @@ mod tests {
     fn frame_encodings_are_stable() {
         let leader = Some(Member::new(2, 1));
         let not_owner = AskError::NotOwner { shard: ShardId(3), leader };
-        let other = Refusal::new(CommitStatus::Unknown, false, "?", None::<ErrorDetail>);
+        let other = Rejection::new(CommitStatus::Unknown, false, "?", None::<ErrorDetail>);
         let sender = Sender {
             kind: "order".into(),
             key: "18".into(),
@@ -303,9 +303,9 @@ mod tests {
         let full = AskError::Journal(JournalError::DiskFull { message: "f".into() });
         // Messages are only displayed, so their wording is not part of the protocol.
         let worded = |error: &AskError, text: &str| {
-            let mut rejection = Refusal::from(error);
+            let mut rejection = Rejection::from(error);
             text.clone_into(&mut rejection.text);
-            Frame::Answer { id: 7, answer: Err(rejection) }
+            Frame::Reply { id: 7, reply: Err(rejection) }
         };
         let frames: [(Frame, &[u8]); 9] = [
             (
@@ -331,7 +331,7 @@ mod tests {
                 b"\x01\x01\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",
             ),
             (
-                Frame::Answer { id: 7, answer: Ok(Bytes::from_static(b"\x02")) },
+                Frame::Reply { id: 7, reply: Ok(Bytes::from_static(b"\x02")) },
                 b"\x01\x02\x07\x00\x01\x02",
             ),
             (
@@ -339,7 +339,7 @@ mod tests {
                 b"\x01\x02\x07\x01\x00\x01\x28this node does not own shard 3; 2.1 does\
                   \x07\x08\x01\x81\x80\x80\x80\x20",
             ),
-            (Frame::Answer { id: 7, answer: Err(other) }, b"\x01\x02\x07\x01\x01\x00\x01?\x00"),
+            (Frame::Reply { id: 7, reply: Err(other) }, b"\x01\x02\x07\x01\x01\x00\x01?\x00"),
         ];
         for (frame, bytes) in frames {
             assert_eq!(frame.encode().as_deref(), Ok(bytes), "{frame:?}");
@@ -400,7 +400,7 @@ mod tests {
             AskError::Aborted { cause: reason(), effect: CommitStatus::None },
         ];
         for error in errors {
-            let received = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received = Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
             assert_eq!(
                 received.commit_status(),
                 error.commit_status(),
@@ -412,7 +412,8 @@ mod tests {
                 "{error:?} became {received:?}"
             );
             // The same must hold if a third node relays the error.
-            let further = Refusal::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            let further =
+                Rejection::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", 12);
             assert_eq!(
                 further.is_transient(),
                 error.is_transient(),
@@ -429,7 +430,7 @@ mod tests {
         let entity = EntityId::new("order", "17").unwrap();
         let limit =
             AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
-        let received = Refusal::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+        let received = Rejection::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
         assert!(matches!(received, AskError::LimitReached { limit: 4, .. }), "{received:?}");
         assert_eq!(received.to_string(), limit.to_string());
     }
@@ -446,7 +447,7 @@ mod tests {
             AskError::Lost { entity: entity.clone() },
         ];
         for error in errors {
-            let received = Refusal::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received = Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
             let next = RetryState::new(shard, true).failed(Some(Member::new(2, 1)), received);
             assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
         }
@@ -459,8 +460,8 @@ mod tests {
     fn delivery_error_distinguishes_transient_failures() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let relayed = |error: AskError| {
-            let refusal = Refusal::from(&error.into_delivery(shard));
-            refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12)
+            let rejection = Rejection::from(&error.into_delivery(shard));
+            rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12)
         };
         let full = || JournalError::DiskFull { message: "f".into() };
         let behind = AskError::Aborted { cause: full().to_string(), effect: CommitStatus::None };
@@ -481,16 +482,16 @@ mod tests {
             (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", CommitStatus::Unknown, false),
             (b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a", CommitStatus::None, true),
         ];
-        for (frame, effect, may_pass) in newer {
-            let Ok(Frame::Answer { id: 7, answer: Err(refusal) }) = Frame::decode(frame) else {
+        for (frame, effect, is_transient) in newer {
+            let Ok(Frame::Reply { id: 7, reply: Err(rejection) }) = Frame::decode(frame) else {
                 panic!("{frame:?}")
             };
-            let received = refusal.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received = rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12);
             assert!(
                 matches!(&received, AskError::Remote { error, .. } if error == "new"),
                 "{received}"
             );
-            assert_eq!((received.commit_status(), received.is_transient()), (effect, may_pass));
+            assert_eq!((received.commit_status(), received.is_transient()), (effect, is_transient));
         }
     }
 }

@@ -68,7 +68,7 @@ impl SnapshotReplicator {
 
     fn completed(&self, (from, id): (Member, u64), problem: Option<String>) {
         if from == self.transport.me() {
-            self.answer(from, id, Response::Completed(problem));
+            self.response(from, id, Response::Completed(problem));
         } else {
             self.send(from, Priority::Control, &Frame::Completed { id, problem });
         }

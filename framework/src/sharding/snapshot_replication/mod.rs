@@ -368,10 +368,10 @@ impl SnapshotReplicator {
             }
             Frame::Complete { id, shard } => self.backfill((from, id), shard),
             Frame::Saved { id, oldest } => {
-                self.answer(from, id, Response::Saved(oldest));
+                self.response(from, id, Response::Saved(oldest));
             }
             Frame::Completed { id, problem } => {
-                self.answer(from, id, Response::Completed(problem));
+                self.response(from, id, Response::Completed(problem));
             }
             // The fetch has already timed out.
             Frame::Fetched { snapshot: Some(snapshot), .. } => self.save_late(snapshot).await,
@@ -380,10 +380,12 @@ impl SnapshotReplicator {
     }
 
     /// Passes a response to its pending request, or returns it if the request is no longer pending.
-    fn answer(&self, from: Member, id: u64, answer: Response) -> Option<Response> {
+    fn response(&self, from: Member, id: u64, response: Response) -> Option<Response> {
         match self.lock().waiting.get(&id) {
-            Some(waiting) => waiting.send((from, answer)).err().map(|undelivered| undelivered.0.1),
-            None => Some(answer),
+            Some(waiting) => {
+                waiting.send((from, response)).err().map(|undelivered| undelivered.0.1)
+            }
+            None => Some(response),
         }
     }
 }
@@ -399,7 +401,7 @@ impl Inbox {
     /// behind snapshots to be saved. Returns the frame if it still needs processing.
     fn undelivered(&self, from: Member, frame: Frame) -> Option<Frame> {
         let Frame::Fetched { id, snapshot } = frame else { return Some(frame) };
-        match self.replicas.upgrade()?.answer(from, id, Response::Fetched(snapshot))? {
+        match self.replicas.upgrade()?.response(from, id, Response::Fetched(snapshot))? {
             Response::Fetched(snapshot) => Some(Frame::Fetched { id, snapshot }),
             Response::Saved(_) | Response::Completed(_) => None,
         }

@@ -87,12 +87,12 @@ impl EventSourced for Order {
             }
             OrderEvent::Paid => Stage::Shipping,
             OrderEvent::Shipped => Stage::Done,
-            OrderEvent::NotShipped { why } => {
-                state.why.clone_from(why);
+            OrderEvent::NotShipped { why: reason } => {
+                state.why.clone_from(reason);
                 Stage::Refunding
             }
             OrderEvent::Refunded => Stage::Refused(state.why.clone()),
-            OrderEvent::Refused { why } => Stage::Refused(why.clone()),
+            OrderEvent::Refused { why: reason } => Stage::Refused(reason.clone()),
         };
     }
 }
@@ -113,7 +113,7 @@ impl Handle<Charged> for Order {
             Ok(Ok(_)) => Self::persist(OrderEvent::Paid)
                 .deliver_then::<Depot, Ship, Shipped>("main", Ship { order: cx.key().to_owned() })
                 .no_reply(),
-            Ok(Err(why)) => Self::persist(OrderEvent::Refused { why }).no_reply(),
+            Ok(Err(reason)) => Self::persist(OrderEvent::Refused { why: reason }).no_reply(),
             Err(error) => Self::persist(OrderEvent::Refused { why: error.to_string() }).no_reply(),
         }
     }
@@ -121,13 +121,13 @@ impl Handle<Charged> for Order {
 
 impl Handle<Shipped> for Order {
     fn handle(&self, state: &OrderState, shipped: Shipped, _: &Context) -> Effect<Self, ()> {
-        let why = match shipped.0.reply() {
+        let reason = match shipped.0.reply() {
             Ok(Ok(())) => return Self::persist(OrderEvent::Shipped).no_reply(),
-            Ok(Err(why)) => why,
+            Ok(Err(reason)) => reason,
             Err(error) => error.to_string(),
         };
         let refund = Refund { cents: state.cents };
-        Self::persist(OrderEvent::NotShipped { why })
+        Self::persist(OrderEvent::NotShipped { why: reason })
             .deliver_then::<Wallet, Refund, Refunded>(&state.wallet, refund)
             .no_reply()
     }

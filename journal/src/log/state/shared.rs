@@ -100,7 +100,7 @@ pub(crate) struct LogContext {
     /// Held while a checkpoint is being installed.
     pub installing: tokio::sync::Mutex<()>,
     pub full: DiskFullBackoff,
-    pub pace: SyncLatency,
+    pub sync_latency: SyncLatency,
     /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
     /// Wakes the maintenance worker.
@@ -168,7 +168,7 @@ impl LogContext {
             space: DiskSpace::default(),
             installing: tokio::sync::Mutex::default(),
             full: DiskFullBackoff::default(),
-            pace: SyncLatency::default(),
+            sync_latency: SyncLatency::default(),
             work: Notify::new(),
             sealed_one: Notify::new(),
             ended: Notify::new(),

@@ -53,7 +53,7 @@ fn entry(term: u64, index: u64, ops: Vec<Op>) -> Entry {
 #[tokio::test(start_paused = true)]
 async fn applying_costs_no_fsync() {
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     let before = disk.syncs();
@@ -70,7 +70,7 @@ async fn applying_costs_no_fsync() {
 #[tokio::test(start_paused = true)]
 async fn applied_position_is_persisted_with_next_commit() {
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     let entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 9)])];
     append(&group, entries.clone()).await.unwrap();
@@ -82,7 +82,7 @@ async fn applied_position_is_persisted_with_next_commit() {
     group.apply(&entries).await.unwrap();
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
     let lost = disk.after_crash(Keep::Nothing);
-    let (log, _wishes) = open(&lost, 2).await.unwrap();
+    let (log, _requests) = open(&lost, 2).await.unwrap();
     let state = log.group(ShardId(0)).state();
     assert_eq!((state.applied, state.last.map(|id| id.index)), (None, Some(1)));
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 0);
@@ -93,7 +93,7 @@ async fn applied_position_is_persisted_with_next_commit() {
     let entries = group.read(0, 2, usize::MAX).await.unwrap();
     group.apply(&entries).await.unwrap();
     vote(&log.group(ShardId(1)), 7).await.unwrap();
-    let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 3).await.unwrap();
+    let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 3).await.unwrap();
     let state = log.group(ShardId(0)).state();
     assert_eq!((state.applied.map(|id| id.index), state.epoch.0), (Some(1), 1));
     assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
@@ -121,7 +121,7 @@ impl Offload for Counted {
 async fn entries_in_page_cache_are_read_inline() {
     let (disk, jobs) = (CrashDisk::default(), Arc::<Counted>::default());
     let env = Env { offload: jobs.clone(), ..env(&disk, 1) };
-    let (log, _wishes) = NodeLog::open(config(), env).await.unwrap();
+    let (log, _requests) = NodeLog::open(config(), env).await.unwrap();
     let group = log.group(ShardId(0));
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim])];
     // More than the log's entry cache holds.
@@ -166,7 +166,7 @@ async fn commits_tolerate_one_extra_unsealed_segment() {
 #[tokio::test(start_paused = true)]
 async fn full_disk_reserves_space_for_votes() {
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     sleep(Duration::from_millis(10)).await;
@@ -221,7 +221,7 @@ async fn full_disk_reserves_space_for_votes() {
 #[tokio::test(start_paused = true)]
 async fn segment_is_sealed_once_all_groups_release_it() {
     let disk = CrashDisk::default();
-    let (log, mut wishes) = open(&disk, 1).await.unwrap();
+    let (log, mut requests) = open(&disk, 1).await.unwrap();
     let (group, other) = (log.group(ShardId(0)), log.group(ShardId(1)));
     vote(&other, 5).await.unwrap();
     let members = logged(1, 1, 0, Vec::new()).entry;
@@ -239,7 +239,7 @@ async fn segment_is_sealed_once_all_groups_release_it() {
     let of_other = async {
         loop {
             if let LogRequest::Release { shard: ShardId(1), upto, .. } =
-                wishes.recv().await.unwrap()
+                requests.recv().await.unwrap()
             {
                 return upto;
             }
@@ -251,7 +251,7 @@ async fn segment_is_sealed_once_all_groups_release_it() {
     sleep(Duration::from_secs(3)).await;
     assert!(!disk.names().contains(&segment), "{:?}", disk.names());
 
-    let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
+    let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
     let state = log.group(ShardId(1)).state();
     assert_eq!(state.vote, Some(5u64.to_le_bytes().to_vec().into()));
     let Body::Membership(bytes) = members.body else { panic!("expected a membership entry") };
@@ -284,11 +284,11 @@ async fn leftover_of_torn_tail_does_not_chain() {
         ends
     };
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     let disk = disk.after_crash(Keep::Nothing);
-    let (log, _wishes) = open(&disk, 2).await.unwrap();
+    let (log, _requests) = open(&disk, 2).await.unwrap();
     vote(&log.group(ShardId(0)), 1).await.unwrap();
     let before = disk.copy(Keep::Nothing);
     // One group commit with two entries: a long one, and the one that will be left over.
@@ -301,7 +301,7 @@ async fn leftover_of_torn_tail_does_not_chain() {
     // The next process writes an entry that ends where the leftover begins.
     let written = async |size: usize| {
         let disk = before.copy(Keep::Nothing);
-        let (log, _wishes) = open(&disk, 3).await.unwrap();
+        let (log, _requests) = open(&disk, 3).await.unwrap();
         append(&log.group(ShardId(0)), vec![entry(1, 1, vec![batch(0, size)])]).await.unwrap();
         disk
     };
@@ -316,7 +316,7 @@ async fn leftover_of_torn_tail_does_not_chain() {
     file.write_at(leftover as u64, &whole[leftover..end]).unwrap();
     file.sync_data().unwrap();
     assert_eq!(ends(&read(&disk)).last(), Some(&end), "the leftover frames should be in the file");
-    let (log, _wishes) = open(&disk.after_crash(Keep::Everything), 4).await.unwrap();
+    let (log, _requests) = open(&disk.after_crash(Keep::Everything), 4).await.unwrap();
     assert_eq!(log.group(ShardId(0)).state().last.map(|id| id.index), Some(1));
 }
 
@@ -327,7 +327,7 @@ async fn leftover_of_torn_tail_does_not_chain() {
 #[tokio::test(start_paused = true)]
 async fn writing_resumes_in_segment_without_end_frame() {
     let mut disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     append(&log.group(ShardId(0)), vec![entry(1, 0, Vec::new())]).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     assert!(
@@ -340,7 +340,7 @@ async fn writing_resumes_in_segment_without_end_frame() {
     Live::create(&disk, Path::new("/log"), 3, (9, header.log_id), 16 << 10).unwrap();
     for (seed, indexes) in [(2, 1..3), (3, 3..20), (4, 20..21)] {
         disk = disk.after_crash(Keep::Nothing);
-        let (log, _wishes) = open(&disk, seed).await.unwrap();
+        let (log, _requests) = open(&disk, seed).await.unwrap();
         let entries = indexes.map(|index| entry(1, index, vec![batch(0, 4500)])).collect();
         append(&log.group(ShardId(0)), entries).await.unwrap();
     }
@@ -353,7 +353,7 @@ async fn writing_resumes_in_segment_without_end_frame() {
 #[tokio::test(start_paused = true)]
 async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 4500)])];
     entries.extend((2..5).map(|index| entry(1, index, vec![batch(index - 1, 4500)])));
@@ -368,7 +368,7 @@ async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let waits = log.maintain().await;
     assert!(matches!(waits, Err(JournalError::Unavailable { .. })), "{waits:?}");
     assert_eq!(log.usage().sealed_files, 1);
-    let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
+    let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
     let group = log.group(ShardId(0));
     assert_eq!(
         (group.state().purged, group.state().last),
@@ -382,16 +382,16 @@ async fn checkpoint(from: &GroupLog, to: &GroupLog) -> Staged {
     let state = from.state();
     let (cut, epoch) = (state.applied.unwrap(), state.epoch);
     let mut image = from.image(cut, epoch).await.unwrap();
-    let mut intake = to.checkpoint_receiver(cut, epoch).unwrap();
+    let mut receiver = to.checkpoint_receiver(cut, epoch).unwrap();
     while let Some(chunk) = image.next_chunk(1000).unwrap() {
-        intake.take(&chunk).unwrap();
+        receiver.take(&chunk).unwrap();
     }
-    intake.finish(None).unwrap()
+    receiver.finish(None).unwrap()
 }
 
 /// Stages a checkpoint taken at a shard's first entry.
 async fn first_entry(to: &GroupLog) -> Staged {
-    let (log, _wishes) = open(&CrashDisk::default(), 9).await.unwrap();
+    let (log, _requests) = open(&CrashDisk::default(), 9).await.unwrap();
     let (from, first) = (log.group(ShardId(0)), vec![entry(1, 0, Vec::new())]);
     append(&from, first.clone()).await.unwrap();
     from.apply(&first).await.unwrap();
@@ -423,7 +423,7 @@ impl Offload for Later {
 async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
     let (disk, later) = (CrashDisk::default(), Arc::<Later>::default());
     let env = Env { offload: later.clone(), ..env(&disk, 1) };
-    let (log, _wishes) = NodeLog::open(config(), env).await.unwrap();
+    let (log, _requests) = NodeLog::open(config(), env).await.unwrap();
     let group = log.group(ShardId(0));
     let staged = first_entry(&group).await;
     let mut installed = pin!(group.install(staged));
@@ -441,7 +441,7 @@ async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
 #[tokio::test(start_paused = true)]
 async fn segment_after_checkpoint_is_short() {
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 1).await.unwrap();
+    let (log, _requests) = open(&disk, 1).await.unwrap();
     let group = log.group(ShardId(0));
     group.install(first_entry(&group).await).await.unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -464,7 +464,7 @@ async fn segment_after_checkpoint_is_short() {
 async fn checkpoint_keeps_only_entries_that_continue_it() {
     for (term, kept) in [(1, true), (2, false)] {
         let source = CrashDisk::default();
-        let (log, _wishes) = open(&source, 1).await.unwrap();
+        let (log, _requests) = open(&source, 1).await.unwrap();
         let mut entries: Vec<_> = (0..4).map(|index| entry(1, index, Vec::new())).collect();
         entries[3] = entry(term, 3, Vec::new());
         let from = log.group(ShardId(0));
@@ -473,7 +473,7 @@ async fn checkpoint_keeps_only_entries_that_continue_it() {
         let cut = entries[3].id;
 
         let disk = CrashDisk::default();
-        let (log, _wishes) = open(&disk, 2).await.unwrap();
+        let (log, _requests) = open(&disk, 2).await.unwrap();
         let group = log.group(ShardId(0));
         let old: Vec<_> = (0..6).map(|index| entry(1, index, Vec::new())).collect();
         append(&group, old.clone()).await.unwrap();
@@ -484,7 +484,7 @@ async fn checkpoint_keeps_only_entries_that_continue_it() {
         group.install(checkpoint(&from, &group).await).await.unwrap();
         let last = if kept { old[5].id } else { cut };
         assert_eq!((group.state().last, group.state().applied), (Some(last), Some(cut)));
-        let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 3).await.unwrap();
+        let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 3).await.unwrap();
         let state = log.group(ShardId(0)).state();
         assert_eq!((state.last, state.applied), (Some(last), Some(cut)), "term {term}");
     }
@@ -507,20 +507,20 @@ async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
     let both = entry(1, 2, vec![of(0, 1), of(1, 1)]);
     let cut = first[1].id;
 
-    let (healthy, _wishes) = open(&CrashDisk::default(), 1).await.unwrap();
+    let (healthy, _requests) = open(&CrashDisk::default(), 1).await.unwrap();
     let from = healthy.group(ShardId(0));
     append(&from, first.to_vec()).await.unwrap();
     from.apply(&first).await.unwrap();
 
     let disk = CrashDisk::default();
-    let (log, _wishes) = open(&disk, 2).await.unwrap();
+    let (log, _requests) = open(&disk, 2).await.unwrap();
     let group = log.group(ShardId(0));
     append(&group, first.to_vec()).await.unwrap();
     group.apply(&first).await.unwrap();
     group.purge(cut);
     log.maintain().await.unwrap();
     log.shutdown().await;
-    let (log, _wishes) = open(&disk, 3).await.unwrap();
+    let (log, _requests) = open(&disk, 3).await.unwrap();
     let group = log.group(ShardId(0));
     log.head(&entity(0, 0)).await.unwrap();
     let current = disk.names().into_iter().filter(|name| name.ends_with(".log")).min().unwrap();
@@ -542,7 +542,7 @@ async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
     );
     assert!(!disk.names().contains(&current), "{current} was not sealed: {:?}", disk.names());
 
-    let (log, _wishes) = open(&disk.after_crash(Keep::Nothing), 4).await.unwrap();
+    let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 4).await.unwrap();
     for n in 0..2 {
         assert_eq!(log.head(&entity(0, n)).await.unwrap().last_seq.0, 2, "entity {n}");
     }

@@ -242,14 +242,14 @@ async fn run_lifetime(
     steps: u64,
     what: &str,
 ) {
-    let (log, wishes) = match open(disk, rng.0).await {
+    let (log, requests) = match open(disk, rng.0).await {
         Ok(opened) => opened,
         Err(error) => {
             assert!(disk.is_down(), "{what}: {error}");
             return;
         }
     };
-    release(&log, wishes);
+    release(&log, requests);
     for group in &mut *groups {
         if disk.is_down() {
             return;

@@ -40,7 +40,7 @@ struct Fixture {
     disk: CrashDisk,
     log: Arc<NodeLog>,
     group: GroupLog,
-    wishes: mpsc::UnboundedReceiver<LogRequest>,
+    requests: mpsc::UnboundedReceiver<LogRequest>,
 }
 
 impl Fixture {
@@ -59,9 +59,9 @@ impl Fixture {
 
     async fn open_with(disk: CrashDisk, env: Env, merged_bytes: u64) -> Self {
         let config = LogConfig { merged_bytes, ..config() };
-        let (log, wishes) = NodeLog::open(config, env).await.unwrap();
+        let (log, requests) = NodeLog::open(config, env).await.unwrap();
         let group = log.group(ShardId(0));
-        Self { disk, log, group, wishes }
+        Self { disk, log, group, requests }
     }
 
     async fn write(&mut self, ops: Vec<Op>) {
@@ -262,11 +262,11 @@ async fn corrupted_file_does_not_block_other_merges() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let sizes = fixture.sealed();
     assert!(sizes[1] > 3 * sizes[0], "four files should be merged: {sizes:?}");
-    let reported = |wish: &LogRequest| {
-        matches!(wish, LogRequest::Repair(ShardId(0), JournalError::Corrupt(_)))
+    let reported = |request: &LogRequest| {
+        matches!(request, LogRequest::Repair(ShardId(0), JournalError::Corrupt(_)))
     };
-    let wishes: Vec<_> = std::iter::from_fn(|| fixture.wishes.try_recv().ok()).collect();
-    assert_eq!(wishes.iter().filter(|wish| reported(wish)).count(), 1, "{wishes:?}");
+    let requests: Vec<_> = std::iter::from_fn(|| fixture.requests.try_recv().ok()).collect();
+    assert_eq!(requests.iter().filter(|request| reported(request)).count(), 1, "{requests:?}");
     let result = fixture.log.maintain().await;
     assert!(matches!(result, Err(JournalError::Corrupt(_))), "{result:?}");
 }
@@ -508,12 +508,12 @@ async fn groups_release_entries_during_rewrites() {
         append(&fixture.group, vec![entry.clone()]).await.unwrap();
         fixture.group.apply(std::slice::from_ref(&entry)).await.unwrap();
     }
-    while fixture.wishes.try_recv().is_ok() {}
+    while fixture.requests.try_recv().is_ok() {}
     // Release requests are sent once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     // Let the merge run, but keep the rename of its output blocked.
     hold.send(()).unwrap();
-    let asked = tokio::time::timeout(Duration::from_secs(10), fixture.wishes.recv()).await;
+    let asked = tokio::time::timeout(Duration::from_secs(10), fixture.requests.recv()).await;
     assert!(matches!(asked, Ok(Some(LogRequest::Release { .. }))), "{asked:?}");
     drop(hold);
     fixture.group.purge(fixture.group.state().applied.unwrap());
@@ -545,8 +545,8 @@ async fn worker_panic_fails_the_log() {
     for worker in ["duractor-log", "duractor-log-maintenance"] {
         let disk = CrashDisk::default();
         let env = Env { offload: Arc::new(Panics(worker)), ..env(&disk, 1) };
-        let (log, _wishes) = NodeLog::open(config(), env).await.unwrap();
-        let why = tokio::time::timeout(Duration::from_secs(10), log.stopped()).await;
-        assert!(matches!(why, Ok(JournalError::Failed { .. })), "{worker}: {why:?}");
+        let (log, _requests) = NodeLog::open(config(), env).await.unwrap();
+        let reason = tokio::time::timeout(Duration::from_secs(10), log.stopped()).await;
+        assert!(matches!(reason, Ok(JournalError::Failed { .. })), "{worker}: {reason:?}");
     }
 }

@@ -75,12 +75,12 @@ async fn open(disk: &CrashDisk, seed: u64) -> Result<Opened, JournalError> {
 }
 
 /// Purges applied entries whenever the log requests a release.
-fn release(log: &Arc<NodeLog>, mut wishes: mpsc::UnboundedReceiver<LogRequest>) {
+fn release(log: &Arc<NodeLog>, mut requests: mpsc::UnboundedReceiver<LogRequest>) {
     let log = Arc::downgrade(log);
     tokio::spawn(async move {
-        while let Some(wish) = wishes.recv().await {
+        while let Some(request) = requests.recv().await {
             let Some(log) = log.upgrade() else { return };
-            let LogRequest::Release { shard, .. } = wish else { continue };
+            let LogRequest::Release { shard, .. } = request else { continue };
             let group = log.group(shard);
             if let Some(applied) = group.state().applied {
                 group.purge(applied);

@@ -49,8 +49,8 @@ pub async fn channels_are_apart(provider: &impl Provider) {
             one.transport.send(two.me(), channel, class, frame).expect("the frame is accepted");
         }
     }
-    for (heard, channel) in [(&two.received, Channel::Journal), (&cluster, Channel::Cluster)] {
-        let frames = heard.frames(3).await;
+    for (received, channel) in [(&two.received, Channel::Journal), (&cluster, Channel::Cluster)] {
+        let frames = received.frames(3).await;
         assert!(frames.iter().all(|frame| frame[..] == [channel as u8; 5]), "{frames:?}");
     }
 }
@@ -188,10 +188,10 @@ pub async fn the_longest_frames_fit_and_no_longer(provider: &impl Provider) {
             one.send(&two, class, frame.slice(..length)).await;
         }
         two.received.frames(4).await;
-        let heard = std::mem::take(&mut *two.received.lock());
-        let lengths: Vec<_> = frames_of(&heard).map(Bytes::len).collect();
+        let received = std::mem::take(&mut *two.received.lock());
+        let lengths: Vec<_> = frames_of(&received).map(Bytes::len).collect();
         assert_eq!(lengths, [0, 1, limit, 0]);
-        let intact = frames_of(&heard).all(|frame| frame.iter().all(|b| *b == class as u8));
+        let intact = frames_of(&received).all(|frame| frame.iter().all(|b| *b == class as u8));
         assert!(intact, "a {class:?} frame was changed in transit");
     }
 }
@@ -282,14 +282,15 @@ pub async fn both_reach_each_other_over_one_session(provider: &impl Provider) {
             let (to, frame) = (peer.me(), numbered(number, 0));
             through &= node.transport.send(to, Channel::Journal, Priority::Control, frame).is_ok();
         }
-        let heard = |node: &Node| frames_of(&node.received.lock()).any(|f| number_of(f) == number);
+        let received =
+            |node: &Node| frames_of(&node.received.lock()).any(|f| number_of(f) == number);
         for _ in 0..200 {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-            if heard(&one) && heard(&two) {
+            if received(&one) && received(&two) {
                 break;
             }
         }
-        if through && heard(&one) && heard(&two) {
+        if through && received(&one) && received(&two) {
             break;
         }
     }

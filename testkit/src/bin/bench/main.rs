@@ -78,17 +78,17 @@ fn start(cli: Cli) -> Result<ExitCode, Failure> {
         chart::run(args)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let folder = run::folder(cli.common.dir.as_deref())?;
-    let code = runtime.block_on(until_stopped(&cli, folder.path().to_owned()));
+    let dir = run::dir(cli.common.dir.as_deref())?;
+    let code = runtime.block_on(until_stopped(&cli, dir.path().to_owned()));
     runtime.shutdown_timeout(Duration::from_secs(10));
-    run::remove(folder);
+    run::remove(dir);
     code
 }
 
-async fn until_stopped(cli: &Cli, folder: PathBuf) -> Result<ExitCode, Failure> {
+async fn until_stopped(cli: &Cli, dir: PathBuf) -> Result<ExitCode, Failure> {
     let quick = matches!(&cli.benchmark, Benchmark::All(args) if args.quick);
     let probe_seconds = if quick { 0.1 } else { cli.common.probe_seconds };
-    let run = Run::new(folder, cli.common.json || cli.common.record, probe_seconds);
+    let run = Run::new(dir, cli.common.json || cli.common.record, probe_seconds);
     if cli.common.record {
         run.print_machine()?;
     }
@@ -125,7 +125,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
 
 async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
-        Child::Spawn { folder, entities } => spawn::child(folder, *entities).await,
-        Child::Open { folder } => open::child(folder).await,
+        Child::Spawn { folder: dir, entities } => spawn::child(dir, *entities).await,
+        Child::Open { folder: dir } => open::child(dir).await,
     }
 }

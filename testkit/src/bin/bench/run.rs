@@ -26,7 +26,7 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 const FRAME_OVERHEAD: usize = 64;
 
 /// Creates the temporary working directory for a run.
-pub(crate) fn folder(dir: Option<&Path>) -> Result<TempDir, Failure> {
+pub(crate) fn dir(dir: Option<&Path>) -> Result<TempDir, Failure> {
     let dir = match dir {
         Some(dir) => dir.to_owned(),
         None => PathBuf::from("target"),
@@ -44,8 +44,8 @@ pub(crate) fn folder(dir: Option<&Path>) -> Result<TempDir, Failure> {
 
 /// Removes a run's working directory. Retries because a log thread may still be creating a file in
 /// it.
-pub(crate) fn remove(folder: TempDir) {
-    let path = folder.keep();
+pub(crate) fn remove(dir: TempDir) {
+    let path = dir.keep();
     for _ in 0..1000 {
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}

@@ -84,9 +84,9 @@ impl Handle<Values> for Register {
     }
 }
 
-async fn start(dir: &Path, folder_seed: u64) -> Result<Node, Failure> {
-    let journal = LogJournal::open(log_config(dir, folder_seed), Env::production()).await?;
-    let mut rng = Rng::new(folder_seed);
+async fn start(dir: &Path, dir_seed: u64) -> Result<Node, Failure> {
+    let journal = LogJournal::open(log_config(dir, dir_seed), Env::production()).await?;
+    let mut rng = Rng::new(dir_seed);
     let mut settings = EntitySettings::default()
         // More than one data directory ever receives, so every duplicate is recognized.
         .dedup_count(1_000_000)
@@ -145,12 +145,12 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
 /// others, and compares the entities with the model.
 pub(crate) async fn verify(
     dir: &Path,
-    folder_seed: u64,
+    dir_seed: u64,
     rng: &mut Rng,
     commands: &mut Commands,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let node = start(dir, folder_seed).await?;
+    let node = start(dir, dir_seed).await?;
     for (number, entity) in references(&node)?.iter().enumerate() {
         let (open, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =
             commands.of(number).partition(|(_, command)| command.reply.is_none());

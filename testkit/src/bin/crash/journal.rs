@@ -147,10 +147,10 @@ impl Writer {
 /// Opens the log in `dir` and reads all of it.
 pub(crate) async fn read(
     dir: &Path,
-    folder_seed: u64,
+    dir_seed: u64,
     findings: &mut Findings,
 ) -> Result<Vec<ReadStream>, Failure> {
-    let journal = LogJournal::open(log_config(dir, folder_seed), Env::production()).await?;
+    let journal = LogJournal::open(log_config(dir, dir_seed), Env::production()).await?;
     let streams = read_all(&journal, findings, |_| {}).await?;
     journal.shutdown().await;
     Ok(streams)

@@ -13,8 +13,8 @@ pub(crate) const ENTITIES_EACH: usize = 4;
 pub(crate) const ENTITIES: usize = TASKS * ENTITIES_EACH;
 
 /// Returns a directory's log settings, with segments that fill within one or several trials.
-pub(crate) fn log_config(dir: &Path, folder_seed: u64) -> LogConfig {
-    let mut rng = Rng::new(folder_seed);
+pub(crate) fn log_config(dir: &Path, dir_seed: u64) -> LogConfig {
+    let mut rng = Rng::new(dir_seed);
     let mut config = LogConfig::new(log_dir(dir));
     config.segment_bytes = 64 << (10 + 2 * rng.below(4));
     config.fan_in = 2 + rng.index(3);

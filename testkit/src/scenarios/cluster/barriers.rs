@@ -57,12 +57,12 @@ async fn arrive(
 ) -> Option<(u64, bool)> {
     let (process, host) = world.process(node)?;
     let party = world.barriers.arrive(world.tick());
-    let answer =
+    let reply =
         world.call(&process, time_limit + GRACE_PERIOD, wait(world, &host, own, time_limit)).await;
-    world.say(67 ^ (party as u64) << 8, || {
-        format!("party {party} of the barrier at node {node}: {answer:?}")
+    world.log_step(67 ^ (party as u64) << 8, || {
+        format!("party {party} of the barrier at node {node}: {reply:?}")
     });
-    let outcome = match answer {
+    let outcome = match reply {
         Some(Ok(generation)) => (generation, true),
         Some(Err(CoordinationError::Broken { generation, .. })) => (generation, false),
         Some(Err(error)) => {

@@ -58,12 +58,12 @@ pub(crate) async fn run(world: Arc<World>) {
             return world.violated(format!("V: the external client failed to connect: {error}"));
         }
     };
-    world.say(60, || "external client connected".to_owned());
+    world.log_step(60, || "external client connected".to_owned());
     while !world.is_ending() {
         let account = rng.index(world.plan.accounts);
         match client.entity::<Account>(&account.to_string()) {
             Ok(entity) if rng.chance(0.7) => apply(&world, &mut rng, &entity, account).await,
-            Ok(entity) => look(&world, &entity, account).await,
+            Ok(entity) => inspect(&world, &entity, account).await,
             Err(error) => {
                 world.violated(format!("failed to get a reference to account {account}: {error}"))
             }
@@ -88,9 +88,11 @@ async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, a
     let id = || RequestId::new(&format!("op-{op}")).ok();
     while let Some(id) = id() {
         let ask = entity.ask(Apply { op, padding: 30 }).request_id(id);
-        match answer(world, ask.timeout(world.plan.settings.ask_timeout).into_future()).await {
+        match reply(world, ask.timeout(world.plan.settings.ask_timeout).into_future()).await {
             Some(Ok(count)) => {
-                world.say(61 ^ op << 8, || format!("op {op} from the external client: {count}"));
+                world.log_step(61 ^ op << 8, || {
+                    format!("op {op} from the external client: {count}")
+                });
                 world.count("asks_from_outside");
                 world.notes().history.acked(op, count);
                 return world.on_ack();
@@ -105,30 +107,30 @@ async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, a
     }
 }
 
-async fn look(world: &World, entity: &ClientRef<Account>, account: usize) {
+async fn inspect(world: &World, entity: &ClientRef<Account>, account: usize) {
     let begun = world.tick();
     let ask = entity.ask(Look).timeout(world.plan.settings.ask_timeout);
-    if let Some(Ok((count, digest))) = answer(world, ask.into_future()).await {
+    if let Some(Ok((count, digest))) = reply(world, ask.into_future()).await {
         let history = &mut world.notes().history;
         let ended = history.tick();
         history.seen.push(ObservedRead { account, begun, ended, count, digest });
     }
 }
 
-async fn answer<T>(
+async fn reply<T>(
     world: &World,
     asked: BoxFuture<'static, Result<T, AskError>>,
 ) -> Option<Result<T, AskError>> {
     let time_limit = world.plan.settings.ask_timeout + GRACE_PERIOD;
-    let Ok(answer) = timeout(time_limit, asked).await else {
+    let Ok(reply) = timeout(time_limit, asked).await else {
         world.violated("the external client's ask got no reply within its timeout plus 2 s");
         return None;
     };
-    if let Err(error) = &answer {
-        world.say(62, || format!("external client: {error}"));
+    if let Err(error) = &reply {
+        world.log_step(62, || format!("external client: {error}"));
         if !world.is_expected_error(error) {
             world.violated(format!("S: the external client got an unexpected error: {error}"));
         }
     }
-    Some(answer)
+    Some(reply)
 }

@@ -50,7 +50,7 @@ impl Client {
                     futures_util::future::join_all(ops).await;
                 }
                 55..70 => self.apply_once(account).await,
-                _ => self.look(account).await,
+                _ => self.inspect(account).await,
             }
             let ms = self.rng.below(self.world.plan.pause_ms + 1);
             sleep(Duration::from_millis(ms)).await;
@@ -115,13 +115,13 @@ impl Client {
         let (op, node) = (command.op, process.node);
         match self.world.call(&process, time_limit, ask.into_future()).await {
             Some(Ok(count)) => {
-                self.world.say(30 ^ op << 8, || format!("op {op} at node {node}: {count}"));
+                self.world.log_step(30 ^ op << 8, || format!("op {op} at node {node}: {count}"));
                 self.world.notes().history.acked(op, count);
                 self.world.on_ack();
                 AttemptOutcome::Done
             }
             Some(Err(error)) => {
-                self.world.say(31 ^ op << 8, || format!("op {op} at node {node}: {error}"));
+                self.world.log_step(31 ^ op << 8, || format!("op {op} at node {node}: {error}"));
                 failed(&self.world, &process, &error);
                 match error.commit_status() {
                     CommitStatus::None => AttemptOutcome::Nothing,
@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    async fn look(&mut self, account: usize) {
+    async fn inspect(&mut self, account: usize) {
         let Some((process, host)) = self.any() else { return };
         let Some(entity) = find(&self.world, &host, account) else { return };
         let begun = self.world.tick();
@@ -148,7 +148,7 @@ impl Client {
         match looked {
             Some(Ok((count, digest))) => {
                 let node = process.node;
-                self.world.say(40 ^ count << 8, || {
+                self.world.log_step(40 ^ count << 8, || {
                     format!("read of account {account} at node {node}: {count}")
                 });
                 let history = &mut self.world.notes().history;

@@ -55,8 +55,8 @@ impl faults::Nodes for World {
         World::is_ending(self)
     }
 
-    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
-        World::say(self, mark, text);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::log_step(self, mark, text);
     }
 
     fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()> {
@@ -108,7 +108,7 @@ fn check_no_lost_entries(world: &World) {
 async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &Arc<Mutex<()>>) {
     let node = world.any_node(rng);
     world.fault(fault.name());
-    world.say(50 ^ (fault as u64) << 8, || format!("fault: {}", fault.name()));
+    world.log_step(50 ^ (fault as u64) << 8, || format!("fault: {}", fault.name()));
     match fault {
         Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
         Fault::Kill => down(world, node, Stop::Killed, downtime_ms(rng)),
@@ -185,7 +185,7 @@ fn transfer(world: &Arc<World>, to: NodeId, rng: &mut Rng) {
         }
         let moved = cluster.hand_over(shard, to);
         let moved = world.call(&process, Duration::from_secs(5), moved).await;
-        world.say(54, || format!("{shard} from node {from} to {to}: {moved:?}"));
+        world.log_step(54, || format!("{shard} from node {from} to {to}: {moved:?}"));
     });
 }
 
@@ -262,6 +262,6 @@ async fn has_left(world: &Arc<World>, node: NodeId) -> bool {
     let Some((process, _)) = world.process(node) else { return false };
     let Some(cluster) = process.up().cluster else { return false };
     let left = world.call(&process, Duration::from_secs(10), cluster.leave()).await;
-    world.say(55, || format!("node {node} leaves: {left:?}"));
+    world.log_step(55, || format!("node {node} leaves: {left:?}"));
     matches!(left, Some(Ok(())))
 }

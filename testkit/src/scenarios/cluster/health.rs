@@ -48,7 +48,7 @@ async fn serves(world: &World, account: usize, until: Instant) {
     for id in world.machines.nodes.keys().copied() {
         let mut last = "the node is not up".to_owned();
         loop {
-            match look(world, id, account).await {
+            match inspect(world, id, account).await {
                 Some(Ok(_)) => break,
                 Some(Err(error)) => last = error.to_string(),
                 None => {}
@@ -63,7 +63,11 @@ async fn serves(world: &World, account: usize, until: Instant) {
     }
 }
 
-async fn look(world: &World, id: NodeId, account: usize) -> Option<Result<(u64, u64), AskError>> {
+async fn inspect(
+    world: &World,
+    id: NodeId,
+    account: usize,
+) -> Option<Result<(u64, u64), AskError>> {
     let (process, host) = world.process(id)?;
     let ask = find(world, &host, account)?.ask(Look).timeout(Duration::from_secs(1));
     let looked = world.call(&process, Duration::from_secs(3), ask.into_future()).await?;
@@ -115,7 +119,7 @@ pub(crate) async fn ready(world: &Arc<World>, node: NodeId, failure: &str) {
     while !is_ready() {
         if !world.is_ending() && Instant::now() > until {
             // Faults are still being injected, so only the end of the run can judge this.
-            return world.say(56, || format!("{failure}, so far"));
+            return world.log_step(56, || format!("{failure}, so far"));
         }
         sleep(Duration::from_millis(50)).await;
         if world.is_ending() {

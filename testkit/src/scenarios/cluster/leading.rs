@@ -53,7 +53,7 @@ async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) 
         // The process has ended, so its reply is never delivered.
         return token;
     }
-    world.say(22 ^ call << 8, || format!("call {call} runs in process {boot}: {token}"));
+    world.log_step(22 ^ call << 8, || format!("call {call} runs in process {boot}: {token}"));
     if let Err(violation) = world.calls.begin(call) {
         world.violated(violation);
     }
@@ -99,7 +99,7 @@ impl LeaderWorkload {
         let most = if self.rng.chance(0.3) { 30 } else { 3 };
         let work = Work { call: world.calls.new_call(), steps: self.rng.below(most) as u32 };
         let time_limit = Duration::from_millis(100 + self.rng.below(2_000));
-        let answer = match self.rng.below(10) {
+        let reply = match self.rng.below(10) {
             0..6 => {
                 let forwarded = leader.forward(work.clone(), time_limit);
                 world.call(process, time_limit + GRACE_PERIOD, forwarded).await
@@ -113,7 +113,7 @@ impl LeaderWorkload {
                 world.call(process, GRACE_PERIOD, here).await
             }
         };
-        check_result(&world, process, work.call, answer.as_ref());
+        check_result(&world, process, work.call, reply.as_ref());
     }
 }
 
@@ -122,22 +122,22 @@ fn check_result(
     world: &World,
     process: &Process,
     call: u64,
-    answer: Option<&Result<u64, LeaderError>>,
+    reply: Option<&Result<u64, LeaderError>>,
 ) -> bool {
     use LeaderError as E;
     let node = process.node;
-    world.say(66 ^ call << 8, || format!("call {call} by node {node}: {answer:?}"));
-    let Some(answer) = answer else {
+    world.log_step(66 ^ call << 8, || format!("call {call} by node {node}: {reply:?}"));
+    let Some(reply) = reply else {
         if !process.is_dead() {
             world.violated(format!("V: node {node} got no result for call {call} to the leader"));
         }
         return false;
     };
-    let effect = answer.as_ref().err().map(LeaderError::commit_status);
-    if let Err(violation) = world.calls.answer(call, effect) {
+    let effect = reply.as_ref().err().map(LeaderError::commit_status);
+    if let Err(violation) = world.calls.reply(call, effect) {
         world.violated(violation);
     }
-    match answer {
+    match reply {
         Ok(_) => world.count("leader_calls"),
         Err(
             E::NotLeader { .. }
@@ -150,7 +150,7 @@ fn check_result(
             world.violated(format!("S: call {call} to the leader failed unexpectedly: {error}"))
         }
     }
-    answer.is_ok()
+    reply.is_ok()
 }
 
 /// Checks that at most one node currently considers itself the leader.
@@ -176,8 +176,8 @@ pub(crate) async fn check_reachable(world: &Arc<World>) {
                 let call = world.calls.new_call();
                 let work = Work { call, steps: 1 };
                 let forwarded = host.leader().forward(work, REPLIES_WITHIN);
-                let answer = world.call(&process, REPLIES_WITHIN + GRACE_PERIOD, forwarded).await;
-                if check_result(world, &process, call, answer.as_ref()) {
+                let reply = world.call(&process, REPLIES_WITHIN + GRACE_PERIOD, forwarded).await;
+                if check_result(world, &process, call, reply.as_ref()) {
                     break;
                 }
             }

@@ -104,7 +104,7 @@ async fn work(
     }
     let mut rng = rng(world);
     let (name, token) = (singleton.name(), singleton.token());
-    world.say(20, || format!("{name} starts in process {boot} with token {token}"));
+    world.log_step(20, || format!("{name} starts in process {boot} with token {token}"));
     let run = world.resource.begin(name, token, boot);
     while world.place_of(boot).is_some() {
         if let Some(violation) = world.resource.violation() {

@@ -103,19 +103,19 @@ impl LockWorkload {
         let text = || {
             format!("{} at node {} is requested while holding {held:?}", other.name(), process.node)
         };
-        world.say(64, text);
+        world.log_step(64, text);
         let taking = other.take(session, 1, NESTED_TIMEOUT);
         let taken = world.call(process, NESTED_TIMEOUT + GRACE_PERIOD, taking).await;
         if let Some(Err(CoordinationError::Deadlock { cycle })) = &taken {
             world.count("deadlocks");
-            world.say(63, || format!("{} at node {}: {cycle:?}", other.name(), process.node));
+            world.log_step(63, || format!("{} at node {}: {cycle:?}", other.name(), process.node));
             if !world.locks.is_cycle(held) {
                 world.violated(format!("S: a deadlock was reported, but there is none: {cycle:?}"));
             }
         } else if let Some(Err(error)) = &taken {
             self.check_error(process, other, error);
         }
-        world.say(65, || format!("{held:?} stopped waiting: {taken:?}"));
+        world.log_step(65, || format!("{held:?} stopped waiting: {taken:?}"));
         world.locks.waited(held, taken.as_ref());
     }
 
@@ -129,14 +129,14 @@ impl LockWorkload {
         let (world, token, node) = (self.world.clone(), guard.token(), process.node);
         world.count("locks_taken");
         let text = || format!("{} at node {node}: token {token}", target.name());
-        world.say(60 ^ token << 8, text);
+        world.log_step(60 ^ token << 8, text);
         let granted_at = (begun, world.tick());
         self.check(world.locks.granted(target, &guard, process.boot, granted_at));
         if let Some(session) = own {
             self.acquire_nested(process, (target, token), session).await;
         }
         for _ in 0..self.rng.below(6) {
-            let look = guard.is_held();
+            let inspect = guard.is_held();
             let most = 1 << self.rng.below(10);
             let ms = 1 + self.rng.below(most);
             // The client is paused while its process is frozen.
@@ -149,7 +149,7 @@ impl LockWorkload {
             }
             // Some clients check the lock again before writing; others rely on the check made
             // before the pause.
-            if !look || (self.rng.chance(0.5) && !guard.is_held()) {
+            if !inspect || (self.rng.chance(0.5) && !guard.is_held()) {
                 world.count("locks_lost");
                 break;
             }
@@ -163,7 +163,7 @@ impl LockWorkload {
         let Ok(guard) = Arc::try_unwrap(guard) else { return };
         if self.rng.chance(0.6) && !process.is_dead() {
             let released = world.call(process, GRACE_PERIOD * 2, guard.release()).await;
-            world.say(61 ^ token << 8, || {
+            world.log_step(61 ^ token << 8, || {
                 format!("{token} at node {node} is released: {released:?}")
             });
         }
@@ -178,7 +178,7 @@ impl LockWorkload {
     fn check_error(&self, process: &Process, target: LockId, error: &CoordinationError) {
         use CoordinationError as E;
         let (name, node) = (target.name(), process.node);
-        self.world.say(62, || format!("{name} at node {node}: {error}"));
+        self.world.log_step(62, || format!("{name} at node {node}: {error}"));
         match error {
             E::Ask(error) => failed(&self.world, process, error),
             E::Timeout { .. } => self.world.count("locks_timed_out"),

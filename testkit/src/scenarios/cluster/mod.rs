@@ -96,7 +96,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         let mut plan = Plan::draw(&mut rng, planted);
         // Derived from the seed without using the generator, so that regression seeds keep their
         // behavior.
-        plan.guest = planted.is_none() && seed % 3 == 1;
+        plan.client_node = planted.is_none() && seed % 3 == 1;
         plan.extra = Extra::draw(seed, planted);
         if planted.is_none() {
             plan.harden(seed);
@@ -122,7 +122,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
 
 /// Performs the whole run and returns the number of calls checked at the end.
 async fn all(world: &Arc<World>) -> u64 {
-    world.say(90, || format!("{:?}", world.plan));
+    world.log_step(90, || format!("{:?}", world.plan));
     for id in world.machines.nodes.keys().copied() {
         world.start(id, id == NodeId(1));
     }
@@ -138,7 +138,7 @@ async fn all(world: &Arc<World>) -> u64 {
     for n in 0..world.plan.transfer_clients {
         workloads.add(format!("transfer client {n}"), TransferWorkload::new(world).run());
     }
-    for n in 0..world.plan.errands {
+    for n in 0..world.plan.deliveries {
         workloads.add(format!("delivery client {n}"), DeliveryWorkload::new(world).run());
     }
     for n in 0..world.plan.extra.callers {
@@ -149,7 +149,7 @@ async fn all(world: &Arc<World>) -> u64 {
             workloads.add(format!("barrier client {n}"), BarrierWorkload::new(world).run());
         }
     }
-    if world.plan.guest {
+    if world.plan.client_node {
         workloads.add("external client".to_owned(), client_node::run(world.clone()));
     }
     workloads.add("fault injector".to_owned(), faults::inject_faults(world.clone()));

@@ -79,19 +79,19 @@ async fn ask<T: Send, F: Future<Output = T> + Send>(
         let cluster = process.up().cluster?;
         Some((process, cluster))
     })?;
-    let answer = world.call(&process, CALL_TIMEOUT, call(cluster)).await;
-    if answer.is_none() && process.is_dead() {
+    let reply = world.call(&process, CALL_TIMEOUT, call(cluster)).await;
+    if reply.is_none() && process.is_dead() {
         // This request must not take effect after the operator's next one.
         sleep(MESSAGE_LIFETIME).await;
     }
-    answer
+    reply
 }
 
 /// Drains a node. Returns `None` if the drain was not confirmed.
 async fn drain(world: &World, node: NodeId, mode: DrainMode) -> Option<DrainStatus> {
     let drain = |cluster: Cluster| async move { cluster.drain(node, mode, "upkeep").await };
     let drained = ask(world, drain).await;
-    world.say(60, || format!("node {node} is drained: {drained:?}"));
+    world.log_step(60, || format!("node {node} is drained: {drained:?}"));
     match drained? {
         Ok(status) => Some(status),
         Err(error) => {
@@ -121,7 +121,7 @@ async fn resume(world: &World, node: NodeId) {
     loop {
         let resume = |cluster: Cluster| async move { cluster.resume(node, "upkeep is over").await };
         let resumed = ask(world, resume).await;
-        world.say(61, || format!("node {node} is resumed: {resumed:?}"));
+        world.log_step(61, || format!("node {node} is resumed: {resumed:?}"));
         match resumed {
             Some(Ok(())) => return,
             Some(Err(error)) => check_error(world, &error),
@@ -168,7 +168,7 @@ async fn pause(world: &Arc<World>, rng: &mut Rng) {
         }
     };
     let paused = ask(world, pause).await;
-    world.say(62, || format!("paused: {paused:?}"));
+    world.log_step(62, || format!("paused: {paused:?}"));
     sleep(Duration::from_millis(rng.below(1_000))).await;
     let resume = |cluster: Cluster| async move { cluster.rebalance_resume("upkeep is over").await };
     while !matches!(ask(world, resume).await, Some(Ok(()))) {
@@ -276,7 +276,7 @@ async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
             clusters.filter(|cluster| cluster.groups().group(shard).role == Role::Leader);
         let Some(leader) = leads.next().filter(|leader| leader.me().node != node) else { continue };
         let moved = tokio::time::timeout(CALL_TIMEOUT, leader.hand_over(shard, node)).await;
-        world.say(63, || format!("{shard} to node {node}: {moved:?}"));
+        world.log_step(63, || format!("{shard} to node {node}: {moved:?}"));
     }
 }
 

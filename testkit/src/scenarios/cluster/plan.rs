@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     /// Number of transfer clients.
     pub(crate) transfer_clients: usize,
     /// Number of clients for deliveries, reminders and remembered entities.
-    pub(crate) errands: usize,
+    pub(crate) deliveries: usize,
     /// Maximum reminder delay.
     pub(crate) remind_ms: u64,
     /// Maximum pause between a client's calls.
@@ -54,7 +54,7 @@ pub(crate) struct Plan {
     /// Whether the run ends by draining and stopping a node without any faults.
     pub(crate) rehearsal: bool,
     /// Whether an external client sends commands.
-    pub(crate) guest: bool,
+    pub(crate) client_node: bool,
     /// Optional workloads.
     pub(crate) extra: Extra,
 }
@@ -96,13 +96,13 @@ impl Plan {
             locks: 1 + rng.index(3),
             lock_clients: if wanted.is_empty() { rng.index(6) } else { 2 + rng.index(3) },
             lease_ms: 300 + rng.below(1_700),
-            errands: if wanted.is_empty() { rng.index(3) } else { 1 + rng.index(2) },
+            deliveries: if wanted.is_empty() { rng.index(3) } else { 1 + rng.index(2) },
             remind_ms: 200 + rng.below(3_000),
             replace_after_ms: if rng.chance(0.3) { 1_000 + rng.below(1_000) } else { 300_000 },
             moves: 1 + rng.below(3),
             sites: sites(rng, nodes),
             rehearsal: rng.chance(0.2) || planted == Some(Planted::StaleView),
-            guest: false,
+            client_node: false,
             extra: Extra::default(),
         }
     }

@@ -64,7 +64,7 @@ async fn run(
         return Ok(());
     }
     let (name, at, token) = (occurrence.name(), occurrence.at().0, occurrence.token());
-    world.say(21 ^ at << 8, || format!("{name} runs for {at} in process {boot}: {token}"));
+    world.log_step(21 ^ at << 8, || format!("{name} runs for {at} in process {boot}: {token}"));
     world.count("occurrences");
     let mut rng = world.extra_rng();
     let run = world.resource.begin(name, token, boot);

@@ -41,7 +41,7 @@ impl TransferWorkload {
             match self.rng.below(10) {
                 0..5 => self.transfer(true).await,
                 5..7 => self.transfer(false).await,
-                _ => self.look().await,
+                _ => self.inspect().await,
             }
             let ms = self.rng.below(self.world.plan.pause_ms + 1);
             sleep(Duration::from_millis(ms)).await;
@@ -92,14 +92,15 @@ impl TransferWorkload {
         let world = self.world.clone();
         match ran {
             Some(Ok(_)) => {
-                world.say(60 ^ number << 8, || format!("transfer {number} at node {node}"));
+                world.log_step(60 ^ number << 8, || format!("transfer {number} at node {node}"));
                 world.book.acked(number);
                 world.on_ack();
                 true
             }
             Some(Err(error)) => {
-                world
-                    .say(61 ^ number << 8, || format!("transfer {number} at node {node}: {error}"));
+                world.log_step(61 ^ number << 8, || {
+                    format!("transfer {number} at node {node}: {error}")
+                });
                 self.failed(&process, &error);
                 if error.commit_status() == CommitStatus::Unknown {
                     world.book.unknown(number);
@@ -128,7 +129,7 @@ impl TransferWorkload {
     }
 
     /// Reads all purses in one transaction.
-    async fn look(&mut self) {
+    async fn inspect(&mut self) {
         let Some((process, host)) = self.any() else { return };
         let time_limit = Duration::from_millis(200 + self.rng.below(1_000));
         let mut looks = host.transaction().timeout(time_limit);

@@ -17,7 +17,7 @@ use super::{
     history::{History, Moment},
     plan::Plan,
     records::{
-        barriers::Barriers, calls::Calls, deliveries::BackgroundWork, locks::Locks,
+        barriers::Barriers, calls::Calls, deliveries::Deliveries, locks::Locks,
         schedules::Schedules,
     },
     resource::Resource,
@@ -46,7 +46,7 @@ pub(crate) struct World {
     pub(crate) resource: Arc<Resource>,
     pub(crate) locks: Locks,
     pub(crate) book: Book,
-    pub(crate) errands: BackgroundWork,
+    pub(crate) deliveries: Deliveries,
     pub(crate) schedules: Schedules,
     pub(crate) calls: Calls,
     pub(crate) barriers: Barriers,
@@ -98,7 +98,7 @@ impl World {
             resource: Arc::default(),
             locks: Locks::default(),
             book: Book::default(),
-            errands: BackgroundWork::default(),
+            deliveries: Deliveries::default(),
             schedules: Schedules::default(),
             calls: Calls::default(),
             barriers: Barriers::default(),
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Records a trace event: always in the hash, and as text if tracing is enabled.
-    pub(crate) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+    pub(crate) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.begun.elapsed();
         let mut notes = self.notes();
         notes.trace.mix(mark ^ (now.as_millis() as u64) << 32);
@@ -170,11 +170,11 @@ impl World {
     /// Ends the run with a violation. Only the first one is reported.
     pub(crate) fn violated(&self, what: impl Into<String>) {
         let what = what.into();
-        self.say(1, || format!("VIOLATION {what}"));
+        self.log_step(1, || format!("VIOLATION {what}"));
         for process in self.processes() {
             let Some(cluster) = process.up().cluster else { continue };
             let (node, peers) = (process.node, cluster.transport().peers());
-            self.say(0, || format!("node {node} sees {peers:?}: {:?}", cluster.status()));
+            self.log_step(0, || format!("node {node} sees {peers:?}: {:?}", cluster.status()));
         }
         self.notes().violation.get_or_insert(what);
         self.over.notify_one();
@@ -223,8 +223,8 @@ impl Site for World {
         &self.machines
     }
 
-    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
-        World::say(self, mark, text);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::log_step(self, mark, text);
     }
 
     fn violated(&self, what: String) {
@@ -244,7 +244,7 @@ impl Site for World {
         if !sim.disk().has_failed() && !sim.disk().has_flipped_bits() {
             return World::violated(self, what);
         }
-        World::say(self, 10, || what);
+        World::log_step(self, 10, || what);
         self.stop(process.node, Stop::Killed);
         self.restart_after(process.node, 20);
     }

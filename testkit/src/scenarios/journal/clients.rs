@@ -144,7 +144,7 @@ impl Client {
             let notes = self.world.notes();
             (notes.history.entities[entity].clone(), notes.history.deletions[number].to)
         };
-        self.world.say(30, || format!("node {}: delete {id} to {to}", process.node));
+        self.world.log_step(30, || format!("node {}: delete {id} to {to}", process.node));
         let deleted = process.subject.journal().delete_to(&id, to, epoch);
         match self.world.call(&process, deleted).await {
             Some(Ok(())) => {
@@ -153,8 +153,8 @@ impl Client {
                 history.deletions[number].acked = Some(end);
             }
             Some(Err(error)) => {
-                let refused = error.commit_status() == CommitStatus::None;
-                self.world.notes().history.deletions[number].refused = refused;
+                let rejected = error.commit_status() == CommitStatus::None;
+                self.world.notes().history.deletions[number].refused = rejected;
                 self.world.failed(&process, &error);
             }
             None => {}
@@ -322,16 +322,16 @@ async fn read(
     let last = records.last().map_or(Seq::ZERO, |record| record.seq).max(head.last_seq);
     let first = records.first().map(|record| record.seq);
     let kind = if linearizable { "reads" } else { "reads (stale)" };
-    world.say(40 ^ last.0 << 8, || {
+    world.log_step(40 ^ last.0 << 8, || {
         format!("node {} {kind} {id}: {} records to {last}", process.node, records.len())
     });
     Ok(Read { entity, start, end: 0, linearizable, reflects, first, last })
 }
 
 /// Returns whether every attempt of a request was rejected, for the summary.
-pub(crate) fn refused(request: &Request) -> bool {
-    let refused = |outcome: Option<(Moment, Outcome)>| {
+pub(crate) fn rejected(request: &Request) -> bool {
+    let rejected = |outcome: Option<(Moment, Outcome)>| {
         outcome.is_some_and(|(_, outcome)| outcome == Outcome::Refused)
     };
-    request.attempts.iter().all(|attempt| refused(attempt.answer))
+    request.attempts.iter().all(|attempt| rejected(attempt.answer))
 }

@@ -44,8 +44,8 @@ impl faults::Nodes for World {
         World::is_ending(self)
     }
 
-    fn say(&self, mark: u64, text: impl FnOnce() -> String) {
-        World::say(self, mark, text);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
+        World::log_step(self, mark, text);
     }
 
     fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()> {
@@ -94,7 +94,7 @@ fn nothing_is_forgotten(world: &World) {
 async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
     let node = faults::any(world, rng);
     world.fault(kind.name());
-    world.say(50 ^ (kind as u64) << 8, || format!("fault: {}", kind.name()));
+    world.log_step(50 ^ (kind as u64) << 8, || format!("fault: {}", kind.name()));
     match kind {
         Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
         Fault::Kill => down(world, node, Stop::Killed, downtime_ms(rng)),
@@ -108,7 +108,7 @@ async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
         Fault::Slow => {
             let (from, to) = two(world, rng);
             let (delay, ns_per_byte) = (ms(rng.below(80)), rng.below(20_000));
-            world.say(51, || {
+            world.log_step(51, || {
                 format!("{from} to {to} takes {delay:?} plus {ns_per_byte} ns per byte")
             });
             world.net.slow(from, to, delay, ns_per_byte);

@@ -62,7 +62,7 @@ pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
             break;
         }
         world.fault(fault.name());
-        world.say(60 ^ (fault as u64) << 8, || format!("members: {}", fault.name()));
+        world.log_step(60 ^ (fault as u64) << 8, || format!("members: {}", fault.name()));
         match fault {
             Fault::Transfer => transfer(&world, &members, &mut rng).await,
             Fault::Move => move_shard(&world, &mut members, &mut rng).await,
@@ -86,7 +86,7 @@ async fn transfer(world: &Arc<World>, members: &Members, rng: &mut Rng) {
     let (Some(to), Some(process)) = (rng.pick(&voters).copied(), leader(world, shard)) else {
         return;
     };
-    world.say(61, || format!("{shard}: {} transfers leadership to {to}", process.node));
+    world.log_step(61, || format!("{shard}: {} transfers leadership to {to}", process.node));
     let call = process.subject.transfer_leadership(shard, to);
     if let Some(Err(error)) = world.call(&process, call).await {
         world.failed(&process, &error);
@@ -125,7 +125,7 @@ pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: Nod
     world.stop(node, Stop::Crashed);
     world.replace_disk(node);
     let new = world.node(node).member();
-    world.say(62, || format!("the disk of {old} is lost; {new} replaces it"));
+    world.log_step(62, || format!("the disk of {old} is lost; {new} replaces it"));
     world.start(node).await;
     if world.planted == Some(Planted::WipedDisk) {
         return;
@@ -167,14 +167,16 @@ async fn settle(
 ) {
     let name =
         |of: &BTreeSet<Member>| of.iter().map(Member::to_string).collect::<Vec<_>>().join(" ");
-    world.say(64, || format!("{shard}: voters {}, learners {}", name(&voters), name(&learners)));
+    world.log_step(64, || {
+        format!("{shard}: voters {}, learners {}", name(&voters), name(&learners))
+    });
     while world.notes().violation.is_none() {
         if let Some(process) = leader(world, shard) {
             let change = process.subject.change_members(shard, voters.clone(), learners.clone());
             match world.call(&process, change).await {
                 Some(Ok(())) => break,
                 Some(Err(error)) => {
-                    world.say(65, || format!("{shard}: membership change failed: {error}"));
+                    world.log_step(65, || format!("{shard}: membership change failed: {error}"));
                     world.failed(&process, &error);
                     if matches!(error, JournalError::OutcomeUnknown { .. }) {
                         sleep(Duration::from_millis(50)).await;
@@ -185,7 +187,7 @@ async fn settle(
         }
         sleep(Duration::from_millis(40)).await;
     }
-    world.say(66, || format!("{shard}: membership change complete"));
+    world.log_step(66, || format!("{shard}: membership change complete"));
     members.voters.insert(shard, voters);
     members.learners.insert(shard, learners);
 }

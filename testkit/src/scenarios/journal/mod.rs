@@ -105,7 +105,7 @@ fn entities(plan: &Plan, rng: &mut Rng) -> Vec<EntityId> {
 
 /// Performs the whole run and returns the number of records compared at the end.
 async fn all(world: &Arc<World>) -> u64 {
-    world.say(90, || format!("{:?}", world.plan));
+    world.log_step(90, || format!("{:?}", world.plan));
     for id in world.nodes.keys().copied() {
         world.start(id).await;
     }
@@ -189,10 +189,10 @@ fn fill_report(world: &World, report: &mut Report, checked: u64) -> Checked {
     ] {
         report.fault(kind, count);
     }
-    let refused = notes.history.requests.iter().filter(|r| clients::refused(r)).count();
+    let rejected = notes.history.requests.iter().filter(|r| clients::rejected(r)).count();
     for (what, count) in [
         ("requests", notes.history.requests.len()),
-        ("requests_refused", refused),
+        ("requests_refused", rejected),
         ("reads", notes.history.reads.len()),
         ("claims", notes.history.claims.len()),
     ] {

@@ -48,7 +48,7 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
             let slot = process.owners.slot(shard);
             let change = slot.changes.fetch_add(1, Ordering::Relaxed) + 1;
             *slot.owner.lock().await = Owner::default();
-            world.say(10, || format!("node {} {shard}: {ownership:?}", process.node));
+            world.log_step(10, || format!("node {} {shard}: {ownership:?}", process.node));
             match ownership {
                 Ownership::Mine { .. } => {
                     world.notes().leaders[usize::from(shard.0)] = process.node;
@@ -81,7 +81,7 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
                     let end = history.tick();
                     history.claims[number].granted = Some((end, term));
                 }
-                world.say(11, || format!("node {} owns {shard} under {term}", process.node));
+                world.log_step(11, || format!("node {} owns {shard} under {term}", process.node));
                 let mut owner = slot.owner.lock().await;
                 if slot.changes.load(Ordering::Relaxed) == change {
                     *owner = Owner { epoch: Some(term), ..Owner::default() };
@@ -100,7 +100,7 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
 pub(crate) enum AttemptOutcome {
     Done(Seq, Position),
     /// The attempt had no effect and can be retried elsewhere or later.
-    Refused,
+    Rejected,
     Unknown,
 }
 
@@ -111,8 +111,8 @@ pub(crate) async fn append(
     number: usize,
     ack: Ack,
 ) -> AttemptOutcome {
-    let answer = world.call(process, try_append(world, process, number, ack)).await;
-    answer.unwrap_or(AttemptOutcome::Unknown)
+    let reply = world.call(process, try_append(world, process, number, ack)).await;
+    reply.unwrap_or(AttemptOutcome::Unknown)
 }
 
 async fn try_append(
@@ -128,14 +128,14 @@ async fn try_append(
     };
     let slot = process.owners.slot(shard);
     let mut owner = slot.owner.lock().await;
-    let Some(epoch) = owner.epoch else { return AttemptOutcome::Refused };
+    let Some(epoch) = owner.epoch else { return AttemptOutcome::Rejected };
     let loaded = match owner.entities.entry(entity) {
         Entry::Occupied(loaded) => loaded.into_mut(),
         Entry::Vacant(slot) => match load(world, process, entity).await {
             Ok(loaded) => slot.insert(loaded),
             Err(error) => {
                 world.failed(process, &error);
-                return AttemptOutcome::Refused;
+                return AttemptOutcome::Rejected;
             }
         },
     };
@@ -183,7 +183,7 @@ async fn finish(
     }
     match result {
         Ok(appended) => AttemptOutcome::Done(appended.last_seq, appended.position),
-        Err(error) if error.commit_status() == CommitStatus::None => AttemptOutcome::Refused,
+        Err(error) if error.commit_status() == CommitStatus::None => AttemptOutcome::Rejected,
         Err(_) => {
             if owner.epoch == Some(epoch) {
                 *owner = Owner::default();
@@ -240,7 +240,7 @@ pub(crate) fn submit(
         let attempt = attempts.len() - 1;
         (batch(history, number, epoch, expected), attempt)
     };
-    world.say(20 ^ (number as u64) << 8, || {
+    world.log_step(20 ^ (number as u64) << 8, || {
         format!(
             "node {}: request {number} to {} after {expected}, {epoch}",
             process.node, batch.entity
@@ -274,7 +274,7 @@ fn record_response(
         Err(error) if error.commit_status() == CommitStatus::None => Outcome::Refused,
         Err(_) => Outcome::Unknown,
     };
-    world.say(21 ^ (number as u64) << 8, || match result {
+    world.log_step(21 ^ (number as u64) << 8, || match result {
         Ok(appended) => {
             let (seq, position) = (appended.last_seq, appended.position);
             format!("node {}: request {number} is {seq} at {position}", process.node)

@@ -24,7 +24,7 @@ const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Heals all faults.
 pub(crate) fn heal(world: &World) {
-    world.say(70, || "healing all faults".into());
+    world.log_step(70, || "healing all faults".into());
     world.net.heal();
     world.notes().crash_at_ack = false;
     for node in world.nodes.values() {

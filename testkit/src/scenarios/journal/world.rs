@@ -160,7 +160,7 @@ impl World {
 
     /// Records a step. It always goes into the trace hash, and its text is printed only when
     /// tracing.
-    pub(crate) fn say(&self, mark: u64, text: impl FnOnce() -> String) {
+    pub(crate) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
         let now = self.begun.elapsed();
         let mut notes = self.notes();
         notes.trace.mix(mark ^ (now.as_millis() as u64) << 32);
@@ -174,7 +174,7 @@ impl World {
     /// Ends the run with a violation. Only the first one is kept.
     pub(crate) fn violated(&self, what: impl Into<String>) {
         let what = what.into();
-        self.say(1, || format!("VIOLATION {what}"));
+        self.log_step(1, || format!("VIOLATION {what}"));
         self.notes().violation.get_or_insert(what);
         self.over.notify_one();
     }
@@ -215,7 +215,7 @@ impl World {
             state.boot += 1;
             (state.boot, state.sim.clone(), Member { node: id, incarnation: state.incarnation })
         };
-        self.say(2, || format!("node {id} starts as {member}"));
+        self.log_step(2, || format!("node {id} starts as {member}"));
         sim.disk().restart();
         let transport = self.net.start(member);
         for other in self.nodes.keys() {
@@ -256,7 +256,7 @@ impl World {
     }
 
     fn open_failed(self: &Arc<Self>, id: NodeId, error: &JournalError) {
-        self.say(3, || format!("node {id} failed to open its log: {error}"));
+        self.log_step(3, || format!("node {id} failed to open its log: {error}"));
         let (failing, damaged) = self.node(id).disk_faults();
         match error {
             JournalError::Corrupt(_) if damaged => self.mark_corrupted(id),
@@ -295,7 +295,7 @@ impl World {
         self.net.stop(id, how);
         node.frozen.store(false, Ordering::Relaxed);
         node.changed.notify_waiters();
-        self.say(4, || format!("node {id}: {how:?}"));
+        self.log_step(4, || format!("node {id}: {how:?}"));
         // The caller may be inside a journal callback, so drop the process on another task.
         if process.is_some() {
             tokio::spawn(async move { drop(process) });
@@ -315,7 +315,7 @@ impl World {
         if node.lock().process.is_none() || node.frozen.swap(true, Ordering::Relaxed) {
             return;
         }
-        self.say(5, || format!("node {id} freezes for {ms} ms"));
+        self.log_step(5, || format!("node {id} freezes for {ms} ms"));
         self.net.freeze(id);
         let world = self.clone();
         tokio::spawn(async move {
@@ -327,7 +327,7 @@ impl World {
     pub(crate) fn thaw(&self, id: NodeId) {
         let node = self.node(id);
         if node.frozen.swap(false, Ordering::Relaxed) {
-            self.say(6, || format!("node {id} resumes"));
+            self.log_step(6, || format!("node {id} resumes"));
             self.net.thaw(id);
             node.changed.notify_waiters();
         }
@@ -391,13 +391,13 @@ impl World {
             | E::Membership { .. }
             | E::Busy { .. } => {}
             E::Corrupt(_) if damaged => {
-                self.say(7, || format!("node {id} has a corrupted disk: {error}"));
+                self.log_step(7, || format!("node {id} has a corrupted disk: {error}"));
                 self.mark_corrupted(id);
             }
             E::Failed { .. } | E::FailedUnderWay { .. } | E::Io { .. } | E::Read { .. }
                 if failing || damaged =>
             {
-                self.say(8, || format!("node {id} has failed: {error}"));
+                self.log_step(8, || format!("node {id} has failed: {error}"));
                 self.stop(id, Stop::Killed);
                 self.restart_after(id, 20);
             }

@@ -123,7 +123,7 @@ async fn send(
     rng: &mut Rng,
 ) -> Result<ProbeStaged, JournalError> {
     let mut image: ProbeImage = from.image(shard, cut).await?;
-    let mut intake = to.intake(shard, cut)?;
+    let mut receiver = to.intake(shard, cut)?;
     let max = [1, 700, 5_000, usize::MAX][rng.index(4)];
     let mut last = None;
     while let Some(chunk) = image.next_chunk(max)? {
@@ -131,26 +131,26 @@ async fn send(
         let bit = rng.index(damaged.len() * 8);
         damaged[bit / 8] ^= 1 << (bit % 8);
         assert!(
-            matches!(intake.take(&damaged), Err(JournalError::Corrupt(_))),
+            matches!(receiver.take(&damaged), Err(JournalError::Corrupt(_))),
             "a corrupted chunk was accepted"
         );
         if rng.chance(0.1) {
             // Simulate losing the link and this chunk.
             image = from.image(shard, cut).await?;
-            image.seek(&intake.cursor())?;
+            image.seek(&receiver.cursor())?;
             continue;
         }
-        intake.take(&chunk)?;
-        assert!(intake.take(&chunk).is_err(), "a duplicate chunk was accepted");
+        receiver.take(&chunk)?;
+        assert!(receiver.take(&chunk).is_err(), "a duplicate chunk was accepted");
         if let Some(last) = last.replace(chunk) {
-            assert!(intake.take(&last).is_err(), "an out-of-order chunk was accepted");
+            assert!(receiver.take(&last).is_err(), "an out-of-order chunk was accepted");
         }
         if rng.chance(0.1) {
-            image.seek(&intake.cursor())?;
+            image.seek(&receiver.cursor())?;
         }
     }
-    assert!(intake.is_complete());
-    intake.finish(MEMBERS.into())
+    assert!(receiver.is_complete());
+    receiver.finish(MEMBERS.into())
 }
 
 async fn reopen(log: Probe, sim: &SimEnv, dir: &str, graceful: bool) -> Probe {
@@ -318,11 +318,11 @@ fn entries_after_the_cut_are_kept() {
                 }
                 let last = target.last(shard);
                 let mut image = target.image(shard, cut).await.unwrap();
-                let mut intake = target.intake(shard, cut).unwrap();
+                let mut receiver = target.intake(shard, cut).unwrap();
                 while let Some(chunk) = image.next_chunk(4_000).unwrap() {
-                    intake.take(&chunk).unwrap();
+                    receiver.take(&chunk).unwrap();
                 }
-                let staged = intake.finish(MEMBERS.into()).unwrap();
+                let staged = receiver.finish(MEMBERS.into()).unwrap();
                 sim.disk().crash_at(step);
                 let installed = target.install(staged).await;
                 let completed = !sim.disk().is_down();

@@ -34,7 +34,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn machines(&self) -> &Machines;
 
     /// Records a trace event: always its mark, and its text if tracing is enabled.
-    fn say(&self, mark: u64, text: impl FnOnce() -> String);
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String);
 
     /// Records an invariant violation.
     fn violated(&self, what: String);
@@ -108,7 +108,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         let life = tokio::spawn(async move { live(&site, &process, &sim, form).await });
         state.life = Some(life.abort_handle());
         drop(state);
-        self.say(2, || format!("node {id} starts as process {boot}"));
+        self.log_step(2, || format!("node {id} starts as process {boot}"));
     }
 
     /// Ends a node's process, if there is one.
@@ -127,7 +127,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             process.dead.store(true, Ordering::Relaxed);
             process.wires.stop(how);
             self.stopped(process.boot);
-            self.say(5, || format!("node {id}: process {} {how:?}", process.boot));
+            self.log_step(5, || format!("node {id}: process {} {how:?}", process.boot));
             tokio::spawn(reap(process, life));
         }
         place.changed.notify_waiters();
@@ -137,14 +137,14 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn shut_down(&self, id: NodeId) -> impl Future<Output = ()> + Send {
         async move {
             let Some((process, host)) = self.process(id) else { return };
-            self.say(6, || format!("node {id}: process {} shuts down", process.boot));
+            self.log_step(6, || format!("node {id}: process {} shuts down", process.boot));
             // Stop waiting if the process is killed in the meantime.
             if self.call(&process, LONGEST, host.shutdown()).await.is_none() {
                 return;
             }
-            let ledger = host.command_stats();
-            if ledger.open() != 0 && !process.is_dead() {
-                self.violated(format!("node {id} has pending commands after shutdown: {ledger:?}"));
+            let stats = host.command_stats();
+            if stats.open() != 0 && !process.is_dead() {
+                self.violated(format!("node {id} has pending commands after shutdown: {stats:?}"));
             }
             if let Some(cluster) = process.up().cluster {
                 self.call(&process, LONGEST, cluster.shutdown()).await;
@@ -169,7 +169,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         if !self.place(id).freeze(until) {
             return;
         }
-        self.say(7, || format!("node {id} freezes for {ms} ms"));
+        self.log_step(7, || format!("node {id} freezes for {ms} ms"));
         self.machines().net.freeze(id);
         let site = self.clone();
         tokio::spawn(async move {
@@ -183,7 +183,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn thaw(&self, id: NodeId) {
         let place = self.place(id);
         if place.lock().frozen.take().is_some() {
-            self.say(8, || format!("node {id} resumes"));
+            self.log_step(8, || format!("node {id} resumes"));
             self.machines().net.thaw(id);
             place.changed.notify_waiters();
         }
@@ -197,12 +197,12 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         let seed = state.sim.seed().wrapping_add(state.disks);
         state.sim = Arc::new(state.sim.emptied(seed));
         drop(state);
-        self.say(9, || format!("node {id} has an empty disk"));
+        self.log_step(9, || format!("node {id} has an empty disk"));
     }
 
     /// Clears all network and machine faults. Nodes that are down stay down.
     fn clear_faults(&self) {
-        self.say(70, || "all faults healed".into());
+        self.log_step(70, || "all faults healed".into());
         self.machines().net.heal();
         self.machines().nodes.values().for_each(|place| self.clear_machine_faults(place));
     }
@@ -217,7 +217,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
 
     /// Clears all faults and starts every node that is down.
     fn heal(self: &Arc<Self>) {
-        self.say(70, || "all faults healed".into());
+        self.log_step(70, || "all faults healed".into());
         self.machines().net.heal();
         for place in self.machines().nodes.values() {
             self.clear_machine_faults(place);
@@ -250,7 +250,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             let place = self.place(process.node);
             place.thawed().await;
             let mut call = std::pin::pin!(timeout(time_limit, call));
-            let answer = loop {
+            let reply = loop {
                 let changed = place.changed.notified();
                 if process.is_dead() {
                     return None;
@@ -258,12 +258,12 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    answer = &mut call => break answer.ok()?,
+                    reply = &mut call => break reply.ok()?,
                 }
             };
             // A frozen process's reply is not delivered until it resumes.
             place.thawed().await;
-            (!process.is_dead()).then_some(answer)
+            (!process.is_dead()).then_some(reply)
         }
     }
 }
@@ -291,7 +291,7 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
             Err(error) => error,
         };
         form &= !matches!(error, ClusterError::AlreadyFormed { .. });
-        site.say(3, || format!("node {} failed to start: {error}", process.node));
+        site.log_step(3, || format!("node {} failed to start: {error}", process.node));
         if let ClusterError::Journal(error) = &error {
             site.disk_unusable(
                 process,
@@ -323,7 +323,7 @@ async fn try_start<S: Site>(
     let builder = Node::builder("/data").env(env.clone()).cluster(&cluster);
     match site.host(builder, process).start().await {
         Ok(host) => {
-            site.say(4, || format!("node {} is up as {}", process.node, cluster.me()));
+            site.log_step(4, || format!("node {} is up as {}", process.node, cluster.me()));
             process.lock().host = Some(Arc::new(host));
         }
         Err(error) => {

@@ -187,6 +187,12 @@ impl SimNetwork {
         self.change(|state| state.mend(from, to));
     }
 
+    /// The former name of [`restore_link`](Self::restore_link).
+    #[deprecated(note = "renamed to `restore_link`")]
+    pub fn mend(&self, from: NodeId, to: NodeId) {
+        self.restore_link(from, to)
+    }
+
     /// Restores all cut and slow links, thaws all nodes, and disables loss and duplication.
     pub fn heal(&self) {
         self.change(|state| {

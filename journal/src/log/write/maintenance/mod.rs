@@ -52,7 +52,7 @@ pub(crate) struct Maintenance {
     #[expect(dead_code, reason = "held, not used")]
     lock: SharedLock,
     shared: Arc<LogContext>,
-    spares: Arc<Mutex<PreallocatedSegments>>,
+    preallocated: Arc<Mutex<PreallocatedSegments>>,
     requests: mpsc::UnboundedReceiver<Request>,
     log_requests: mpsc::UnboundedSender<LogRequest>,
     queue: mpsc::WeakUnboundedSender<Task>,
@@ -75,13 +75,23 @@ pub(crate) enum LogRequest {
 impl Maintenance {
     pub(crate) fn new(
         shared: Arc<LogContext>,
-        spares: Arc<Mutex<PreallocatedSegments>>,
+        preallocated: Arc<Mutex<PreallocatedSegments>>,
         (requests, lock): (mpsc::UnboundedReceiver<Request>, SharedLock),
         (log_requests, queue): (mpsc::UnboundedSender<LogRequest>, mpsc::WeakUnboundedSender<Task>),
     ) -> Self {
         let (damages, stuck, last_requested) =
             (DamagedFiles::default(), Mutex::default(), Mutex::default());
-        Self { lock, shared, spares, requests, log_requests, queue, damages, stuck, last_requested }
+        Self {
+            lock,
+            shared,
+            preallocated,
+            requests,
+            log_requests,
+            queue,
+            damages,
+            stuck,
+            last_requested,
+        }
     }
 
     /// Runs until the log stops.
@@ -258,8 +268,8 @@ impl Maintenance {
     }
 
     fn prepare(&self) -> Result<(), JournalError> {
-        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
-        spares.prepare(&self.shared)
+        let mut preallocated = self.preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+        preallocated.prepare(&self.shared)
     }
 
     /// Returns whether to abandon the file that is being built.
@@ -269,9 +279,9 @@ impl Maintenance {
     fn is_stopped(&self) -> bool {
         let stopped = self.shared.is_stopped();
         if !stopped && self.shared.space.spare.load(Ordering::Acquire) == 0 {
-            let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut preallocated = self.preallocated.lock().unwrap_or_else(PoisonError::into_inner);
             // Any error is stored there, and reported when the segment is needed.
-            let _ = spares.prepare_for(&self.shared, 0);
+            let _ = preallocated.prepare_for(&self.shared, 0);
         }
         stopped
     }

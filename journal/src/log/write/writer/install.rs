@@ -43,8 +43,8 @@ impl Writer {
     ) {
         self.commit();
         let (cut, membership) = (staged.cut, staged.membership.clone());
-        let kept = self.prepare(&staged).and_then(|(kept, room)| {
-            self.replace(staged, room)?;
+        let kept = self.prepare(&staged).and_then(|(kept, free_space)| {
+            self.replace(staged, free_space)?;
             Ok(kept)
         });
         let kept = match kept {
@@ -95,21 +95,26 @@ impl Writer {
         let carried = self.carried_state(self.active.id);
         let members = staged.membership.as_ref().map_or(0, |(_, members)| members.len());
         // The shard's own carried-over state may grow by what the checkpoint brings.
-        let room = carried.iter().map(|(_, frame, _)| frame.len()).sum::<usize>() + members + 256;
-        Ok((kept, room as u64))
+        let free_space =
+            carried.iter().map(|(_, frame, _)| frame.len()).sum::<usize>() + members + 256;
+        Ok((kept, free_space as u64))
     }
 
     /// Performs the on-disk steps.
-    fn replace(&mut self, mut staged: StagedCheckpoint, room: u64) -> Result<(), JournalError> {
-        let (shared, spares) = (self.shared.clone(), self.spares.clone());
-        let mut spares = spares.lock().unwrap_or_else(PoisonError::into_inner);
-        spares.prepare_for(&shared, room)?;
-        let numbered = staged.number(spares.next_id());
+    fn replace(
+        &mut self,
+        mut staged: StagedCheckpoint,
+        free_space: u64,
+    ) -> Result<(), JournalError> {
+        let (shared, preallocated) = (self.shared.clone(), self.preallocated.clone());
+        let mut preallocated = preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+        preallocated.prepare_for(&shared, free_space)?;
+        let numbered = staged.number(preallocated.next_id());
         numbered.map_err(|e| {
             JournalError::io("assigning an id to a checkpoint in", shared.dir(), &e)
         })?;
-        let placed = self.place(staged, &mut spares, room);
-        drop(spares);
+        let placed = self.place(staged, &mut preallocated, free_space);
+        drop(preallocated);
         let (sealed, next) = placed.map_err(|error| {
             self.fail(&io::Error::other(error.to_string()));
             JournalError::FailedUnderWay { cause: error.to_string() }
@@ -128,8 +133,8 @@ impl Writer {
     fn place(
         &mut self,
         staged: StagedCheckpoint,
-        spares: &mut PreallocatedSegments,
-        room: u64,
+        preallocated: &mut PreallocatedSegments,
+        free_space: u64,
     ) -> Result<(Arc<Sealed>, Live), JournalError> {
         let shared = self.shared.clone();
         let (disk, dir) = (&*shared.env.disk, shared.dir());
@@ -139,9 +144,9 @@ impl Writer {
         self.publish_space();
         let sealed = staged.publish(dir)?;
         // Until now, the preallocated segment had the checkpoint's id.
-        let mut next = spares.take(&shared, room)?;
+        let mut next = preallocated.take(&shared, free_space)?;
         next.renumber(disk, dir, sealed.header.last + 1, shared.log_id).map_err(failed)?;
-        spares.installed(next.id + 1);
+        preallocated.installed(next.id + 1);
         disk.sync_dir(dir).map_err(failed)?;
         Ok((sealed, next))
     }
@@ -185,8 +190,8 @@ impl Writer {
         let entries = self.entries_before(shard, u64::MAX, applied)?;
         let bytes: usize = entries.iter().map(|entry| entry.bytes() + HEADER_BYTES).sum();
         // Add space for the carried-over state and the reserve for votes.
-        let room = bytes as u64 + 2 * self.shared.reserve();
-        self.spares().prepare_for(&self.shared, room)?;
+        let free_space = bytes as u64 + 2 * self.shared.reserve();
+        self.preallocated().prepare_for(&self.shared, free_space)?;
         Ok(entries)
     }
 

@@ -73,7 +73,7 @@ pub(crate) struct Writer {
     #[expect(dead_code, reason = "held only to keep the directory locked")]
     lock: SharedLock,
     shared: Arc<LogContext>,
-    spares: Arc<Mutex<PreallocatedSegments>>,
+    preallocated: Arc<Mutex<PreallocatedSegments>>,
     queue: UnboundedReceiver<Task>,
     /// Tasks taken from the queue for this group commit.
     tasks: VecDeque<Task>,
@@ -92,14 +92,14 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(
         shared: Arc<LogContext>,
-        spares: Arc<Mutex<PreallocatedSegments>>,
+        preallocated: Arc<Mutex<PreallocatedSegments>>,
         (queue, lock): (UnboundedReceiver<Task>, SharedLock),
         (active, end): (Arc<Live>, u64),
     ) -> Self {
         let writer = Self {
             lock,
             shared,
-            spares,
+            preallocated,
             queue,
             tasks: VecDeque::new(),
             parked: Vec::new(),
@@ -332,7 +332,7 @@ impl Writer {
             };
         }
         if entries && !self.fits(bytes, true) {
-            self.spares().prepare_for(&self.shared, bytes as u64)?;
+            self.preallocated().prepare_for(&self.shared, bytes as u64)?;
         }
         if self.fits(bytes, entries) {
             return Ok(());
@@ -341,8 +341,8 @@ impl Writer {
         self.roll(bytes as u64)
     }
 
-    fn spares(&self) -> std::sync::MutexGuard<'_, PreallocatedSegments> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    fn preallocated(&self) -> std::sync::MutexGuard<'_, PreallocatedSegments> {
+        self.preallocated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stages the carried-over state in this segment. Returns `false` if it does not fit.
@@ -425,7 +425,9 @@ impl Writer {
         for what in &mut staged {
             self.publish(what);
         }
-        self.shared.pace.commit_finished(|| self.shared.queued_bytes.load(Ordering::Relaxed) > 0);
+        self.shared
+            .sync_latency
+            .commit_finished(|| self.shared.queued_bytes.load(Ordering::Relaxed) > 0);
         for what in staged.drain(..) {
             match what {
                 Staged::Entries { done: Some(done), .. }
@@ -463,8 +465,8 @@ impl Writer {
     }
 
     fn publish_space(&self) {
-        let room = self.active.capacity.saturating_sub(self.end + RESERVED_BYTES);
-        self.shared.space.active.store(room, Ordering::Release);
+        let free_space = self.active.capacity.saturating_sub(self.end + RESERVED_BYTES);
+        self.shared.space.active.store(free_space, Ordering::Release);
         self.active.written.store(self.end, Ordering::Release);
     }
 
@@ -521,10 +523,11 @@ impl Writer {
     fn roll(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.shared.check_not_failed()?;
         let taken = {
-            let mut spares = self.spares();
-            let carried = self.carried_state(spares.next_id());
-            let room = carried.iter().map(|(_, frame, _)| frame.len() as u64).sum::<u64>() + bytes;
-            spares.take(&self.shared, room).map(|next| (next, carried))
+            let mut preallocated = self.preallocated();
+            let carried = self.carried_state(preallocated.next_id());
+            let free_space =
+                carried.iter().map(|(_, frame, _)| frame.len() as u64).sum::<u64>() + bytes;
+            preallocated.take(&self.shared, free_space).map(|next| (next, carried))
         };
         let (next, carried) = taken.inspect_err(|error| {
             tracing::warn!(%error, "failed to create a log segment; entries are rejected until \

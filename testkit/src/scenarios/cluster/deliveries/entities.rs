@@ -90,8 +90,8 @@ impl Handle<Send> for Sender {
 }
 
 impl Handle<Told> for Sender {
-    fn handle(&self, _: &u64, told: Told, _: &Context) -> Effect<Self, ()> {
-        match told.0.reply() {
+    fn handle(&self, _: &u64, reported: Told, _: &Context) -> Effect<Self, ()> {
+        match reported.0.reply() {
             Ok(op) => Self::persist(Noted::Told { op }).no_reply(),
             Err(_) => Effect::reply(()),
         }

@@ -51,16 +51,16 @@ impl DeliveryWorkload {
     }
 
     fn op(&self) -> u64 {
-        let mut heard = self.world.errands.lock();
-        heard.next += 1;
-        heard.next
+        let mut received = self.world.deliveries.lock();
+        received.next += 1;
+        received.next
     }
 
     async fn send(&mut self, sender: usize) {
         let (op, to) = (self.op(), self.rng.index(RECEIVERS) as u32);
         let command = Send { op, to, tells: self.rng.chance(0.5) };
         if self.ask::<Sender, Send>(sender, command).await {
-            self.world.errands.lock().acked.insert(op, sender);
+            self.world.deliveries.lock().acked.insert(op, sender);
             self.world.count("deliveries");
         }
     }
@@ -68,7 +68,7 @@ impl DeliveryWorkload {
     async fn set(&mut self, sender: usize) {
         let (op, after_ms) = (self.op(), self.rng.below(self.world.plan.remind_ms));
         if self.ask::<Sender, Set>(sender, Set { op, after_ms }).await {
-            self.world.errands.lock().acked.insert(op, sender);
+            self.world.deliveries.lock().acked.insert(op, sender);
             self.world.count("reminders");
         }
     }
@@ -76,7 +76,7 @@ impl DeliveryWorkload {
     async fn begin(&mut self) {
         let watch = self.rng.index(WATCHES);
         if self.ask::<Watch, Begin>(watch, Begin).await {
-            self.world.errands.lock().watches.insert(watch);
+            self.world.deliveries.lock().watches.insert(watch);
         }
     }
 
@@ -92,7 +92,7 @@ impl DeliveryWorkload {
         let time_limit = self.world.plan.settings.ask_timeout + Duration::from_secs(2);
         let asked = self.world.call(&process, time_limit, entity.ask(command).into_future()).await;
         let (node, kind) = (process.node, E::KIND);
-        self.world.say(50 ^ (key as u64) << 8, || {
+        self.world.log_step(50 ^ (key as u64) << 8, || {
             format!("{} at {kind} {key} by node {node}: {asked:?}", C::NAME)
         });
         match &asked {
@@ -116,7 +116,7 @@ fn find<E: EventSourced>(world: &World, host: &Node, key: usize) -> Option<Entit
 pub(crate) async fn settled(world: &Arc<World>) {
     let until = Instant::now() + SETTLES_WITHIN;
     loop {
-        let open = match look(world).await {
+        let open = match inspect(world).await {
             Ok(None) => return,
             Ok(Some(open)) => open,
             Err(violation) => return world.violated(violation),
@@ -133,7 +133,7 @@ pub(crate) async fn settled(world: &Arc<World>) {
 /// # Errors
 ///
 /// Returns a description of a violation.
-async fn look(world: &Arc<World>) -> Result<Option<String>, String> {
+async fn inspect(world: &Arc<World>) -> Result<Option<String>, String> {
     let mut all = AllEvents::default();
     for sender in 0..SENDERS {
         let Some(events) = history::<Sender>(world, sender).await else {
@@ -148,14 +148,14 @@ async fn look(world: &Arc<World>) -> Result<Option<String>, String> {
         all.add_receiver(receiver, events)?;
     }
     let now = world.machines.nodes.values().map(|place| place.sim().env().clock.now()).min();
-    all.check(&world.errands.lock().acked)?;
+    all.check(&world.deliveries.lock().acked)?;
     let open = all.open(now.unwrap_or_default());
     Ok(open.or_else(|| missing(world)))
 }
 
 /// Describes a remembered watch that is not in memory, if any.
 fn missing(world: &World) -> Option<String> {
-    let watches = world.errands.lock().watches.clone();
+    let watches = world.deliveries.lock().watches.clone();
     let missing = watches.into_iter().find(|watch| {
         !world.machines.nodes.keys().any(|id| {
             let host = world.process(*id).map(|(_, host)| host);

@@ -50,7 +50,7 @@ impl Calls {
     }
 
     /// Records that the caller received a reply (`None`) or an error with this commit status.
-    pub(crate) fn answer(&self, number: u64, effect: Option<CommitStatus>) -> Result<(), String> {
+    pub(crate) fn reply(&self, number: u64, effect: Option<CommitStatus>) -> Result<(), String> {
         let mut all = self.lock();
         let call = all.entry(number).or_default();
         call.rejected = effect == Some(CommitStatus::None);
@@ -74,20 +74,20 @@ mod tests {
     fn detects_each_violation() {
         let calls = Calls::default();
         let (done, rejected, lost) = (calls.new_call(), calls.new_call(), calls.new_call());
-        assert!(calls.answer(done, None).expect_err("not executed").contains("was not executed"));
+        assert!(calls.reply(done, None).expect_err("not executed").contains("was not executed"));
         assert_eq!(calls.begin(done), Ok(()));
         calls.end(done);
-        assert_eq!(calls.answer(done, None), Ok(()));
+        assert_eq!(calls.reply(done, None), Ok(()));
         assert!(calls.begin(done).expect_err("again").contains("executed twice"));
-        assert_eq!(calls.answer(rejected, Some(CommitStatus::None)), Ok(()));
+        assert_eq!(calls.reply(rejected, Some(CommitStatus::None)), Ok(()));
         assert!(
             calls.begin(rejected).expect_err("late").contains("was rejected, but executed later")
         );
         assert_eq!(calls.begin(lost), Ok(()));
-        assert_eq!(calls.answer(lost, Some(CommitStatus::Unknown)), Ok(()));
+        assert_eq!(calls.reply(lost, Some(CommitStatus::Unknown)), Ok(()));
         assert!(
             calls
-                .answer(lost, Some(CommitStatus::None))
+                .reply(lost, Some(CommitStatus::None))
                 .expect_err("no")
                 .contains("had already started")
         );

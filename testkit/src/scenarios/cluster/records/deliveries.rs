@@ -7,7 +7,7 @@ use std::{
 
 /// The acknowledgements that clients received.
 #[derive(Default)]
-pub(crate) struct BackgroundWork {
+pub(crate) struct Deliveries {
     pub(crate) inner: Mutex<Acknowledged>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Acknowledged {
     pub(crate) watches: BTreeSet<usize>,
 }
 
-impl BackgroundWork {
+impl Deliveries {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Acknowledged> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

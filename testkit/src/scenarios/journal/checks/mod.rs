@@ -160,10 +160,10 @@ fn requests_fit(
                 ));
             }
         }
-        let refused = |answer: Option<(_, Outcome)>| {
-            answer.is_some_and(|(_, outcome)| outcome == Outcome::Refused)
+        let rejected = |reply: Option<(_, Outcome)>| {
+            reply.is_some_and(|(_, outcome)| outcome == Outcome::Refused)
         };
-        if request.attempts.iter().all(|attempt| refused(attempt.answer))
+        if request.attempts.iter().all(|attempt| rejected(attempt.answer))
             && found.iter().any(Option::is_some)
         {
             return Err(format!("A: request {number} of {id} was rejected, but is at {found:?}"));

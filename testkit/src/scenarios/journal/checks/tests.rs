@@ -30,8 +30,8 @@ fn valid_history() -> (History, Replica) {
         }
         let end = history.tick();
         let position = Position::new(seq, 0);
-        let answer = Some((end, Outcome::Acked(Seq(seq), position)));
-        let attempts = vec![Attempt { epoch, expected, start, answer }];
+        let reply = Some((end, Outcome::Acked(Seq(seq), position)));
+        let attempts = vec![Attempt { epoch, expected, start, answer: reply }];
         let acked = Some((end, Seq(seq), position));
         let request = Request { entity: 0, events, size: 0, start, acked, lossy: false, attempts };
         history.requests.push(request);
@@ -65,9 +65,9 @@ fn found(mutate: impl FnOnce(&mut History, &mut Replica)) -> String {
     shard(&history, SHARD, &[end]).err().unwrap_or_default()
 }
 
-fn assert_found(letter: &str, mutate: impl FnOnce(&mut History, &mut Replica)) {
+fn assert_found(encoded: &str, mutate: impl FnOnce(&mut History, &mut Replica)) {
     let found = found(mutate);
-    assert!(found.starts_with(letter), "expected a violation of {letter}, found: {found:?}");
+    assert!(found.starts_with(encoded), "expected a violation of {encoded}, found: {found:?}");
 }
 
 #[test]

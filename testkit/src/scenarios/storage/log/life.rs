@@ -71,7 +71,7 @@ impl Life<'_, '_> {
     }
 
     /// Awaits a call in a background task and queues its result.
-    pub(super) fn answer<T: Send + 'static>(
+    pub(super) fn reply<T: Send + 'static>(
         &self,
         call: BoxFuture<'static, Result<T, JournalError>>,
         to_result: impl FnOnce(Result<T, JournalError>) -> CallResult + Send + 'static,
@@ -82,11 +82,11 @@ impl Life<'_, '_> {
 
     pub(super) fn process_results(&mut self) -> Checked {
         let results = std::mem::take(&mut *lock(&self.results));
-        for answer in results {
-            match answer {
+        for reply in results {
+            match reply {
                 CallResult::Append(number, result) => self.appended(number, &result)?,
                 CallResult::Delete(index, to, result) => {
-                    self.answered(index, result.is_err());
+                    self.replied(index, result.is_err());
                     self.lives.trace.line(|| format!("  deleted {index} to {to}: {result:?}"));
                     self.lives.model.deleted(index, to, &result);
                     result.or_else(|error| self.failed(&error))?;
@@ -108,7 +108,7 @@ impl Life<'_, '_> {
         let wrong = self.lives.wrong.contains(&number);
         // Any rejection other than a deliberate one invalidates the entity's pipelined writes.
         let was_broken = self.lives.uses[index].broken;
-        self.answered(index, result.is_err() && !wrong);
+        self.replied(index, result.is_err() && !wrong);
         match result {
             Ok(_) if wrong => violated(format!("invalid batch #{number} was accepted")),
             Err(JournalError::WrongExpectedSeq { .. }) if wrong || was_broken => Ok(()),
@@ -118,7 +118,7 @@ impl Life<'_, '_> {
         }
     }
 
-    fn answered(&mut self, index: usize, broken: bool) {
+    fn replied(&mut self, index: usize, broken: bool) {
         let used = &mut self.lives.uses[index];
         used.waiting = used.waiting.saturating_sub(1);
         used.broken |= broken;
@@ -178,8 +178,8 @@ impl Life<'_, '_> {
     }
 }
 
-fn push(results: &CallResults, answer: CallResult) {
-    lock(results).push(answer);
+fn push(results: &CallResults, reply: CallResult) {
+    lock(results).push(reply);
 }
 
 fn lock(results: &CallResults) -> MutexGuard<'_, Vec<CallResult>> {

@@ -104,7 +104,7 @@ impl Life<'_, '_> {
             self.lives.model.entities[index].deletions.push(certain);
             self.lives.uses[index].waiting += 1;
             let call = self.journal.delete_to(&id, to, epoch);
-            self.answer(call, move |result| CallResult::Delete(index, certain, result));
+            self.reply(call, move |result| CallResult::Delete(index, certain, result));
         }
     }
 
@@ -112,7 +112,7 @@ impl Life<'_, '_> {
         self.lives.trace.line(|| "  maintain".into());
         let journal = self.journal.clone();
         let call = async move { journal.maintain().await };
-        self.answer(call.boxed(), CallResult::Maintain);
+        self.reply(call.boxed(), CallResult::Maintain);
     }
 
     /// Retries a lost batch, as a caller would. For torn-tail seeds the batch is shortened so that

@@ -114,12 +114,12 @@ impl Lives<'_> {
             Ok(Err(error)) => self.check_open_error(plan, &error).map(|()| plan.end)?,
             Ok(Ok(journal)) => {
                 plan.opened(self.sim.disk());
-                let (answers, tight) = (CallResults::default(), plan.free_bytes.is_some());
+                let (replies, tight) = (CallResults::default(), plan.free_bytes.is_some());
                 let life = Life {
                     lives: self,
                     plan,
                     journal,
-                    results: answers,
+                    results: replies,
                     tail: None,
                     space_limited: tight,
                     closing: false,
