@@ -11,10 +11,10 @@ pub struct OrderState {
 pub enum OrderEvent {
     Placed { cents: u64 },
     Paid,
-    Refused { why: String },
+    Rejected { reason: String },
 }
 
-use OrderEvent::{Paid, Placed, Refused};
+use OrderEvent::{Paid, Placed, Rejected};
 
 pub struct Order;
 

@@ -37,7 +37,8 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// A journal error. [`JournalError::commit_status`] returns whether the write may have taken effect.
+/// A journal error. [`JournalError::commit_status`] returns whether the write may have taken
+/// effect.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {

@@ -198,8 +198,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns this node's identity.
     fn me(&self) -> Member;
 
-    /// Returns the maximum frame length in bytes, which is at least 64 MiB for [`Priority::Data`] and
-    /// [`Priority::Bulk`].
+    /// Returns the maximum frame length in bytes, which is at least 64 MiB for [`Priority::Data`]
+    /// and [`Priority::Bulk`].
     fn max_frame_bytes(&self) -> usize;
 
     /// Sends a frame at most once, without blocking. `Ok` means only that the frame was accepted.

@@ -161,8 +161,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns a [`SnapshotError`], whose [`effect`](SnapshotError::commit_status) says whether the save
-    /// may have taken effect.
+    /// Returns a [`SnapshotError`], whose [`effect`](SnapshotError::commit_status) says whether the
+    /// save may have taken effect.
     fn save(
         &self,
         snapshots: Vec<Snapshot>,

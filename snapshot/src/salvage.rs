@@ -6,7 +6,8 @@
 //! bit in a page number makes it allocate gigabytes, which also aborts the process.
 //!
 //! A file is therefore verified before redb uses it ([`probe`]), values are read from a damaged
-//! file without redb ([`values`]), and a damaged database is closed without a commit ([`close_without_commit`]).
+//! file without redb ([`values`]), and a damaged database is closed without a commit
+//! ([`close_without_commit`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -274,10 +274,10 @@ impl Cluster {
     /// - [`RejectReason::NotNow`] if the shard has no known leader or is being changed. Nothing was
     ///   done.
     /// - [`RejectReason::UnknownNode`], [`RejectReason::NoVote`], [`RejectReason::Unreachable`],
-    ///   [`RejectReason::Drained`] or [`RejectReason::Lags`] if the target cannot lead the shard. Nothing was
-    ///   done.
-    /// - [`RejectReason::Unfinished`] if the target did not take over in time. Whichever node then leads
-    ///   the shard serves it.
+    ///   [`RejectReason::Drained`] or [`RejectReason::Lags`] if the target cannot lead the shard.
+    ///   Nothing was done.
+    /// - [`RejectReason::Unfinished`] if the target did not take over in time. Whichever node then
+    ///   leads the shard serves it.
     pub async fn hand_over(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
         self.hand_over_boxed(shard, to).await
     }
@@ -366,8 +366,9 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - [`RejectReason::StillUp`], [`RejectReason::WouldBreakQuorum`], [`RejectReason::UnknownNode`] or
-    ///   [`RejectReason::LastNode`] if the node cannot be removed. Nothing was done.
+    /// - [`RejectReason::StillUp`], [`RejectReason::WouldBreakQuorum`],
+    ///   [`RejectReason::UnknownNode`] or [`RejectReason::LastNode`] if the node cannot be removed.
+    ///   Nothing was done.
     /// - [`ClusterError::TimedOut`] if the removal has not finished. It continues; call this method
     ///   again to keep waiting.
     pub async fn remove(

@@ -43,8 +43,8 @@ impl Cluster {
     ///
     /// Nothing has been done after these errors:
     ///
-    /// - [`RejectReason::WouldBreakQuorum`] if the named shards would have no quorum without this node
-    ///   and all others that are drained or down.
+    /// - [`RejectReason::WouldBreakQuorum`] if the named shards would have no quorum without this
+    ///   node and all others that are drained or down.
     /// - [`RejectReason::NobodyTakesOver`] if no other node is up and not drained.
     /// - [`RejectReason::UnknownNode`] if the node is not a member.
     ///
@@ -235,8 +235,8 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails with [`RejectReason::UnknownShard`] or [`RejectReason::UnknownNode`] if the shard or the node
-    /// does not exist. Nothing was done.
+    /// Fails with [`RejectReason::UnknownShard`] or [`RejectReason::UnknownNode`] if the shard or
+    /// the node does not exist. Nothing was done.
     pub async fn prefer_leader(
         &self,
         shard: ShardId,

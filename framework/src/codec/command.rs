@@ -48,9 +48,9 @@ use crate::codec::{CodecError, Decoder, Encoder, Schema};
 ///
 /// During a rolling upgrade, nodes of two releases exchange commands. Deliveries and reminders also
 /// store their commands until they are due, which can be many releases later. The rules for an
-/// [`event`](crate::codec::event) therefore apply: field order does not matter, and any other change needs
-/// a new version. A node that receives an unknown version rejects the command with a typed error,
-/// and the command has no effect.
+/// [`event`](crate::codec::event) therefore apply: field order does not matter, and any other
+/// change needs a new version. A node that receives an unknown version rejects the command with a
+/// typed error, and the command has no effect.
 ///
 /// Replies are stored too: with a request id, and when a sender wants the outcome of its delivery.
 /// If the reply type changes, raise `version` and set `reply_version` to the same number. Otherwise

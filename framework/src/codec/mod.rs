@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The name and the version are not part of the payload; the journal record stores them separately.
-//! See [`event`](crate::codec::event) for what may change in an event once it is stored.
+//! See [`event`] for what may change in an event once it is stored.
 
 pub mod command;
 pub mod event;

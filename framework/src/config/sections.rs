@@ -10,7 +10,8 @@ use super::{
     keys::KEYS,
 };
 
-/// All settings of a node. Built by a [`Loader`]; [`Config::default`] returns the defaults.
+/// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
+/// defaults.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {

@@ -119,7 +119,8 @@ pub fn seen(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp)> {
 /// iterated.
 pub(crate) type Kinds = HashMap<TypeId, Arc<dyn Any + Send + Sync>>;
 
-/// The context passed to a side effect. See [`EffectBuilder::then`](crate::entity::effect::EffectBuilder::then).
+/// The context passed to a side effect. See
+/// [`EffectBuilder::then`](crate::entity::effect::EffectBuilder::then).
 #[derive(Clone)]
 pub struct SideEffectContext {
     pub(crate) entity: EntityId,

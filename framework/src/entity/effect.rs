@@ -1,9 +1,10 @@
 //! Effects: values that describe what a command handler decided.
 //!
 //! A handler either builds an [`Effect`] directly with [`Effect::reply`], or starts from events
-//! with [`Effect::persist`], which returns an [`EffectBuilder`]. That builder holds everything except
-//! the reply, and becomes an effect only through a method such as [`reply`](EffectBuilder::reply) or
-//! [`no_reply`](EffectBuilder::no_reply). A handler that forgets to reply therefore fails to compile.
+//! with [`Effect::persist`], which returns an [`EffectBuilder`]. That builder holds everything
+//! except the reply, and becomes an effect only through a method such as
+//! [`reply`](EffectBuilder::reply) or [`no_reply`](EffectBuilder::no_reply). A handler that forgets
+//! to reply therefore fails to compile.
 
 use std::marker::PhantomData;
 
@@ -115,8 +116,8 @@ impl<E: EventSourced, R> Effect<E, R> {
         Self { effect, reply: ReplySource::Ready(reply) }
     }
 
-    /// Stashes the command until a later effect calls [`unstash`](EffectBuilder::unstash). The command
-    /// is then handled as if it had just arrived. Its caller keeps waiting.
+    /// Stashes the command until a later effect calls [`unstash`](EffectBuilder::unstash). The
+    /// command is then handled as if it had just arrived. Its caller keeps waiting.
     ///
     /// Stashed commands are held in memory. If the entity restarts or is passivated, they return to
     /// the front of its mailbox. An entity with stashed commands does not count as idle.

@@ -249,8 +249,8 @@ impl AskError {
     /// Returns whether the command may have taken effect.
     ///
     /// - [`CommitStatus::None`]: it did not, and it is safe to retry.
-    /// - [`CommitStatus::Unknown`]: it may have. Retry only with the same request id, and never after
-    ///   [`RequestIdReused`](Self::RequestIdReused).
+    /// - [`CommitStatus::Unknown`]: it may have. Retry only with the same request id, and never
+    ///   after [`RequestIdReused`](Self::RequestIdReused).
     ///
     /// The result covers only this call, not earlier calls with the same request id.
     #[must_use]
@@ -278,9 +278,9 @@ impl AskError {
     /// on this or another node.
     ///
     /// For example, a full queue may drain, or a shard may get a new owner. If this returns `true`,
-    /// retry; if [`commit_status`](Self::commit_status) is unknown, retry only with the same request id. If it
-    /// returns `false`, retrying does not help: the command is invalid, or an operator must fix
-    /// something.
+    /// retry; if [`commit_status`](Self::commit_status) is unknown, retry only with the same
+    /// request id. If it returns `false`, retrying does not help: the command is invalid, or an
+    /// operator must fix something.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

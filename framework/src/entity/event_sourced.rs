@@ -84,7 +84,7 @@ pub trait CommandSet<E> {
     #[doc(hidden)]
     fn schemas() -> Vec<Schema>;
 
-    /// Returns the decoder for the command with this name, as a boxed `CommandDecoder<E>`.
+    /// Returns the decoder for the command with this name, as a boxed `CommandDecoder`.
     #[doc(hidden)]
     fn door(name: &str) -> Option<Box<dyn Any>>;
 }

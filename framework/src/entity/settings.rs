@@ -37,7 +37,7 @@ pub struct EntitySettings {
     pub idle_timeout: Duration,
     /// The maximum number of entities of this kind in memory on one node. Above it, the
     /// longest-idle entity is evicted. Defaults to 100,000, which takes 1.2 GB in addition to their
-    /// states. Use `usize::MAX_ENTRIES` for no limit.
+    /// states. Use `usize::MAX` for no limit.
     ///
     /// The limit is soft: busy entities and [remembered](Self::remember) entities are never
     /// evicted.

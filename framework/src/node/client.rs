@@ -277,8 +277,9 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         self
     }
 
-    /// Sets a generated [`request_id`](Self::request_id), like [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The
-    /// command takes effect once, however often it is retried within its timeout.
+    /// Sets a generated [`request_id`](Self::request_id), like
+    /// [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The command takes
+    /// effect once, however often it is retried within its timeout.
     pub fn with_generated_request_id(mut self) -> Self {
         self.options.request_id = generate_request_id(&*self.entity.inner.entropy);
         self

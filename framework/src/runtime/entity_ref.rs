@@ -93,8 +93,8 @@ impl<E: EventSourced> EntityRef<E> {
     /// # Errors
     ///
     /// Awaiting the result can fail with any [`AskError`]. Use [`AskError::commit_status`] to check
-    /// whether the command may have taken effect, and [`AskError::is_transient`] to decide whether to
-    /// retry. Common errors are:
+    /// whether the command may have taken effect, and [`AskError::is_transient`] to decide whether
+    /// to retry. Common errors are:
     ///
     /// - [`AskError::Busy`] or [`AskError::NodeBusy`] if too many commands are pending
     ///   (backpressure).

@@ -7,8 +7,8 @@ use duractor_snapshot::SnapshotError;
 
 use crate::{cluster::ClusterError, codec::SchemaError};
 
-/// The reason why a node failed to start. [`NodeError::commit_status`] reports whether anything may have
-/// been written.
+/// The reason why a node failed to start. [`NodeError::commit_status`] reports whether anything may
+/// have been written.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {

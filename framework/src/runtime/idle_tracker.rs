@@ -23,8 +23,8 @@ pub(crate) struct Usage {
     /// [`IdleTracker`].
     recorded: AtomicU64,
     number: AtomicU64,
-    /// The recent use count, halved every [`HALF_LIFE_MS`], in the low 32 bits. The high bits hold the
-    /// time of the last halving in units of `HALF_LIFE_MS`.
+    /// The recent use count, halved every [`HALF_LIFE_MS`], in the low 32 bits. The high bits hold
+    /// the time of the last halving in units of `HALF_LIFE_MS`.
     heat: AtomicU64,
 }
 

@@ -246,8 +246,8 @@ impl OwnershipWatcher {
         }
     }
 
-    /// Gives the entities of an ended epoch [`OUTCOME_TIMEOUT`] to learn the outcome of their writes, then
-    /// evicts the idle ones too.
+    /// Gives the entities of an ended epoch [`OUTCOME_TIMEOUT`] to learn the outcome of their
+    /// writes, then evicts the idle ones too.
     fn expect_outcomes(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds) = (self.shared.clone(), self.kinds.clone());
         tokio::spawn(async move {

@@ -96,7 +96,6 @@ impl EntityRegistry {
     fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
         let wanted = self.mailboxes.iter().filter(|mailbox| wanted(mailbox));
         let mut ids: Vec<EntityId> = wanted.map(|mailbox| mailbox.id.clone()).collect();
-        // Sort ids rather than mailboxes, to avoid monomorphizing the sort for each kind.
         ids.sort_unstable();
         ids.iter().filter_map(|id| self.find(id)).collect()
     }

@@ -12,9 +12,10 @@
 //!                           └──────────────── mine ─────────────────────────┘
 //! ```
 //!
-//! The node's [`OwnershipWatcher`](crate::runtime::ownership_watcher) drives these transitions; commands and entities only
-//! observe them. Commands are accepted in every state except `Other`, but are handled only in
-//! `Held` and otherwise wait. Commands that wait in `Leaving` are redirected to the next owner.
+//! The node's [`OwnershipWatcher`](crate::runtime::ownership_watcher) drives these transitions;
+//! commands and entities only observe them. Commands are accepted in every state except `Other`,
+//! but are handled only in `Held` and otherwise wait. Commands that wait in `Leaving` are
+//! redirected to the next owner.
 //!
 //! A deposed owner may not know that it was deposed. The journal rejects its writes, but it could
 //! still serve stale reads from memory. A reply that depends only on memory therefore waits until
@@ -42,8 +43,8 @@ use crate::{entity::error::AskError, support::task::until};
 /// This node's ownership state for one shard.
 pub(crate) struct ShardOwnership {
     shard: ShardId,
-    /// The epoch in [`OwnershipState::Held`], and 0 in all other states. Atomic, so that commands need no
-    /// lock.
+    /// The epoch in [`OwnershipState::Held`], and 0 in all other states. Atomic, so that commands
+    /// need no lock.
     epoch: AtomicU64,
     /// Incarnations up to this epoch no longer wait for the outcome of their writes.
     overdue: AtomicU64,

@@ -26,8 +26,7 @@ pub(crate) fn deadline(limit: Duration) -> Instant {
     Instant::now() + limit.min(MAX_TIMEOUT)
 }
 
-/// Spawns a boxed future. Code that is generic over the entity kind uses this, because the
-/// runtime's task code is monomorphized for each future type.
+/// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
 pub(crate) fn spawn(work: BoxFuture<'static, ()>) -> JoinHandle<()> {
     tokio::spawn(work)
 }

@@ -172,8 +172,8 @@ impl<'p, P: Provider> Kit<'p, P> {
         self.assert_drained_except(tail, shard, marker, |_| false).await;
     }
 
-    /// Like [`assert_drained`](Kit::assert_drained), but skips records for which `is_allowed` returns
-    /// `true`.
+    /// Like [`assert_drained`](Kit::assert_drained), but skips records for which `is_allowed`
+    /// returns `true`.
     pub(super) async fn assert_drained_except(
         &self,
         tail: &mut Tail,

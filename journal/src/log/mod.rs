@@ -4,14 +4,16 @@
 //!
 //! 1. A group passes it to `group_log`. The `writer` stamps its `frame`s, writes and syncs them in
 //!    a group commit, and notifies the group.
-//! 2. Once Raft has committed it, `apply` validates its writes against `head_cache` and records those
-//!    that take effect in the segment's `index` (`active`). There, `replay` finds them through `file_set`.
-//! 3. When the segment is full, `maintenance` seals it (`seal`, `build`) into a file that is sorted by
-//!    entity and has an on-disk index (`sealed`), and merges such files according to `compaction_policy`.
+//! 2. Once Raft has committed it, `apply` validates its writes against `head_cache` and records
+//!    those that take effect in the segment's `index` (`active`). There, `replay` finds them
+//!    through `file_set`.
+//! 3. When the segment is full, `maintenance` seals it (`seal`, `build`) into a file that is sorted
+//!    by entity and has an on-disk index (`sealed`), and merges such files according to
+//!    `compaction_policy`.
 //!
-//! For checkpoints, `checkpoint_source` streams a shard's live records in `chunk`s, and `checkpoint_receiver` writes them to
-//! a file that replaces the shard's data in another log. After a crash, `open` determines which
-//! files are valid, and `scan` finds the end of the log.
+//! For checkpoints, `checkpoint_source` streams a shard's live records in `chunk`s, and
+//! `checkpoint_receiver` writes them to a file that replaces the shard's data in another log. After
+//! a crash, `open` determines which files are valid, and `scan` finds the end of the log.
 //!
 //! The modules, from the lowest layer to the highest:
 //!

@@ -100,8 +100,8 @@ impl LaggingFollowers {
         self.lock().forgetful.clone()
     }
 
-    /// Returns the highest index that all live members selected by `is_member` have reached, or `None`
-    /// if there are no such members.
+    /// Returns the highest index that all live members selected by `is_member` have reached, or
+    /// `None` if there are no such members.
     pub(crate) fn reached(&self, is_member: impl Fn(u64) -> bool) -> Option<u64> {
         let mut state = self.lock();
         state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);

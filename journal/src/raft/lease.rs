@@ -18,8 +18,8 @@
 //! - It grants a vote itself, although it counts as part of the quorum.
 //! - The membership changes, so a different quorum decides.
 //!
-//! [`Lease::invalidate`] is therefore called before any of these is visible to other replicas. It also
-//! prevents a read in progress from caching what it saw earlier.
+//! [`Lease::invalidate`] is therefore called before any of these is visible to other replicas. It
+//! also prevents a read in progress from caching what it saw earlier.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -179,8 +179,8 @@ fn quorum(
     seen.into_iter().nth_back(voters.len() / 2)
 }
 
-/// An upper bound for the leases of all replicas on a node: the election timeout of the other nodes,
-/// in milliseconds. See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
+/// An upper bound for the leases of all replicas on a node: the election timeout of the other
+/// nodes, in milliseconds. See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
 pub(crate) struct LeaseLimit(AtomicU64);
 
 impl LeaseLimit {

@@ -76,7 +76,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     }
 
     /// Runs a command on another entity, whose kind was registered with
-    /// [`with`](EntityTestKitBuilder::with). The result holds that entity's reply, and what
+    /// [`with`](super::EntityTestKitBuilder::with). The result holds that entity's reply, and what
     /// happened to the entity under test in the meantime.
     ///
     /// # Panics
@@ -190,7 +190,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     }
 
     /// Returns the state of an entity whose kind was registered with
-    /// [`with`](EntityTestKitBuilder::with). This starts the entity.
+    /// [`with`](super::EntityTestKitBuilder::with). This starts the entity.
     ///
     /// # Panics
     ///

@@ -58,8 +58,9 @@
 //! | [`restart`](EntityTestKit::restart), [`crash`](EntityTestKit::crash) | stops the node, gracefully or abruptly, and restarts it from the stored data |
 //!
 //! A step returns a [`StepResult`] with the events written, the state before and after, and whether
-//! the entity is still in memory. [`CommandResult`] adds the reply. All of these are decoded from the stored
-//! or transmitted bytes, so a test sees what a recovery, a retry or another node would see.
+//! the entity is still in memory. [`CommandResult`] adds the reply. All of these are decoded from
+//! the stored or transmitted bytes, so a test sees what a recovery, a retry or another node would
+//! see.
 //!
 //! # Checks
 //!
@@ -197,7 +198,7 @@
 //!     // The first attempt stores its event, but the acknowledgement is lost.
 //!     kit.fail_next(1, Fail::LostAck);
 //!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id.clone()));
-//!     assert_eq!(result.error().effect(), CommitStatus::Unknown);
+//!     assert_eq!(result.error().commit_status(), CommitStatus::Unknown);
 //!     kit.restart();
 //!     let result = kit.run_with(Withdraw { cents: 200 }, |ask| ask.request_id(id));
 //!     assert_eq!(result.reply(), &Ok(300));
@@ -232,9 +233,9 @@
 //!
 //! # Stashed commands, other entities and durable state
 //!
-//! A stashed command has no reply yet when `run` returns; see [`is_waiting`](CommandResult::is_waiting). Keep
-//! the value that `run` returned: once a later step unstashes the command, [`reply`](CommandResult::reply)
-//! returns its reply.
+//! A stashed command has no reply yet when `run` returns; see
+//! [`is_waiting`](CommandResult::is_waiting). Keep the value that `run` returned: once a later step
+//! unstashes the command, [`reply`](CommandResult::reply) returns its reply.
 //!
 //! Entities with [durable state](duractor::DurableState) are tested the same way. Set the initial
 //! state with [`given_snapshot`](EntityTestKitBuilder::given_snapshot).
@@ -248,8 +249,8 @@
 //!
 //! [`StepResult`] lists the commands that an effect [delivers](duractor::Effect::deliver) in
 //! [`deliveries`](StepResult::deliveries), and the reminders that it sets in
-//! [`reminders`](StepResult::reminders). Both are also executed: a delivery to a kind registered with
-//! [`with`](EntityTestKitBuilder::with) changes the target entity, and
+//! [`reminders`](StepResult::reminders). Both are also executed: a delivery to a kind registered
+//! with [`with`](EntityTestKitBuilder::with) changes the target entity, and
 //! [`advance`](EntityTestKit::advance) fires reminders.
 //!
 //! ```

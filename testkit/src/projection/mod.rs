@@ -9,7 +9,7 @@
 //!
 //! ```
 //! # use duractor::prelude::*;
-//! use duractor::{Chunk, Projection, Seq, SideError, Singleton};
+//! use duractor::{Chunk, Projection, Seq, BoxError, Singleton};
 //! use duractor_testkit::ProjectionTestKit;
 //! use std::{collections::BTreeMap, sync::Mutex};
 //! # #[derive(Event)] struct Deposited { cents: u64 }
@@ -36,7 +36,7 @@
 //!     const NAME: &'static str = "latest";
 //!     type Entity = Account;
 //!
-//!     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
+//!     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
 //!         let mut rows = self.0.lock().unwrap();
 //!         for one in chunk.events {
 //!             let row = rows.entry(one.key).or_default();

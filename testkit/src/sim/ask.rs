@@ -89,8 +89,8 @@ impl<E: EventSourced> SimEntity<E> {
     ///
     /// # Errors
     ///
-    /// Returns the last attempt's error. Its [`AskError::commit_status`] does not reflect earlier attempts
-    /// that may have taken effect, but the final checks account for them.
+    /// Returns the last attempt's error. Its [`AskError::commit_status`] does not reflect earlier
+    /// attempts that may have taken effect, but the final checks account for them.
     ///
     /// A command that can never be executed is also reported as a violation: an unknown kind, an
     /// invalid key, a command missing from `Commands`, or one that fails to encode.

@@ -87,7 +87,6 @@
 //! | `thread` | a thread per run, with seeded random numbers |
 //! | `run`, `seeds` | one run; many runs and failure reports |
 //! | `builder` | test configuration |
-//! | [`app`](crate::scenarios::app) | a sample application test, run by the `sim` binary |
 
 mod ask;
 mod builder;

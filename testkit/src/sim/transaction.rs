@@ -91,8 +91,9 @@ impl World {
     ///
     /// # Errors
     ///
-    /// Returns the last attempt's error. Its [`TransactionError::commit_status`] does not reflect earlier
-    /// attempts that may have taken effect. An invalid transaction is also reported as a violation.
+    /// Returns the last attempt's error. Its [`TransactionError::commit_status`] does not reflect
+    /// earlier attempts that may have taken effect. An invalid transaction is also reported as a
+    /// violation.
     pub async fn transaction<T>(
         &self,
         parts: impl Fn(&mut SimTransaction) -> T,

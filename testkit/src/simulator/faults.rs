@@ -1,5 +1,5 @@
-//! Fault injection for both journal-only nodes and the complete nodes of [`nodes`](crate::scenarios::cluster).
-//! The callers decide when to inject each fault.
+//! Fault injection for both journal-only nodes and the complete nodes of
+//! [`nodes`](crate::scenarios::cluster). The callers decide when to inject each fault.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

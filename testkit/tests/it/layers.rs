@@ -2,7 +2,8 @@
 //! do not form import cycles.
 //!
 //! An import counts against the module that defines the item, so a re-export does not hide it.
-//! Imports between a module and its own submodules, and imports in `tests` modules, are not checked.
+//! Imports between a module and its own submodules, and imports in `tests` modules, are not
+//! checked.
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 

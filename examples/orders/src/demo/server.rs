@@ -108,7 +108,8 @@ impl Server {
     }
 }
 
-/// Forwards a server's log until it exits. Returns whether the log contained [`INCOMPLETE_HANDOFF`].
+/// Forwards a server's log until it exits. Returns whether the log contained
+/// [`INCOMPLETE_HANDOFF`].
 async fn forward_log(log: ChildStderr) -> bool {
     let (mut lines, mut left) = (BufReader::new(log).lines(), false);
     while let Ok(Some(line)) = lines.next_line().await {

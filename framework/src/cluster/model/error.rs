@@ -180,8 +180,8 @@ impl RejectReason {
     }
 }
 
-/// An error starting, joining or changing a cluster. [`ClusterError::commit_status`] reports whether the
-/// operation may have taken effect.
+/// An error starting, joining or changing a cluster. [`ClusterError::commit_status`] reports
+/// whether the operation may have taken effect.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {

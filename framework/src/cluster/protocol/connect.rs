@@ -15,7 +15,7 @@ use crate::cluster::model::error::ClusterError;
 /// A factory for a node's transport. It is called again once the node is assigned an incarnation,
 /// after the previous transport is closed.
 pub trait Connect: Send + Sync + 'static {
-    /// Creates a transport that identifies itself as `me`. The incarnation is [`u32::MAX_ENTRIES`] while
+    /// Creates a transport that identifies itself as `me`. The incarnation is [`u32::MAX`] while
     /// the node has none yet.
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>>;
 

@@ -58,7 +58,7 @@ pub(crate) struct Pipeline {
     failed: Option<JournalError>,
     /// The number of replies released, which is also the position of the first entry.
     popped: u64,
-    /// Reads at positions below this are confirmed. `u64::MAX_ENTRIES` if reads never need confirmation.
+    /// Reads at positions below this are confirmed. `u64::MAX` if reads never need confirmation.
     confirmed: u64,
     /// The requested confirmation rounds, each with the number of replies that it covers.
     asked: VecDeque<(u64, u64)>,

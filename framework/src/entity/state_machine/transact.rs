@@ -6,10 +6,10 @@
 //! of the state, made by serializing it as for a snapshot.
 //!
 //! In a two-phase commit, the preparation is stored in the journal and in the
-//! [`SystemState`](crate::entity::system_state::SystemState), so it outlives the incarnation. In a single-shard transaction, the
-//! tentative events exist only in memory until one log entry writes them together with those of the
-//! other participants. If the incarnation ends before it learns the outcome, the next one reads it
-//! from the journal.
+//! [`SystemState`](crate::entity::system_state::SystemState), so it outlives the incarnation. In a
+//! single-shard transaction, the tentative events exist only in memory until one log entry writes
+//! them together with those of the other participants. If the incarnation ends before it learns the
+//! outcome, the next one reads it from the journal.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -12,8 +12,8 @@ use super::{
 /// How connections are authenticated and protected.
 #[derive(Debug, Clone)]
 pub enum Security {
-    /// Mutual TLS 1.3. The certificate names this node as `duractor://CLUSTER/node/N`, or this client
-    /// as `duractor://CLUSTER/client/NAME`.
+    /// Mutual TLS 1.3. The certificate names this node as `duractor://CLUSTER/node/N`, or this
+    /// client as `duractor://CLUSTER/client/NAME`.
     Tls(TlsFiles),
     /// Unprotected plain TCP, for development on one machine. The listener must be on loopback, and
     /// only loopback addresses are dialed.

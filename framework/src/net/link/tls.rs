@@ -194,8 +194,8 @@ impl TimeProvider for Now {
 }
 
 /// A verifier that accepts any server certificate that chains to the cluster's CA, regardless of
-/// host name. Nodes are identified by their [`Certified`](super::peer_identity::Certified) name, which is
-/// checked after the TLS handshake.
+/// host name. Nodes are identified by their [`Certified`](super::peer_identity::Certified) name,
+/// which is checked after the TLS handshake.
 #[derive(Debug)]
 struct CaOnlyVerifier {
     roots: Arc<RootCertStore>,

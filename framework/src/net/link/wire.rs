@@ -10,8 +10,8 @@
 //! └────────┴──────┴──────────┴──────────┴────────┴──────────────┘
 //! ```
 //!
-//! The dialer sends `Hello`, receives `Response`, sends `Confirm` and receives `Welcome`. Either side
-//! may send `Refuse` instead, which ends the handshake.
+//! The dialer sends `Hello`, receives `Response`, sends `Confirm` and receives `Welcome`. Either
+//! side may send `Refuse` instead, which ends the handshake.
 //!
 //! Records follow, either individually or batched into a control frame of the session:
 //!

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! This file contains the actor, which receives [`Signal`]s from ractor and dispatches them to the
-//! phases. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry them out.
+//! phases. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry
+//! them out.
 
 mod await_ownership;
 mod background;
@@ -41,8 +42,7 @@ use crate::{
     sharding::ownership::OwnershipEpoch,
 };
 
-/// The actor of one entity. One type serves all kinds, so that ractor's code is not monomorphized
-/// for each.
+/// The actor of one entity. One type serves all kinds.
 struct EntityActor;
 
 /// A type-erased incarnation, as used by its actor.

@@ -1,7 +1,8 @@
 //! Recovery permits. They limit the number of concurrent recoveries on a node, so that a burst of
 //! commands to passivated entities does not become a burst of reads.
 //!
-//! Previous phase: [`ownership_epoch`](super::await_ownership). Next phase: [`snapshot`](super::snapshot).
+//! Previous phase: [`await_ownership`](super::await_ownership). Next phase:
+//! [`snapshot`](super::snapshot).
 
 use std::{pin::pin, time::Duration};
 

@@ -1,6 +1,6 @@
 //! Background work items: sending a delivery and firing a reminder.
 //!
-//! [`background_work`](super::background) starts them. Each runs until its outcome is committed, and is
+//! [`background`](super::background) starts them. Each runs until its outcome is committed, and is
 //! dropped with its incarnation.
 
 use std::{

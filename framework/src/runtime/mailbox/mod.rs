@@ -8,10 +8,10 @@
 //!                    Quarantined           Gone (unregistered; a sender creates a new mailbox)
 //! ```
 //!
-//! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so an
-//! actor that stops or crashes loses none: whether it may stop is decided under the mailbox's lock,
-//! and the next incarnation continues with the same queue. A mailbox has at most one wakeup in
-//! flight.
+//! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so
+//! an actor that stops or crashes loses none: whether it may stop is decided under the mailbox's
+//! lock, and the next incarnation continues with the same queue. A mailbox has at most one wakeup
+//! in flight.
 
 mod ending;
 #[cfg(test)]

@@ -37,8 +37,8 @@ pub(crate) async fn empty_index_epoch(
     (head.last_seq == Seq::ZERO).then_some(epoch)
 }
 
-/// Runs a shard's wakeups whenever this node owns the shard, until the node shuts down. `empty_epoch`
-/// is the result of [`empty_index_epoch`].
+/// Runs a shard's wakeups whenever this node owns the shard, until the node shuts down.
+/// `empty_epoch` is the result of [`empty_index_epoch`].
 pub(crate) async fn run_wakeups(
     shared: Arc<NodeContext>,
     wakeups: Arc<Wakeups>,

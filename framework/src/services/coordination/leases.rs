@@ -1,9 +1,9 @@
 //! The entity at which sessions renew their leases, one per shard.
 //!
-//! It stores no events and passes each request to the [`LeaseManager`] of the node that runs it. Like
-//! every entity reply, the reply to a renewal is sent only after the journal confirms that the node
-//! still owned the shard after the request arrived. A deposed owner therefore never acknowledges a
-//! renewal.
+//! It stores no events and passes each request to the [`LeaseManager`] of the node that runs it.
+//! Like every entity reply, the reply to a renewal is sent only after the journal confirms that the
+//! node still owned the shard after the request arrived. A deposed owner therefore never
+//! acknowledges a renewal.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,9 @@
 //! The entity behind locks and semaphores: the permits, their holders and the waiters.
 //!
-//! Only changes of holder are events. Leases and the wait queue live in the [`LeaseManager`]'s memory.
-//! Waiters are stashed commands, so they follow the entity when it moves. Leases expire lazily: an
-//! acquisition evicts dead holders and takes their place, and waiters trigger periodic sweeps.
+//! Only changes of holder are events. Leases and the wait queue live in the [`LeaseManager`]'s
+//! memory. Waiters are stashed commands, so they follow the entity when it moves. Leases expire
+//! lazily: an acquisition evicts dead holders and takes their place, and waiters trigger periodic
+//! sweeps.
 //!
 //! A holder's fencing token is the sequence number of the event that granted its permits, so the
 //! journal itself guarantees that no later holder has a lower token.

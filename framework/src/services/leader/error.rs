@@ -99,8 +99,8 @@ impl LeaderError {
         LeaderError::Reply { name: C::NAME.to_owned(), error }
     }
 
-    /// Returns whether the work may have been done, fully or in part. With [`CommitStatus::None`], it
-    /// is safe to retry.
+    /// Returns whether the work may have been done, fully or in part. With [`CommitStatus::None`],
+    /// it is safe to retry.
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {
         match self {

@@ -173,8 +173,8 @@ impl Leader {
     /// - [`LeaderError::UnknownHandler`] if the leader has no handler for the command.
     /// - [`LeaderError::Failed`] if the handler panicked.
     ///
-    /// See [`LeaderError`] for the other variants. [`LeaderError::commit_status`] reports whether the
-    /// handler may have been called.
+    /// See [`LeaderError`] for the other variants. [`LeaderError::commit_status`] reports whether
+    /// the handler may have been called.
     pub async fn forward<C: Command>(
         &self,
         command: C,

@@ -24,7 +24,7 @@ use crate::{
 ///
 /// ```
 /// # use duractor::prelude::*;
-/// use duractor::{Chunk, Projection, SideError, Singleton};
+/// use duractor::{Chunk, Projection, BoxError, Singleton};
 /// use std::{collections::BTreeSet, sync::{Arc, Mutex}};
 /// # #[derive(Event)] struct Deposited { cents: u64 }
 /// # #[derive(Command)] #[command(reply = ())] struct Deposit { cents: u64 }
@@ -49,7 +49,7 @@ use crate::{
 ///     const NAME: &'static str = "large-deposits";
 ///     type Entity = Account;
 ///
-///     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), SideError> {
+///     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
 ///         let large = chunk.events.into_iter().filter(|one| one.event.cents >= 1_000_000);
 ///         self.0.lock().unwrap().extend(large.map(|one| one.key));
 ///         Ok(())

@@ -95,8 +95,8 @@ impl Search {
 }
 
 impl Found {
-    /// Selects the entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter scan marks the
-    /// end of the shard.
+    /// Selects the entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter scan marks
+    /// the end of the shard.
     fn among(entities: Vec<EntityId>, kind: &str, max: u64) -> Self {
         let is_end = entities.len() < SCAN_LIMIT;
         let mut found = Self::default();

@@ -264,8 +264,8 @@ impl Transaction {
     /// - [`TransactionError::Invalid`] if it has no commands, too many, or two for one entity.
     /// - [`TransactionError::OutcomeUnknown`] if it may have committed.
     ///
-    /// The error's [`effect`](TransactionError::commit_status) reports whether the transaction may have
-    /// taken effect.
+    /// The error's [`effect`](TransactionError::commit_status) reports whether the transaction may
+    /// have taken effect.
     pub async fn run(self) -> Result<TransactionReplies, TransactionError> {
         self.run_boxed().await
     }

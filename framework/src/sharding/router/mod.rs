@@ -4,14 +4,14 @@
 //!   caller's node                                        the shard's leader
 //!   Ask ── Router::ask ── Frame::Ask ───────────────────► Host ─────────── the entity's mailbox
 //!    ▲        │ NotOwner: learns the leader and retries there                   │
-//!    └────────┴────────── Frame::Answer ◄──────────────── remote reply ◄────────┘
+//!    └────────┴────────── Frame::Reply ◄───────────────── remote reply ◄────────┘
 //! ```
 //!
 //! If there is no link to the leader, [a third node](relay) relays the command.
 //!
-//! A frame arrives at most once, and a command lost with its link has an unknown outcome. [`RetryState`]
-//! decides whether to retry. It ensures that an error never claims that nothing happened if an
-//! earlier attempt may have taken effect.
+//! A frame arrives at most once, and a command lost with its link has an unknown outcome.
+//! [`RetryState`] decides whether to retry. It ensures that an error never claims that nothing
+//! happened if an earlier attempt may have taken effect.
 
 mod deferred_replies;
 mod relay;

@@ -220,8 +220,8 @@ impl SnapshotReplicator {
     }
 
     /// Sends a locally saved snapshot to the other voters and the proposed voters. Returns the
-    /// sequence number up to which events may be deleted while the [`ReplicationGuard`] guard lives, or
-    /// `None` if no quorum confirmed the snapshot in time.
+    /// sequence number up to which events may be deleted while the [`ReplicationGuard`] guard
+    /// lives, or `None` if no quorum confirmed the snapshot in time.
     pub(crate) async fn share(
         &self,
         shard: ShardId,

@@ -120,8 +120,9 @@ impl Image {
         self.place.encode()
     }
 
-    /// Resumes after a receiver's [cursor](crate::log::segment::checkpoint_receiver::CheckpointReceiver::cursor), which may come from
-    /// chunks of this image or of another replica's.
+    /// Resumes after a receiver's
+    /// [cursor](crate::log::segment::checkpoint_receiver::CheckpointReceiver::cursor), which may
+    /// come from chunks of this image or of another replica's.
     ///
     /// # Errors
     ///

@@ -2,7 +2,7 @@
 //! the shard's data in all older files.
 //!
 //! ```text
-//! Intake::begin → take(chunk)* → finish → Staged ─ the writer ─► installed
+//! CheckpointReceiver::begin → take(chunk)* → finish → Staged ─ the writer ─► installed
 //! ```
 //! Until it is installed, the file has a temporary name. It is removed if the checkpoint is
 //! abandoned, or when the log is opened after a crash.
@@ -104,8 +104,8 @@ impl CheckpointReceiver {
         })
     }
 
-    /// Returns the progress so far, from which an image must [resume](crate::log::read::checkpoint_source::Image::seek)
-    /// after a lost link.
+    /// Returns the progress so far, from which an image must
+    /// [resume](crate::log::read::checkpoint_source::Image::seek) after a lost link.
     pub(crate) fn cursor(&self) -> Bytes {
         self.place.encode()
     }

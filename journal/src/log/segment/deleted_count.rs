@@ -36,7 +36,8 @@ pub(crate) fn estimate_dead(
     estimate(set, sealed, every, |entity, _| set.deleted_after(entity, last, marked))
 }
 
-/// Estimates and records the deleted events of all files, for as long as `should_continue` returns `true`.
+/// Estimates and records the deleted events of all files, for as long as `should_continue` returns
+/// `true`.
 ///
 /// Looking up each file's entities in all newer files would take quadratic time. Instead, this
 /// samples the same entities in every file, from newest to oldest, so the deletions in newer files

@@ -183,8 +183,8 @@ impl FileSet {
         full.first().filter(|live| is_allowed(live))
     }
 
-    /// Returns the contiguous ranges of [`sealed`](Self::sealed) whose files `is_allowed` allows merging.
-    /// Only files with no segment or other file between them can be merged.
+    /// Returns the contiguous ranges of [`sealed`](Self::sealed) whose files `is_allowed` allows
+    /// merging. Only files with no segment or other file between them can be merged.
     pub(crate) fn mergeable_ranges(
         &self,
         is_allowed: impl Fn(&Sealed) -> bool,

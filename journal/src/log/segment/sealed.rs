@@ -15,8 +15,8 @@
 //! Everything is stored in frames, so everything is checksummed and bound to its offset. Only the
 //! `Shards` rows stay in memory. A lookup reads one Entity frame and one or two directory pages;
 //! hashes are uniformly distributed, so the page is found by interpolation. The lookup checks the
-//! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do not contain
-//! the entity.
+//! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do
+//! not contain the entity.
 //!
 //! A large file has extra Order and Directory frames between entities and within large entities.
 //! `build` spilled them while writing the file, and they are never read afterwards.

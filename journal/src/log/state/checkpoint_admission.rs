@@ -43,8 +43,8 @@ impl CheckpointAdmission {
     }
 
     /// Acquires a permit, to be held until the checkpoint is installed or abandoned. Returns `None`
-    /// if others are ahead. `has_space` is whether there is enough disk space to receive it concurrently
-    /// with others.
+    /// if others are ahead. `has_space` is whether there is enough disk space to receive it
+    /// concurrently with others.
     pub(crate) async fn permit(&self, has_space: bool) -> Option<OwnedSemaphorePermit> {
         let permit = async {
             let alone = !has_space || self.is_space_low();

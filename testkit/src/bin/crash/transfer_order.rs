@@ -14,7 +14,7 @@ pub(crate) enum Order {
     /// Responds with all transfers of a purse.
     List { purse: usize, timeout_ms: u64 },
     /// Increments the counter in this file under a lock. The response is a
-    /// [`Counted`](crate::transfer::counter::Counted).
+    /// `Counted`.
     Count { file: PathBuf, timeout_ms: u64 },
     /// Move a node's leaderships away and report whether it is safe to stop. For complete nodes
     /// only.

@@ -176,7 +176,7 @@ async fn finish(
         loaded.in_flight.remove(&number);
         match &result {
             Ok(appended) => {
-                drop(loaded.done.insert(number, (appended.last_seq, appended.position)))
+                loaded.done.insert(number, (appended.last_seq, appended.position));
             }
             Err(_) => drop(owner.entities.remove(&entity)),
         }

@@ -1,9 +1,9 @@
 //! A model of the log's allowed contents, derived from its responses and from what was read.
 //!
 //! A batch is *in flight* until it gets a response. Once it is acknowledged or seen by a reader, it
-//! is *committed* permanently. If it is rejected with [`CommitStatus::None`], it must never be seen. If
-//! its outcome is unknown, or it was in flight when the process stopped, it must be present
-//! completely or not at all; reading everything after a restart settles that permanently.
+//! is *committed* permanently. If it is rejected with [`CommitStatus::None`], it must never be
+//! seen. If its outcome is unknown, or it was in flight when the process stopped, it must be
+//! present completely or not at all; reading everything after a restart settles that permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -252,8 +252,8 @@ impl SimNetwork {
         self.shared.lock().ends.get(&node).is_some_and(|end| end.frozen)
     }
 
-    /// Calls `then` when the node sends its `n`th journal frame of [`Priority::Control`] from now. The
-    /// callback runs inside the sending call, when the frame is in flight and nothing else has
+    /// Calls `then` when the node sends its `n`th journal frame of [`Priority::Control`] from now.
+    /// The callback runs inside the sending call, when the frame is in flight and nothing else has
     /// happened yet.
     pub fn after_control(&self, node: NodeId, n: u64, then: impl FnOnce() + Send + 'static) {
         self.change(|state| drop(state.after_control.insert(node, (n.max(1), Box::new(then)))));

@@ -236,7 +236,8 @@ impl Maintenance {
         waits
     }
 
-    /// Like `request_release`, at most once per second, for use during a rewrite, which may take hours.
+    /// Like `request_release`, at most once per second, for use during a rewrite, which may take
+    /// hours.
     fn request_release_periodically(&self) {
         let mut last_requested = self.last_requested.lock().unwrap_or_else(PoisonError::into_inner);
         if last_requested.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
