@@ -56,7 +56,7 @@ cd "$root"
 # Install a private copy, so that later builds cannot replace the running binary. A seed reproduces
 # a run only with the same binary.
 build() {
-    cargo install --locked --path testkit --bin sim --features planted,quiet \
+    cargo install --locked --profile benchmark --path testkit --bin sim --features planted,quiet \
         --root "$out" --no-track --force "$@"
 }
 if [[ -z "$profdata" ]]; then

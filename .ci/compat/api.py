@@ -5,7 +5,6 @@ import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
 
 import listing
 from items import Crate, Key, namespace, variant
@@ -234,16 +233,11 @@ def holds(fact: Fact, facts: set[Fact]) -> bool:
     return False
 
 
-def required_features(
-    library: Library, fact: Fact, gate: str, accepted: list[str]
-) -> frozenset[str]:
+def required_features(library: Library, gate: str) -> frozenset[str]:
     """Returns the features with which a released fact must hold."""
     if TESTING_FEATURES.intersection(gate.split("+")):
         return frozenset(library.features)
-    # An impl disappears together with any type that it mentions.
-    mentioned = f"{fact.subject} {fact.text}" if fact.text.startswith("impl") else fact.subject
-    is_accepted = any(re.search(rf"\b{module}\b", mentioned) for module in accepted)
-    return library.enabled_by(*gate.split("+"), "default" if is_accepted else "")
+    return library.enabled_by(*gate.split("+"))
 
 
 def explain(fact: Fact, features: frozenset[str], facts: set[Fact], everything: set[Fact]) -> str:
@@ -259,8 +253,6 @@ def explain(fact: Fact, features: frozenset[str], facts: set[Fact], everything: 
 
 def check(metadata: Json, update: bool) -> list[str]:
     """Returns the broken facts. If there are none and `update` is set, lists the new ones."""
-    lines = Path(__file__).with_name("accepted-gates.txt").read_text().splitlines()
-    accepted = [line for line in lines if line and not line.startswith("#")]
     found = {library.name: library for library in libraries(metadata)}
     released = {name: listing.read(name) for name in found}
     problems = [
@@ -270,7 +262,7 @@ def check(metadata: Json, update: bool) -> list[str]:
     ]
 
     required = {
-        (name, fact): required_features(library, fact, gate, accepted)
+        (name, fact): required_features(library, gate)
         for name, library in found.items()
         for fact, gate in released[name].items()
     }
