@@ -360,7 +360,7 @@ async fn wrong_certificate_kind_is_rejected_at_startup() {
     let mut config = client(&site, 1);
     config.security = site.security(3);
     let error = Links::start(config).await.err().unwrap();
-    assert!(error.to_string().contains("this is duractor://tests/client/NAME"), "{error}");
+    assert!(error.to_string().contains("must name duractor://tests/client/NAME"), "{error}");
 }
 
 /// Returns the ports on 127.0.0.1 that this process listens on.

@@ -50,13 +50,13 @@ fn all_errors_are_reported_together() {
             .file("/does/not/exist.toml"),
     );
     for line in [
-        "cluster.shards = 0 (a.toml): allowed are 1 to 256",
+        "cluster.shards = 0 (a.toml): expected 1 to 256",
         "cluster.nmae (a.toml): unknown key; did you mean cluster.name?",
-        "node.number = 3 (a.toml): allowed are 1 to 2147483647",
-        "log.queue_bytes = 1.5 (a.toml): allowed are",
-        "timing.heartbeat_ms = soon (the variable DURACTOR_TIMING_HEARTBEAT_MS): allowed are 5 to",
-        "DURACTOR_NODE_NUMBR (the environment): there is no key",
-        "net.listen = nowhere (the flag --net-listen): allowed are HOST:PORT",
+        "node.number = 3 (a.toml): expected 1 to 2147483647",
+        "log.queue_bytes = 1.5 (a.toml): expected",
+        "timing.heartbeat_ms = soon (the variable DURACTOR_TIMING_HEARTBEAT_MS): expected 5 to",
+        "DURACTOR_NODE_NUMBR (the environment): this variable does not match any key",
+        "net.listen = nowhere (the flag --net-listen): expected HOST:PORT",
         "/does/not/exist.toml",
     ] {
         assert!(message.contains(line), "{line:?} is not in\n{message}");
@@ -71,7 +71,10 @@ fn legacy_seed_settings_are_rejected() {
             .text("a.toml", "discovery.env = \"SEEDS\"")
             .variables([("DURACTOR_SEEDS", "n1:7400")]),
     );
-    assert!(message.contains("DURACTOR_SEEDS (the environment): there is no key"), "{message}");
+    assert!(
+        message.contains("DURACTOR_SEEDS (the environment): this variable does not match any key"),
+        "{message}"
+    );
     assert!(
         message.contains("set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"),
         "{message}"

@@ -59,7 +59,7 @@ async fn cluster_can_be_formed_only_once() {
     let mut alone = place.parts(3);
     alone.discovery.clear();
     let Err(error) = Cluster::bootstrap_with(alone.clone()).await else { panic!("formed") };
-    assert!(error.to_string().contains("letter.txt is there"), "{error}");
+    assert!(error.to_string().contains("it contains letter.txt"), "{error}");
     let Err(error) = Cluster::start_with(alone).await else { panic!("started") };
     assert!(matches!(error, ClusterError::NotEmpty { .. }), "{error}");
     cluster.shutdown().await;
@@ -443,7 +443,7 @@ async fn disk_of_another_cluster_is_rejected() {
         .await
         .expect_err("a node of another cluster should be rejected")
         .to_string();
-    assert!(rejected.contains("is of cluster \"test\" with id"), "{rejected}");
+    assert!(rejected.contains("belongs to cluster \"test\" with id"), "{rejected}");
     assert!(stranger.transport().peers().is_empty());
     assert!(clusters.iter().all(|cluster| cluster.transport().peers().len() == 1));
     // The foreign node rejects the members too, which must not keep them from working.

@@ -597,7 +597,7 @@ fn leadership_drain_keeps_replicas() {
     model.drain(member(2), DrainMode::Leaderships).expect("three others are up");
     let status = drain_status(&model.state, &model.view, member(2)).expect("the node is draining");
     assert!(
-        !status.done && !status.safe_to_stop && status.why.starts_with("it leads"),
+        !status.done && !status.safe_to_stop && status.why.starts_with("the node still leads"),
         "{status:?}"
     );
     model.settle();

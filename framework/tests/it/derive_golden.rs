@@ -77,7 +77,7 @@ fn each_version_must_have_a_row() {
 fn mismatching_upcast_is_detected() {
     let text = failure(&[ADDED, (&[Changed::Added { by: 3 }], "Added", 1, "02"), RESET]);
     assert!(text.contains("decode to [\"Added\" version 2: \"04\"]"), "{text}");
-    assert!(text.contains("says [\"Added\" version 2: \"06\"]"), "{text}");
+    assert!(text.contains("expects [\"Added\" version 2: \"06\"]"), "{text}");
 }
 
 #[test]

@@ -461,7 +461,7 @@ fn test_whose_transactions_never_commit_fails() {
         let _ = forwarded.await;
     });
     let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("an effect that has deliveries or reminders"), "{what}");
+    assert!(what.contains("an effect with deliveries or reminders"), "{what}");
     let text = failure_message(|| {
         pockets().seeds(1).test("the_test", async |world: World| {
             (1..=3).for_each(|node| world.crash(node));

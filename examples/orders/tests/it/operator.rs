@@ -104,7 +104,7 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
         output
     };
     // The cluster is balanced.
-    let (nothing, held) = (": 0 of 12 shards move\n", "must be: the night\n");
+    let (nothing, held) = (": 0 of 12 shards move\n", "are executed: the night\n");
     assert!(output(&["plan"]).await.ends_with(nothing));
     assert!(output(&["pause", "--reason", "the night"]).await.ends_with(held));
     assert!(
@@ -200,7 +200,7 @@ async fn force_requires_stopped_node_and_confirmation() {
     assert!(code == Some(1) && error.contains("is in use by another process"), "{error}");
     node.kill().await.unwrap();
     let (code, _, error) = force("yes").await;
-    assert!(code == Some(1) && error.contains("confirm it with the text \"one/1\""), "{error}");
+    assert!(code == Some(1) && error.contains("confirm with the text \"one/1\""), "{error}");
     let (code, output, error) = force("one/1").await;
     assert_eq!(code, Some(0), "{error}");
     assert!(output.starts_with("node 1 is the only member of a new cluster: start it"), "{output}");
@@ -212,7 +212,7 @@ async fn exit_code_says_whether_command_may_have_taken_effect() {
     let closed_port = format!("http://{}", free_addresses(1).unwrap()[0]);
     let (code, _, error) = change("drain", "1", "a new disk", &closed_port).await;
     assert_eq!(code, Some(1), "{error}");
-    assert!(error.contains("unreachable"), "{error}");
+    assert!(error.contains("cannot be reached"), "{error}");
 
     // A server that accepts the request and then closes the connection.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -176,7 +176,7 @@ mod tests {
             let longer = [bytes.as_slice(), b"\0"].concat();
             assert!(Frame::decode(&longer).is_err());
         }
-        assert!(Frame::decode(b"\x02\x02\x07\x01").unwrap_err().contains("version is 2"));
+        assert!(Frame::decode(b"\x02\x02\x07\x01").unwrap_err().contains("protocol version 2"));
         assert!(Frame::decode(b"\x01\x09\x07\x01").unwrap_err().contains("kind 9"));
     }
 }

@@ -104,7 +104,7 @@ fn reply_in_different_order_is_explained() {
     let settings = EntitySettings::default();
     assert_eq!(wrong(Pages, vec![1, 2], &[], &settings), None);
     let what = wrong(Pages, vec![2, 1], &[], &settings).expect("the order differs");
-    assert!(what.contains("answered [2, 1], decided [1, 2]\nThe elements are the same"), "{what}");
+    assert!(what.contains("replied [2, 1], decided [1, 2]\nThe elements are the same"), "{what}");
 }
 
 /// Cause: the check required each request to be in the journal once, regardless of the
