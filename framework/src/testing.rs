@@ -135,12 +135,12 @@ pub fn decide<E: Handle<C>, C: Command>(
     command: C,
     context: &Context,
 ) -> Result<Decided<E>, CodecError> {
-    let Effect { effect, reply: answer } = entity.handle(state, command, context);
+    let Effect { effect, reply: reply_result } = entity.handle(state, command, context);
     let follow_ups = !effect.requests.is_empty();
     let writes = |request: &SystemRequest| !matches!(request, SystemRequest::CancelReminder { .. });
     let writes = !effect.events.is_empty() || effect.requests.iter().any(writes);
     let events = effect.events.into_typed::<E::Event>();
-    let reply = match answer {
+    let reply = match reply_result {
         ReplySource::Ready(reply) => reply,
         ReplySource::From(reply) => {
             let mut after = decode_state::<E>(&encode_state::<E>(state)?)?;

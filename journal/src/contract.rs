@@ -135,17 +135,17 @@ macro_rules! journal_contract_cases {
             events_are_numbered_without_gaps
             a_batch_is_written_whole_or_not_at_all
             readers_never_see_part_of_a_batch
-            a_wrong_expected_seq_is_refused
+            wrong_expected_seq_is_rejected
             batches_of_one_entity_are_pipelined
             an_append_is_taken_up_by_the_call
             completions_come_in_commit_order
-            a_refused_batch_takes_those_after_it_along
+            rejected_batch_fails_later_batches
             a_stale_epoch_cannot_append
             a_claim_settles_what_came_before
             a_stale_epoch_cannot_delete
             claims_give_growing_terms
             shards_are_claimed_apart
-            an_unknown_shard_is_refused
+            unknown_shard_is_rejected
             concurrent_appenders_on_many_entities
             concurrent_appenders_on_one_entity
             batches_go_together_or_not_at_all
@@ -156,8 +156,8 @@ macro_rules! journal_contract_cases {
             the_largest_payload_fits_and_no_larger
             an_event_may_have_no_payload
             the_fullest_batch_fits_and_no_fuller
-            a_batch_of_too_many_bytes_is_refused
-            malformed_batches_are_refused
+            oversized_batch_is_rejected
+            malformed_batches_are_rejected
             replay_gives_the_range_asked_for
             an_unknown_entity_has_nothing
             ten_thousand_events_in_order
@@ -165,8 +165,8 @@ macro_rules! journal_contract_cases {
             deleted_events_are_not_replayed
             deleting_beyond_the_end_deletes_what_is_there
             deleting_leaves_other_entities_alone
-            deletions_are_told_of_a_shard
-            entities_are_told_in_order
+            deletions_are_listed_per_shard
+            entities_are_listed_in_order
             records_come_back_as_written
             any_key_has_its_own_stream
             an_acknowledged_event_is_read_at_once

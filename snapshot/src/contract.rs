@@ -31,7 +31,7 @@ macro_rules! snapshot_store_contract {
             none_for_unknown, none_for_too_old_criteria, the_newest, bounded_by_seq,
             bounded_by_timestamp, overwrite_at_the_same_seq, delete_one, delete_a_range,
             a_mismatched_timestamp_deletes_nothing, delete_of_an_unknown_entity,
-            retention_keeps_the_newest, retention_says_the_oldest_left, retention_is_per_entity,
+            retention_keeps_the_newest, retention_reports_oldest_remaining, retention_is_per_entity,
             many_entities_in_one_save, one_entity_twice_in_one_save, an_empty_save,
             states_of_all_sizes, a_state_that_is_too_large, everything_round_trips,
             entities_that_are_alike, the_greatest_sequence_number, concurrent_saves,
@@ -196,7 +196,7 @@ pub async fn retention_keeps_the_newest<S: Subject>() {
 }
 
 /// A save returns the oldest remaining snapshot.
-pub async fn retention_says_the_oldest_left<S: Subject>() {
+pub async fn retention_reports_oldest_remaining<S: Subject>() {
     let (_subject, store, entity) = store_with::<S>(&[1, 5]).await;
     let saved = store.save(vec![snap(&entity, 9)], Retention::All).await;
     assert_eq!(saved, Ok(vec![Saved { oldest: Seq(1) }]));
@@ -390,3 +390,7 @@ pub async fn closed<S: Subject>() {
     let rejected = store.save(vec![snap(&entity, 5)], Retention::All).await;
     assert_eq!(rejected, Err(SnapshotError::Closed));
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::retention_reports_oldest_remaining as retention_says_the_oldest_left;

@@ -112,7 +112,7 @@ mod tests {
     fn panic_while_decoding_rejects_command() {
         let (sender, received) = mpsc::channel();
         let entity = EntityId::new("sum", "a").expect("valid");
-        let reply = RemoteReply::new(entity, move |answer| drop(sender.send(answer)));
+        let reply = RemoteReply::new(entity, move |reply_result| drop(sender.send(reply_result)));
         let (payload, options) = (Bytes::new(), Options::default());
         let read =
             door(&*crate::entity::erased::erase(Sum.into()), "Add").expect("a known command");

@@ -193,8 +193,8 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn send(self: Box<Self>) -> Option<Sent> {
-        let answer = match self.stage {
-            Stage::Settled(answer) => answer,
+        let reply_result = match self.stage {
+            Stage::Settled(reply_result) => reply_result,
             Stage::Repeated(reply) => {
                 if let Some(Reply::RemoteReply(remote)) = self.reply {
                     remote.send(Ok(reply.unwrap_or_default()));
@@ -203,19 +203,20 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             }
             _ => return None,
         };
-        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Rejected };
-        match (self.reply, answer) {
-            (Some(Reply::Local(reply)), answer) => {
-                Some(reply.send(answer).map_or(Sent::DeadLettered, |()| sent))
+        let sent = if reply_result.is_ok() { Sent::Replied } else { Sent::Rejected };
+        match (self.reply, reply_result) {
+            (Some(Reply::Local(reply)), reply_result) => {
+                Some(reply.send(reply_result).map_or(Sent::DeadLettered, |()| sent))
             }
-            (Some(Reply::RemoteReply(remote)), answer) => {
+            (Some(Reply::RemoteReply(remote)), reply_result) => {
                 // The command was executed, even if its reply cannot be encoded.
                 let report_lost = |error: CodecError| {
                     let (entity, command) = (remote.entity.clone(), C::NAME);
                     tracing::error!(%entity, command, %error, "cannot encode the reply for a remote caller");
                     AskError::Lost { entity }
                 };
-                let bytes = answer.and_then(|reply| encode_reply::<C>(&reply).map_err(report_lost));
+                let bytes =
+                    reply_result.and_then(|reply| encode_reply::<C>(&reply).map_err(report_lost));
                 remote.send(bytes);
                 // A remote caller does not report that it stopped waiting, but it stops at its
                 // deadline.

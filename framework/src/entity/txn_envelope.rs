@@ -29,7 +29,7 @@ pub(crate) struct StepEnvelope {
     step: Option<Step>,
     name: &'static str,
     options: Options,
-    answer: Option<Result<Bytes, AskError>>,
+    reply_result: Option<Result<Bytes, AskError>>,
     reply: Option<RemoteReply>,
 }
 
@@ -40,7 +40,7 @@ impl StepEnvelope {
         options: Options,
         reply: Option<RemoteReply>,
     ) -> BoxEnvelope {
-        Box::new(Self { step: Some(step), name, options, answer: None, reply })
+        Box::new(Self { step: Some(step), name, options, reply_result: None, reply })
     }
 }
 
@@ -78,20 +78,20 @@ impl Envelope for StepEnvelope {
     fn recall(&mut self, _: &[u8]) {}
 
     fn repeat(&mut self, reply: Option<Bytes>) {
-        self.answer = Some(Ok(reply.unwrap_or_default()));
+        self.reply_result = Some(Ok(reply.unwrap_or_default()));
     }
 
     fn reject(&mut self, error: AskError) {
-        self.answer = Some(Err(error));
+        self.reply_result = Some(Err(error));
     }
 
     fn send(self: Box<Self>) -> Option<Sent> {
-        let answer = self.answer?;
-        let sent = if answer.is_ok() { Sent::Replied } else { Sent::Rejected };
+        let reply_result = self.reply_result?;
+        let sent = if reply_result.is_ok() { Sent::Replied } else { Sent::Rejected };
         match self.reply {
-            Some(reply) => reply.send(answer),
+            Some(reply) => reply.send(reply_result),
             None => {
-                if let Err(error) = answer {
+                if let Err(error) = reply_result {
                     tracing::debug!(step = self.name, %error, "transaction step was rejected");
                 }
             }

@@ -33,7 +33,7 @@ use crate::{
         ownership_watcher::{AllKinds, OwnershipWatcher},
         remote_inspect,
         supervisor::{Root, RootMessage, actor_error, start_root, start_shard},
-        wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups as keep_agenda},
+        wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
     services::{
         coordination::SessionOptions,
@@ -166,7 +166,7 @@ pub(super) async fn assemble(
     }
     for shard in (0..shared.journal.shards()).filter(|_| !quiet).map(ShardId) {
         let nothing = empty_index_epoch(&shared, &agendas, shard).await;
-        let wakeup_task = keep_agenda(shared.clone(), agendas.clone(), shard, nothing);
+        let wakeup_task = run_wakeups(shared.clone(), agendas.clone(), shard, nothing);
         let wakeup_task = tokio::spawn(wakeup_task);
         root.cast(RootMessage::Keep(AbortOnDrop::new(&wakeup_task))).map_err(actor_error)?;
     }

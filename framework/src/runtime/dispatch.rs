@@ -137,16 +137,18 @@ impl<'a> EncodedCommand<'a> {
     async fn here(&mut self) -> Result<Bytes, AskError> {
         self.way.try_local();
         let (sender, receiver) = oneshot::channel();
-        let reply = RemoteReply::new(self.to.clone(), move |answer| {
+        let reply = RemoteReply::new(self.to.clone(), move |reply_result| {
             // A caller that stopped waiting will retry.
-            let _ = sender.send(answer);
+            let _ = sender.send(reply_result);
         });
         let Call { command, version, payload } = self.call.clone();
         let (entity, options) = (self.to.clone(), self.options.clone());
         let host = self.shared.host.get().ok_or(AskError::ShuttingDown)?;
         host.inbound(InboundCommand { entity, command, version, payload, options, reply });
         match timeout_at(self.deadline, receiver).await {
-            Ok(answer) => answer.unwrap_or(Err(AskError::Lost { entity: self.to.clone() })),
+            Ok(reply_result) => {
+                reply_result.unwrap_or(Err(AskError::Lost { entity: self.to.clone() }))
+            }
             Err(_) => Err(AskError::Timeout { entity: self.to.clone() }),
         }
     }

@@ -463,9 +463,9 @@ fn offer<E: Handle<C>, C: Command>(
     options: Options,
 ) -> Result<ReplyReceiver<C>, AskError> {
     check_known::<E, C>()?;
-    let (reply, answer) = oneshot::channel();
+    let (reply, reply_result) = oneshot::channel();
     kind.offer(id, asked::<E, C>(command, options, reply))?;
-    Ok(answer)
+    Ok(reply_result)
 }
 
 async fn await_reply<R>(

@@ -165,9 +165,9 @@ fn read_part(
         return Err(AskError::UnknownCommand { kind: kind.name().to_owned(), command });
     };
     let (tell, mut decode_result) = oneshot::channel();
-    let reply = RemoteReply::new(entity.clone(), move |answer| {
+    let reply = RemoteReply::new(entity.clone(), move |reply_result| {
         // Read below if the command fails to decode, and otherwise unused.
-        let _ = tell.send(answer);
+        let _ = tell.send(reply_result);
     });
     door(RawCommand { version, payload, options: options.clone(), reply }).ok_or_else(|| {
         let decode_result = decode_result.try_recv().ok().and_then(Result::err);
@@ -184,15 +184,18 @@ fn recall_if_undecodable(
     reply: RemoteReply,
 ) -> RemoteReply {
     let (kind, id) = (kind.clone(), entity.clone());
-    RemoteReply::new(entity.clone(), move |answer: Result<Bytes, AskError>| match answer {
-        Err(error) if is_unreadable(&error) => {
-            spawn(Box::pin(async move {
-                let before = previous_reply(&kind, &id, origin).await;
-                reply.send(before.and_then(|reply| reply.ok_or(error)));
-            }));
-        }
-        answer => reply.send(answer),
-    })
+    RemoteReply::new(
+        entity.clone(),
+        move |reply_result: Result<Bytes, AskError>| match reply_result {
+            Err(error) if is_unreadable(&error) => {
+                spawn(Box::pin(async move {
+                    let before = previous_reply(&kind, &id, origin).await;
+                    reply.send(before.and_then(|reply| reply.ok_or(error)));
+                }));
+            }
+            reply_result => reply.send(reply_result),
+        },
+    )
 }
 
 /// Returns the reply to a delivery that was already executed, or `None` if it was not.

@@ -71,7 +71,7 @@ pub async fn readers_never_see_part_of_a_batch<P: Provider>(provider: &P) {
 
 /// An expected sequence number that is too low, too high, or nonzero for an entity without events
 /// is rejected. The error reports the actual number, and nothing is written.
-pub async fn a_wrong_expected_seq_is_refused<P: Provider>(provider: &P) {
+pub async fn wrong_expected_seq_is_rejected<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (id, unknown) = (entity("a"), entity("unknown"));
     kit.append(&id, 0, 3).await;
@@ -157,7 +157,7 @@ pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
 }
 
 /// Batches that were pipelined after a rejected batch also fail, and earlier ones are written.
-pub async fn a_refused_batch_takes_those_after_it_along<P: Provider>(provider: &P) {
+pub async fn rejected_batch_fails_later_batches<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (id, other) = (entity("a"), entity("b"));
     let too_large = sized_event(kit.journal().limits().max_payload_bytes + 1);
@@ -268,7 +268,7 @@ pub async fn shards_are_claimed_apart<P: Provider>(provider: &P) {
 }
 
 /// Shards are numbered from 0, so an id equal to or above the shard count is rejected.
-pub async fn an_unknown_shard_is_refused<P: Provider>(provider: &P) {
+pub async fn unknown_shard_is_rejected<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     for beyond in [kit.journal().shards(), u16::MAX] {
         let error = expect_rejected(kit.journal().claim(ShardId(beyond)).await);
@@ -342,3 +342,11 @@ pub async fn concurrent_appenders_on_one_entity<P: Provider>(provider: &P) {
         }
     }
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::{
+    rejected_batch_fails_later_batches as a_refused_batch_takes_those_after_it_along,
+    unknown_shard_is_rejected as an_unknown_shard_is_refused,
+    wrong_expected_seq_is_rejected as a_wrong_expected_seq_is_refused,
+};

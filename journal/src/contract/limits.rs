@@ -67,7 +67,7 @@ pub async fn the_fullest_batch_fits_and_no_fuller<P: Provider>(provider: &P) {
 
 /// A batch is rejected if its events fit individually but not together, or if its reply is too
 /// large.
-pub async fn a_batch_of_too_many_bytes_is_refused<P: Provider>(provider: &P) {
+pub async fn oversized_batch_is_rejected<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let limits = kit.journal().limits();
     let mut batch = kit.batch(&entity("heavy"), 0, Vec::new());
@@ -91,7 +91,7 @@ pub async fn a_batch_of_too_many_bytes_is_refused<P: Provider>(provider: &P) {
 
 /// Empty batches, empty names, and overlong names, tags and metadata are rejected. Maximum-length
 /// strings are accepted.
-pub async fn malformed_batches_are_refused<P: Provider>(provider: &P) {
+pub async fn malformed_batches_are_rejected<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let id = entity("malformed");
     let longest = "n".repeat(MAX_NAME_BYTES);
@@ -116,3 +116,10 @@ pub async fn malformed_batches_are_refused<P: Provider>(provider: &P) {
     }
     assert_round_trips(&kit, &id, vec![event(&longest, &longest, &longest, &longest)]).await;
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::{
+    malformed_batches_are_rejected as malformed_batches_are_refused,
+    oversized_batch_is_rejected as a_batch_of_too_many_bytes_is_refused,
+};

@@ -178,7 +178,7 @@ pub(super) fn rich_event(n: u64) -> NewEvent {
 
 /// `deletions` lists each entity of the shard that has deleted events once, with its deletion
 /// point, and no entity of another shard.
-pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
+pub async fn deletions_are_listed_per_shard<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (ours, others) =
         (kit.entities_in_shard(ShardId(0), 5), kit.entities_in_shard(ShardId(1), 2));
@@ -208,7 +208,7 @@ pub async fn deletions_are_told_of_a_shard<P: Provider>(provider: &P) {
 
 /// `entities` lists each entity of the shard that ever had an event once, for any page size, and no
 /// entity of another shard.
-pub async fn entities_are_told_in_order<P: Provider>(provider: &P) {
+pub async fn entities_are_listed_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let (mut ours, others) =
         (kit.entities_in_shard(ShardId(0), 6), kit.entities_in_shard(ShardId(1), 2));
@@ -392,3 +392,10 @@ pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     }
     kit.assert_drained(&mut tail, ShardId(0), "maintained").await;
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::{
+    deletions_are_listed_per_shard as deletions_are_told_of_a_shard,
+    entities_are_listed_in_order as entities_are_told_in_order,
+};

@@ -194,7 +194,7 @@ impl CrashDisk {
     /// Sets the free space in bytes. `None` means unlimited.
     ///
     /// Unlike with [`Fault::Capacity`], a file uses its full length until it is removed.
-    pub fn set_room(&self, free_space: Option<usize>) {
+    pub fn set_free_space(&self, free_space: Option<usize>) {
         let mut state = self.state();
         state.max_total_len = free_space.map(|free_space| state.total_len() + free_space);
     }
@@ -390,7 +390,7 @@ impl Disk for CrashDisk {
         Ok(Box::new(Lock { disk: self.clone(), path: path.into() }))
     }
 
-    fn check_room(&self, _: &Path, bytes: u64) -> io::Result<()> {
+    fn check_space(&self, _: &Path, bytes: u64) -> io::Result<()> {
         self.state().check_space(bytes)
     }
 }

@@ -53,7 +53,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Fails with [`io::ErrorKind::StorageFull`] if the system reports less than `bytes` of free
     /// disk space for `dir`. If the system does not report free space, this succeeds and a later
     /// write reveals the shortage.
-    fn check_room(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+    fn check_space(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let _ = (dir, bytes);
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Disk for StdDisk {
     }
 
     #[cfg(target_os = "linux")]
-    fn check_room(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+    fn check_space(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let Ok(disk) = rustix::fs::statvfs(dir) else { return Ok(()) };
         // Reserved blocks are available only to root, which can write until the last block is used.
         let root = rustix::process::geteuid().is_root();

@@ -438,7 +438,7 @@ impl GroupLog {
         let shared = &self.shared;
         let here = shared.files.now().bytes_of(self.group.shard).max(shared.config.segment_bytes);
         let all = here.saturating_mul(shared.config.shards.into());
-        let space = shared.env.disk.check_room(shared.dir(), all);
+        let space = shared.env.disk.check_space(shared.dir(), all);
         shared.full.copies.permit(space.is_ok()).await
     }
 

@@ -29,7 +29,7 @@
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
 //! | `supervisor.rs` | the supervisor of a node's replicas |
 //! | `repair_worker.rs` | the worker that replaces files reported as damaged |
-//! | `journal.rs` | `LogJournal`, the journal implementation built on all of these |
+//! | `journal/` | `LogJournal`, the journal implementation built on all of these |
 
 pub(crate) mod actor;
 pub(crate) mod checkpoint;

@@ -90,7 +90,7 @@ macro_rules! transport_contract {
             an_unknown_peer_is_not_connected
             the_longest_frames_fit_and_no_longer
             bulk_does_not_hold_up_control
-            a_new_receiver_is_told_who_is_up
+            new_receiver_learns_of_connected_peers
             forgetting_gives_up_the_link
             both_reach_each_other_over_one_session
             a_peer_is_reached_when_it_comes

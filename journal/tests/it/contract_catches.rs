@@ -607,13 +607,13 @@ async fn correct_journal_passes() {
 }
 
 catches! {
-    accepting_a_wrong_seq: AcceptsWrongSeq => a_wrong_expected_seq_is_refused agrees_with_a_model;
+    accepting_a_wrong_seq: AcceptsWrongSeq => wrong_expected_seq_is_rejected agrees_with_a_model;
     ignoring_the_epoch_of_appends: AppendIgnoresEpoch => a_stale_epoch_cannot_append agrees_with_a_model;
     ignoring_the_epoch_of_deletes: DeleteIgnoresEpoch => a_stale_epoch_cannot_delete agrees_with_a_model;
     losing_the_last_event_of_a_batch: LosesLastEventOfBatch => events_are_numbered_without_gaps agrees_with_a_model;
     losing_an_event_in_replay: ReplayLosesEventOfBatch => ten_thousand_events_in_order agrees_with_a_model;
-    writing_part_of_a_refused_batch: WritesPartOfRejectedBatch => a_batch_is_written_whole_or_not_at_all;
-    going_on_after_a_refused_batch: SkipsRejectedInPipeline => a_refused_batch_takes_those_after_it_along;
+    writing_part_of_a_rejected_batch: WritesPartOfRejectedBatch => a_batch_is_written_whole_or_not_at_all;
+    continuing_after_a_rejected_batch: SkipsRejectedInPipeline => rejected_batch_fails_later_batches;
     splitting_batches: SplitsBatches => readers_never_see_part_of_a_batch;
     tail_giving_a_record_twice: TailGivesTwice => tail_gives_each_record_once_in_order agrees_with_a_model;
     tail_including_its_start: TailIncludesItsStart => tail_starts_after_any_position agrees_with_a_model;
@@ -623,9 +623,9 @@ catches! {
     tail_losing_a_record: TailLosesRecord => tail_gives_each_record_once_in_order tail_under_concurrent_writers agrees_with_a_model;
     head_forgetting_after_delete: HeadForgetsAfterDelete => deleting_everything_keeps_the_head agrees_with_a_model;
     forgetting_a_delete: DeleteForgotten => deleting_everything_keeps_the_head;
-    telling_deletions_of_all_shards: DeletionsOfAllShards => deletions_are_told_of_a_shard;
-    forgetting_deletions: DeletionsForgotten => deletions_are_told_of_a_shard;
-    forgetting_entities_without_events: EntitiesForgetDeleted => entities_are_told_in_order;
+    listing_deletions_of_all_shards: DeletionsOfAllShards => deletions_are_listed_per_shard;
+    forgetting_deletions: DeletionsForgotten => deletions_are_listed_per_shard;
+    forgetting_entities_without_events: EntitiesForgetDeleted => entities_are_listed_in_order;
     ignoring_deletes_beyond_the_end: DeleteBeyondEndSticks => deleting_beyond_the_end_deletes_what_is_there;
     replaying_deleted_events: DeletedAreReplayed => deleted_events_are_not_replayed agrees_with_a_model;
     excluding_the_end_of_a_range: RangeEndIsExclusive => replay_gives_the_range_asked_for agrees_with_a_model;

@@ -490,7 +490,7 @@ async fn frame_from_later_release_is_not_a_torn_tail() {
 
 /// Runs this test binary again as a second process.
 #[tokio::test]
-async fn a_second_process_is_told_that_the_log_is_in_use() {
+async fn second_process_cannot_open_the_log() {
     const DIR: &str = "DURACTOR_TEST_LOCKED_DIR";
     if let Some(dir) = std::env::var_os(DIR) {
         let rejected = try_open(Path::new(&dir)).await.err().expect("refused");
@@ -501,7 +501,7 @@ async fn a_second_process_is_told_that_the_log_is_in_use() {
     let journal = open(dir.path()).await;
     let run = || {
         Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "log_files::a_second_process_is_told_that_the_log_is_in_use"])
+            .args(["--exact", "log_files::second_process_cannot_open_the_log"])
             .env(DIR, dir.path())
             .output()
             .expect("a second process")
@@ -519,9 +519,9 @@ async fn a_second_process_is_told_that_the_log_is_in_use() {
 #[test]
 fn free_space_check_reports_full_disk() {
     let dir = tempfile::tempdir().expect("a directory");
-    let full = StdDisk.check_room(dir.path(), u64::MAX).expect_err("no disk has that much space");
+    let full = StdDisk.check_space(dir.path(), u64::MAX).expect_err("no disk has that much space");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-    StdDisk.check_room(dir.path(), 1).expect("one byte is free");
+    StdDisk.check_space(dir.path(), 1).expect("one byte is free");
 }
 
 /// Cause: the log keeps all its files open, and the usual soft limit is 1,024 per process.

@@ -240,6 +240,6 @@ catches! {
     a_frame_after_the_end: FrameAfterDown by up_comes_before_frames_and_down_after;
     a_frame_before_the_beginning: FrameBeforeUp by up_comes_before_frames_and_down_after;
     sessions_with_the_same_number: OldSessionNumber by a_restarted_peer_gets_a_new_session;
-    a_new_receiver_that_is_not_told: NewReceiverNotNotified by a_new_receiver_is_told_who_is_up;
+    not_notifying_a_new_receiver: NewReceiverNotNotified by new_receiver_learns_of_connected_peers;
     an_address_that_is_not_forgotten: ForgetsNothing by forgetting_gives_up_the_link;
 }

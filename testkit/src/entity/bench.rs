@@ -145,17 +145,17 @@ impl<E: EventSourced> Harness<E> {
     {
         let (reply_tx, coming) = oneshot::channel();
         let (check, failures) = (self.off.is_on(Check::Replies), self.failures.clone());
-        let answer = ask.into_future();
+        let reply_result = ask.into_future();
         let task = tokio::spawn(async move {
-            let answer = match answer.await {
+            let reply_result = match reply_result.await {
                 Ok(reply) if check => checks::reply::<C>(&reply).or_else(|failure| {
                     failures.lock().unwrap_or_else(PoisonError::into_inner).push(failure);
                     Ok(reply)
                 }),
-                answer => answer,
+                reply_result => reply_result,
             };
             // The test may have dropped the result of `run`.
-            let _ = reply_tx.send(answer);
+            let _ = reply_tx.send(reply_result);
         });
         (task, coming)
     }

@@ -180,13 +180,13 @@ pub(super) async fn serve(
     while let Some(text) = requests.next_line().await? {
         let Numbered { id, body } = serde_json::from_str::<Numbered<Request>>(&text)?;
         let stop = matches!(body, Request::Stop);
-        let answer = response(node.clone(), id, body, replies.clone());
+        let responding = respond(node.clone(), id, body, replies.clone());
         if stop {
-            answer.await;
+            responding.await;
             writing.await?;
             break;
         }
-        tokio::spawn(answer);
+        tokio::spawn(responding);
     }
     Ok(())
 }
@@ -200,7 +200,7 @@ enum Then {
     End,
 }
 
-async fn response(
+async fn respond(
     node: Arc<dyn Serve>,
     id: u64,
     request: Request,

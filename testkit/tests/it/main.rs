@@ -1,6 +1,9 @@
 //! All integration tests in one binary, so that it is built once and tests from all files run in
 //! parallel.
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 mod cluster;
 mod consistency;
 mod consistency_regressions;
@@ -10,7 +13,7 @@ mod disk_engine;
 mod disk_faults;
 mod entity;
 mod entity_faults;
-mod hand_over;
+mod handoff;
 mod layers;
 mod nodes;
 mod outside;

@@ -787,13 +787,13 @@ static RUNS: AtomicU64 = AtomicU64::new(0);
 
 #[sim_test(app, seeds = 1)]
 #[ignore = "fails when its runs are compared; run by the next test"]
-async fn what_is_said_is_another_each_time(world: World) {
+async fn trace_differs_between_runs(world: World) {
     world.trace(format!("this is run {}", RUNS.fetch_add(1, Ordering::Relaxed)));
 }
 
 #[test]
 fn sim_twice_compares_two_runs() {
-    let printed = run_with_env("sim::what_is_said_is_another_each_time", [("SIM_TWICE", "1")]);
+    let printed = run_with_env("sim::trace_differs_between_runs", [("SIM_TWICE", "1")]);
     for part in ["two runs of the seed differ, first in\n", "this is run 0\n", "this is run 1\n"] {
         assert!(printed.contains(part), "{printed}");
     }
@@ -805,7 +805,7 @@ const ORDER: &str = "the order is";
 /// Prints a map's key order after a command was handled and a node has recovered.
 #[sim_test(app, seeds = 3)]
 #[ignore = "run by the next test, in separate processes"]
-async fn orders_are_said(world: World) {
+async fn traces_hash_map_order(world: World) {
     world
         .ask::<Account, _>("red", Deposit { cents: 1 })
         .await
@@ -825,7 +825,7 @@ fn hash_map_order_is_derived_from_seed() {
     let orders = |printed: String| -> Vec<String> {
         printed.lines().filter_map(|line| Some(line.split_once(ORDER)?.1.to_owned())).collect()
     };
-    let test = "sim::orders_are_said";
+    let test = "sim::traces_hash_map_order";
     let all = orders(run_with_env(test, [("SIM_THREADS", "1")]));
     assert_eq!(
         all.iter().collect::<BTreeSet<_>>().len(),

@@ -312,7 +312,7 @@ fn sim_results_are_independent_of_process_count() {
 }
 
 #[test]
-fn sim_says_which_planted_bugs_it_found() {
+fn sim_reports_the_planted_bugs_it_found() {
     let (rows, good) = sim("--scenario log --planted ack-before-fsync --seeds 200 --json");
     let all = rows.last().expect("a summary");
     assert!(good, "{rows:?}");

@@ -32,7 +32,7 @@ use crate::{
         planner::{
             balance::{Balancer, Rules},
             balance_status::{digest, overview},
-            health::{HealthTracker, Rules as SickRules},
+            health::{HealthTracker, Rules as HealthRules},
             moves::MoveTracker,
             plan::{Step, plan},
         },
@@ -313,7 +313,7 @@ impl ManagerState {
     fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let unhealthy = self.health.look(state, view, SickRules::default(), now_ms);
+        let unhealthy = self.health.look(state, view, HealthRules::default(), now_ms);
         for (member, reason) in
             unhealthy.iter().filter(|(member, _)| !view.sick.contains_key(member))
         {

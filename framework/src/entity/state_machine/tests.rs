@@ -124,9 +124,9 @@ impl Harness {
         C: Command<Reply = u64>,
         Sum: Handle<C>,
     {
-        let (reply, answer) = oneshot::channel();
+        let (reply, reply_result) = oneshot::channel();
         let envelope = asked::<Sum, C>(command, options, reply);
-        (self.core.command(&self.rules, Timestamp(7), envelope).0, answer)
+        (self.core.command(&self.rules, Timestamp(7), envelope).0, reply_result)
     }
 
     fn add(&mut self, by: u8) -> (PendingBatch, ReplyReceiver) {

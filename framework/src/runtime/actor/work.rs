@@ -238,9 +238,9 @@ async fn offer(mailbox: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(
         });
     };
     let (result_tx, result_rx) = oneshot::channel();
-    let reply = RemoteReply::new(id.clone(), move |answer: Result<Bytes, AskError>| {
+    let reply = RemoteReply::new(id.clone(), move |reply_result: Result<Bytes, AskError>| {
         // The receiver has been dropped if the incarnation has ended.
-        let _ = result_tx.send(answer.map(drop));
+        let _ = result_tx.send(reply_result.map(drop));
     });
     let options = Options { origin: Some(Box::new(origin.clone())), ..Options::default() };
     // If the command cannot be decoded, `result_rx` receives the error.

@@ -110,7 +110,9 @@ impl Wakeups {
         let (Some(of), Some(kind)) = (self.of(shard), self.kind.upgrade()) else {
             return done(Err(AskError::ShuttingDown));
         };
-        let reply = RemoteReply::new(of.wakeup_index.clone(), move |answer| done(answer.map(drop)));
+        let reply = RemoteReply::new(of.wakeup_index.clone(), move |reply_result| {
+            done(reply_result.map(drop))
+        });
         let envelope = remote::<WakeupIndex, C>(command, Options::default(), reply);
         if let Err(RejectedCommand { error, mut envelope }) = kind.offer(&of.wakeup_index, envelope)
         {

@@ -322,19 +322,20 @@ impl Router {
             let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
             Relay { entity, command, version, payload, options: options.clone() }
         });
-        let reply = RemoteReply::new(entity.clone(), move |answer: Result<Bytes, AskError>| {
-            let reported =
-                |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
-            let Some(router) = router.upgrade() else { return };
-            match (answer, relay) {
-                (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
-                    if router.transport.peers().contains(&leader) =>
-                {
-                    router.pass_on(leader, relay, back);
+        let reply =
+            RemoteReply::new(entity.clone(), move |reply_result: Result<Bytes, AskError>| {
+                let reported =
+                    |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
+                let Some(router) = router.upgrade() else { return };
+                match (reply_result, relay) {
+                    (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
+                        if router.transport.peers().contains(&leader) =>
+                    {
+                        router.pass_on(leader, relay, back);
+                    }
+                    (reply_result, _) => router.reply(back, reply_result.map_err(reported)),
                 }
-                (answer, _) => router.reply(back, answer.map_err(reported)),
-            }
-        });
+            });
         host.inbound(InboundCommand { entity, command, version, payload, options, reply });
     }
 

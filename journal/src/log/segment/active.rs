@@ -57,7 +57,7 @@ impl Live {
         };
         // Check first, because on a full disk this is retried repeatedly and would take the last
         // free space from other writers each time.
-        disk.check_room(dir, capacity)?;
+        disk.check_space(dir, capacity)?;
         let name = segment_name(id);
         let (file, ()) = create_atomically(disk, dir, &name, |file| {
             file.write_at(0, &header.to_bytes())?;

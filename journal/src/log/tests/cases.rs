@@ -170,7 +170,7 @@ async fn full_disk_reserves_space_for_votes() {
     let group = log.group(ShardId(0));
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     sleep(Duration::from_millis(10)).await;
-    disk.set_room(Some(0));
+    disk.set_free_space(Some(0));
     let mut index = 1;
     let rejected = loop {
         let ops = vec![batch(index - 1, 1000)];
@@ -209,7 +209,7 @@ async fn full_disk_reserves_space_for_votes() {
         "the vote should wait for the earlier entries"
     );
     vote(&log.group(ShardId(1)), 11).await.unwrap();
-    disk.set_room(None);
+    disk.set_free_space(None);
     waiting.await.unwrap();
     voted.await.unwrap();
     assert!(group.admit(1000).is_ok());

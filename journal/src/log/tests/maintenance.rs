@@ -279,7 +279,7 @@ async fn full_disk_reclaims_deleted_events() {
     let mut fixture = Fixture::new(0).await;
     fixture.events(0, 60).await;
     fixture.log.maintain().await.unwrap();
-    fixture.disk.set_room(Some(8 << 10));
+    fixture.disk.set_free_space(Some(8 << 10));
     let before = fixture.sealed()[0];
     assert!(before > 9 << 10, "a file of this size should not fit: {before}");
     fixture.events(1, 90).await;
@@ -328,7 +328,7 @@ async fn merge_requires_free_disk_space() {
     let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
     // Enough for the next segment, but not for the contents of both files.
-    disk.set_room(Some(20 << 10));
+    disk.set_free_space(Some(20 << 10));
     let fixture = Fixture::open_with(disk, env, 64 << 10).await;
     let result = fixture.log.maintain().await;
     assert!(matches!(result, Err(JournalError::DiskFull { .. })), "{result:?}");
@@ -349,7 +349,7 @@ async fn sealing_backs_off_on_full_disk() {
     fixture.write(vec![Op::Claim]).await;
     // Let the next segment be created, then leave no space for a sealed file.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    fixture.disk.set_room(Some(8 << 10));
+    fixture.disk.set_free_space(Some(8 << 10));
     while fixture.log.usage().segments == 1 {
         fixture.events(0, 1).await;
     }
@@ -357,7 +357,7 @@ async fn sealing_backs_off_on_full_disk() {
     tokio::time::sleep(Duration::from_secs(100)).await;
     let tries = std::iter::from_fn(|| begins.try_recv().ok()).count();
     assert!((2..10).contains(&tries), "{tries} attempts in 100 s");
-    fixture.disk.set_room(None);
+    fixture.disk.set_free_space(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(fixture.sealed().len(), 1, "the segment should be sealed once there is disk space");
 }

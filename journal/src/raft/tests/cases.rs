@@ -817,7 +817,7 @@ async fn abandoned_checkpoint_does_not_block_others() {
     config.shards = 2;
     let node = LogJournal::open(config, env(&disk, 1)).await.expect("opens");
     // Less than one segment per shard.
-    disk.set_room(Some(3 << 19));
+    disk.set_free_space(Some(3 << 19));
     let begin = async |shard: u16| {
         let replica = node.replica(ShardId(shard)).expect("runs");
         let LogId { term, index } = replica.log.state().last.expect("entries");

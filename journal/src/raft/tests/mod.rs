@@ -450,7 +450,7 @@ async fn node_with_full_disk_shuts_down() {
         .position(|node| Arc::ptr_eq(node, &owner))
         .expect("the owner is one of the nodes");
     let (full, other) = ((at + 1) % 3, (at + 2) % 3);
-    disks[full].set_room(Some(0));
+    disks[full].set_free_space(Some(0));
     for n in 0..8 {
         let mut batch = batch(epoch, n, "");
         batch.events = vec![NewEvent::new("placed", 1, vec![7; 500_000])];
@@ -524,7 +524,7 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
         }
     }
     // One shard takes half of this space.
-    disks[1].set_room(Some(1_000_000));
+    disks[1].set_free_space(Some(1_000_000));
     let back = start(2, 9).await;
     for shard in (0..SHARDS).map(ShardId) {
         let joined = leader.change_members(shard, alone.clone(), [member(2)].into());

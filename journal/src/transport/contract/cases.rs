@@ -227,7 +227,7 @@ pub async fn bulk_does_not_hold_up_control(provider: &impl Provider) {
 
 /// A channel's new receiver is immediately notified of the connected peers, and the old receiver
 /// gets no further events.
-pub async fn a_new_receiver_is_told_who_is_up(provider: &impl Provider) {
+pub async fn new_receiver_learns_of_connected_peers(provider: &impl Provider) {
     let (one, two) = pair(provider).await;
     let session = two.received.up(one.me(), 1).await;
     one.send(&two, Priority::Data, numbered(1, 0)).await;
@@ -327,3 +327,7 @@ pub async fn a_peer_is_reached_when_it_comes(provider: &impl Provider) {
     two.send(&one, Priority::Data, numbered(1, 0)).await;
     one.received.frames(1).await;
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::new_receiver_learns_of_connected_peers as a_new_receiver_is_told_who_is_up;

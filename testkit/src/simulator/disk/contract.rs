@@ -26,9 +26,9 @@ pub struct Subject {
 macro_rules! disk_contract {
     ($factory:expr) => {
         $crate::disk_contract!($factory;
-            creates_and_opens, refuses_what_is_not_there, lists_sorted, makes_folders,
+            creates_and_opens, rejects_missing_files, lists_sorted, creates_directories,
             reads_to_the_end, writes_extend_with_zeros, sets_the_length, renames_replace,
-            removed_files_stay_readable, locks_exclude, handles_share_a_file, syncs_need_a_folder);
+            removed_files_stay_readable, locks_exclude, handles_share_a_file, syncs_need_a_directory);
     };
     ($factory:expr; $($check:ident),+) => {
         $(
@@ -56,7 +56,7 @@ pub fn creates_and_opens(subject: &Subject) {
 }
 
 /// Checks that operations on missing paths fail with `NotFound`.
-pub fn refuses_what_is_not_there(subject: &Subject) {
+pub fn rejects_missing_files(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let (absent, below) = (dir.join("absent"), dir.join("absent/file"));
     assert_eq!(disk.open(&absent).err().unwrap().kind(), ErrorKind::NotFound);
@@ -84,7 +84,7 @@ pub fn lists_sorted(subject: &Subject) {
 
 /// Checks that directories are created with their parents, and that an existing one is not an
 /// error.
-pub fn makes_folders(subject: &Subject) {
+pub fn creates_directories(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     let deep = dir.join("a/b/c");
     disk.create_dir_all(&deep).unwrap();
@@ -210,8 +210,15 @@ pub fn handles_share_a_file(subject: &Subject) {
 }
 
 /// Checks that syncing a missing directory fails.
-pub fn syncs_need_a_folder(subject: &Subject) {
+pub fn syncs_need_a_directory(subject: &Subject) {
     let Subject { disk, dir, .. } = subject;
     disk.sync_dir(dir).unwrap();
     assert_eq!(disk.sync_dir(&dir.join("absent")).unwrap_err().kind(), ErrorKind::NotFound);
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::{
+    creates_directories as makes_folders, rejects_missing_files as refuses_what_is_not_there,
+    syncs_need_a_directory as syncs_need_a_folder,
+};

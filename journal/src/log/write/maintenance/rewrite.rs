@@ -172,7 +172,7 @@ impl Maintenance {
     fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
         // Without enough disk space, the rewrite would use up the rest and still fail.
         let bytes = inputs.iter().map(|sealed| remaining_bytes(set, sealed)).sum();
-        let free_space = self.shared.env.disk.check_room(self.shared.dir(), bytes);
+        let free_space = self.shared.env.disk.check_space(self.shared.dir(), bytes);
         free_space.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
         let marked = self.shared.marked();
         // A merge can take minutes, so keep sealing: unsealed segments use memory and delay

@@ -106,10 +106,10 @@ impl Moves {
     /// Adds a round of handoffs. `saw` holds the callers' observations since `began`.
     fn add(&mut self, moved: &[Move], mut saw: Observations, began: u64) {
         let ended = now_us();
-        saw.answers_us.values_mut().for_each(|times| times.sort_unstable());
+        saw.responds.values_mut().for_each(|times| times.sort_unstable());
         self.gaps.extend(moved.iter().map(|one| gap(&saw, one, ended)));
         self.worst_us = self.worst_us.max(saw.worst_us);
-        self.replies += saw.answers_us.values().map(Vec::len).sum::<usize>();
+        self.replies += saw.responds.values().map(Vec::len).sum::<usize>();
         self.errors += saw.errors;
         self.error = self.error.take().or(saw.error);
         self.seconds += (ended - began) as f64 / 1e6;
@@ -161,17 +161,17 @@ async fn collect_observations(cluster: &Arc<Cluster>) -> Result<Observations, Fa
         all.worst_us = all.worst_us.max(saw.worst_us);
         all.errors += saw.errors;
         all.error = all.error.or(saw.error);
-        for (shard, replies) in saw.answers_us {
-            all.answers_us.entry(shard).or_default().extend(replies);
+        for (shard, replies) in saw.responds {
+            all.responds.entry(shard).or_default().extend(replies);
         }
     }
     Ok(all)
 }
 
 /// Returns the longest gap between replies, in microseconds, that overlaps a shard's handoff or the
-/// period just after it. `answers_us` must be sorted and end at `ended`.
+/// period just after it. `responds` must be sorted and end at `ended`.
 fn gap(saw: &Observations, one: &Move, ended: u64) -> u64 {
-    let replies = saw.answers_us.get(&one.shard).map_or(&[][..], Vec::as_slice);
+    let replies = saw.responds.get(&one.shard).map_or(&[][..], Vec::as_slice);
     let (before, after) = replies.split_at(replies.partition_point(|at| *at < one.began));
     let (mut last, mut longest) = (before.last().copied().unwrap_or(one.began), 0);
     for at in after.iter().copied().chain([ended]) {

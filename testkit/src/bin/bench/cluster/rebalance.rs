@@ -103,7 +103,7 @@ impl Seen {
     async fn collect_observations(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         for node in 1..=NODES {
             let saw: Observations = ask(cluster, node, &Order::Look).await?;
-            self.events += saw.answers_us.values().map(|times| times.len() as u64).sum::<u64>();
+            self.events += saw.responds.values().map(|times| times.len() as u64).sum::<u64>();
             self.worst_us = self.worst_us.max(saw.worst_us);
             self.errors += saw.errors;
             self.error = self.error.take().or(saw.error);

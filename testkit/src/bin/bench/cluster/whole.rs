@@ -56,7 +56,7 @@ pub(crate) struct Callers {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Observations {
     /// Reply times per shard, in microseconds of the machine's monotonic clock.
-    pub answers_us: BTreeMap<u16, Vec<u64>>,
+    pub responds: BTreeMap<u16, Vec<u64>>,
     /// Latency of the slowest call, in microseconds.
     pub worst_us: u64,
     pub errors: u64,
@@ -77,7 +77,7 @@ struct Hosted {
 
 impl Observations {
     fn record_reply(&mut self, shard: u16, took: Duration) {
-        self.answers_us.entry(shard).or_default().push(now_us());
+        self.responds.entry(shard).or_default().push(now_us());
         self.worst_us = self.worst_us.max(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 

@@ -1,0 +1,264 @@
+//! The implementation of the [`Journal`] trait for [`LogJournal`].
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+
+use super::LogJournal;
+use crate::{
+    check::{check_batch, check_together},
+    error::JournalError,
+    id::{EntityId, Position, Seq, ShardId, Term},
+    journal::{
+        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal, Ownership,
+        Ownerships, RecordChunks, ReplayRange,
+    },
+    log::{
+        format::{
+            codec::{encode_batch, encode_delete, encode_together},
+            frame::{HEADER_BYTES, Kind},
+        },
+        group_log::Outcome,
+    },
+    raft::{
+        propose::{Gate, LinkedBatch, Write},
+        status::Role,
+    },
+    record::{AppendBatch, Limits},
+};
+
+/// How long shutdown waits for a quorum to commit the accepted writes.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long shutdown waits for the replicas to stop before it stops the log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Journal for LogJournal {
+    fn limits(&self) -> Limits {
+        self.log.config().limits
+    }
+
+    fn shards(&self) -> u16 {
+        self.log.shards()
+    }
+
+    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+        let claimed = self.propose_and_wait(shard, (Kind::Claim, Term(0), vec![0; HEADER_BYTES]));
+        Box::pin(async move {
+            match claimed.await? {
+                Outcome::Claimed(term) => Ok(term),
+                _ => Err(JournalError::OutcomeUnknown {
+                    shard,
+                    reason: "the outcome is not that of a claim".into(),
+                }),
+            }
+        })
+    }
+
+    fn shortage(&self, shard: ShardId) -> Option<Backpressure> {
+        let Some((available, error)) = self.log.shortage() else {
+            // The log receives only a few entries per shard at a time, so writes that are not yet
+            // proposed count as queued too.
+            let queued_bytes = self.log.queued_bytes() + self.all_waiting.load(Ordering::Relaxed);
+            let is_busy = queued_bytes > self.log.config().queue_bytes;
+            return is_busy
+                .then_some(Backpressure { bytes: 0, error: JournalError::Busy { queued_bytes } });
+        };
+        // Writes that are waiting to be proposed get the space first.
+        let waiting = self.known(shard).map_or(0, |proposals| proposals.waiting_bytes());
+        let bytes = available.saturating_sub(waiting as u64) as usize;
+        Some(Backpressure { bytes, error })
+    }
+
+    fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
+        if let Err(error) = check_batch(&batch, &self.log.config().limits) {
+            return done(Err(error));
+        }
+        let shard = batch.entity.shard(self.shards());
+        let write = Write {
+            kind: Kind::Batch,
+            epoch: batch.epoch,
+            records: batch.events.len() as u32,
+            frame: encode_batch(&batch),
+            ack,
+            batch: Some((batch.entity, batch.expected_seq)),
+            linked: Vec::new(),
+            done: Box::new(move |result| {
+                done(match result {
+                    Ok(Outcome::Appended(appended)) => Ok(appended),
+                    Ok(_) => Err(JournalError::OutcomeUnknown {
+                        shard,
+                        reason: "the outcome is not that of an append".into(),
+                    }),
+                    Err(error) => Err(error),
+                });
+            }),
+        };
+        self.propose(shard, write);
+    }
+
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
+        let checked = check_together(&batches, &self.log.config().limits, self.shards());
+        if let Err(error) = checked {
+            return done(Err(error));
+        }
+        let Some(shard) = batches.first().map(|batch| batch.entity.shard(self.shards())) else {
+            return done(Ok(Vec::new()));
+        };
+        let linked = batches.into_iter().map(|batch| LinkedBatch {
+            epoch: batch.epoch,
+            records: batch.events.len() as u32,
+            frame: encode_batch(&batch),
+            entity: batch.entity,
+            expected: batch.expected_seq,
+        });
+        let linked: Vec<_> = linked.collect();
+        let write = Write {
+            kind: Kind::Together,
+            // Each batch has its own epoch.
+            epoch: Term(0),
+            records: 1,
+            frame: encode_together(linked.len()),
+            ack: Ack::Quorum,
+            batch: None,
+            linked,
+            done: Box::new(move |result| {
+                done(match result {
+                    Ok(Outcome::Together(appended)) => Ok(appended),
+                    Ok(_) => Err(JournalError::OutcomeUnknown {
+                        shard,
+                        reason: "the outcome is not that of an append".into(),
+                    }),
+                    Err(error) => Err(error),
+                });
+            }),
+        };
+        self.propose(shard, write);
+    }
+
+    fn barrier(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        let replica = self.replica(shard);
+        Box::pin(async move { replica?.barrier().await })
+    }
+
+    fn confirm(&self, shard: ShardId, epoch: Term) -> BoxFuture<'static, Result<(), JournalError>> {
+        let replica = self.replica(shard);
+        Box::pin(async move {
+            let replica = replica?;
+            replica.barrier().await?;
+            // Read the epoch after the barrier, so that it reflects every earlier claim.
+            let current = replica.log.state().epoch;
+            if current == epoch {
+                return Ok(());
+            }
+            Err(JournalError::StaleEpoch { shard, stale: epoch, current })
+        })
+    }
+
+    fn is_confirmed(&self, shard: ShardId, epoch: Term) -> bool {
+        self.replica(shard).is_ok_and(|replica| replica.is_confirmed(epoch))
+    }
+
+    fn has_replica(&self, shard: ShardId) -> bool {
+        self.group(shard).role != Role::Outside
+    }
+
+    fn ownerships(&self) -> Ownerships {
+        if self.single_node.load(Ordering::Acquire) {
+            // No other node can ever lead, so reads need no confirmation.
+            let mine = Ownership::Mine { term: Term(0) };
+            let all: Vec<_> = (0..self.shards()).map(|n| (ShardId(n), mine)).collect();
+            return stream::iter(all).chain(stream::pending()).boxed();
+        }
+        self.registry.ownerships()
+    }
+
+    fn stopped(&self) -> BoxFuture<'static, JournalError> {
+        let log = self.log.clone();
+        Box::pin(async move { log.stopped().await })
+    }
+
+    fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
+        self.with_repair(self.log.replay(entity, range), entity.shard(self.shards()))
+    }
+
+    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+        let (log, entity, damage_reporter) =
+            (self.log.clone(), entity.clone(), self.damage_reporter.clone());
+        Box::pin(async move {
+            let head = log.head(&entity).await;
+            head.inspect_err(|error| damage_reporter.report(entity.shard(log.shards()), error))
+        })
+    }
+
+    fn delete_to(
+        &self,
+        entity: &EntityId,
+        to: Seq,
+        epoch: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        let shard = entity.shard(self.shards());
+        let deleted =
+            self.propose_and_wait(shard, (Kind::Delete, epoch, encode_delete(entity, to)));
+        Box::pin(async move { deleted.await.map(drop) })
+    }
+
+    fn deletions(&self, shard: ShardId) -> Deletions {
+        let shards = self.shards();
+        let log = match self.log.check_open() {
+            Ok(()) if shard.0 < shards => self.log.group(shard),
+            Ok(()) => {
+                let error = JournalError::UnknownShard { shard, shards };
+                return stream::iter([Err(error)]).boxed();
+            }
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
+        stream::once(async move { log.deletions().await }).flatten().boxed()
+    }
+
+    fn entities(
+        &self,
+        shard: ShardId,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
+        let (found, damage_reporter) =
+            (self.log.entities(shard, after, max), self.damage_reporter.clone());
+        Box::pin(
+            async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
+        )
+    }
+
+    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+        self.with_repair(self.log.tail(shard, after), shard)
+    }
+
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        self.registry.close();
+        let (supervisor, log) = (self.supervisor.clone(), self.log.clone());
+        // Stop accepting writes as of this call, and complete the accepted ones.
+        let mut drains: Vec<BoxFuture<'static, ()>> = Vec::new();
+        for proposals in &self.proposals {
+            let proposals = proposals.clone();
+            let mut drain: BoxFuture<'static, ()> =
+                Box::pin(async move { proposals.drain().await });
+            // The first poll closes the gate.
+            if (&mut drain).now_or_never().is_none() {
+                drains.push(drain);
+            }
+        }
+        let proposals = self.proposals.clone();
+        Box::pin(async move {
+            let drained = futures_util::future::join_all(drains);
+            if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+                tracing::warn!("shutdown is abandoning writes that did not reach a quorum");
+            }
+            proposals.iter().for_each(|proposals| proposals.set_gate(Gate::Ended));
+            supervisor.stop_children_and_wait(None, Some(STOP_TIMEOUT)).await;
+            // On a full disk, an engine may be waiting for space and cannot stop until the log has.
+            log.shutdown().await;
+            // The supervisor may have stopped already.
+            let _ = supervisor.stop_and_wait(None, None).await;
+        })
+    }
+}

@@ -1,0 +1,240 @@
+//! Opening a [`LogJournal`] and starting its background tasks.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use ractor::{Actor, ActorRef};
+use tokio::{sync::mpsc, time::Instant};
+
+use super::{LogJournal, STARTUP_TIMEOUT};
+use crate::{
+    env::Env,
+    error::JournalError,
+    id::ShardId,
+    journal::Journal,
+    log::{
+        LogConfig,
+        node_log::{LogRequest, NodeLog},
+    },
+    raft::{
+        log_store::DamageReporter,
+        members,
+        peers::Peers,
+        propose::Proposals,
+        registry::ReplicaRegistry,
+        repair_worker::RepairWorker,
+        runtime,
+        status::Replication,
+        supervisor::{Common, Supervisor, SupervisorMessage},
+    },
+    transport::{Member, NoPeers},
+};
+
+type Opened = Result<Arc<LogJournal>, JournalError>;
+
+impl LogJournal {
+    /// Opens or creates the log in the configured directory, as a single node that is the only
+    /// voter of every group.
+    ///
+    /// Reads the indexes of sealed files and scans the unsealed segments, of which there is usually
+    /// one. Returns once this node leads every group.
+    ///
+    /// # Errors
+    ///
+    /// - [`JournalError::Locked`] if another process has the log open.
+    /// - [`JournalError::Corrupt`] if durable data fails verification.
+    /// - [`JournalError::Incompatible`] if the log was created by another version or with a
+    ///   different number of shards, or belongs to a multi-node cluster.
+    pub async fn open(config: LogConfig, env: Env) -> Result<Arc<Self>, JournalError> {
+        Self::begin_single_node(config, env).await
+    }
+
+    /// Boxed for the same reason as [`begin`](Self::begin).
+    #[inline(never)]
+    fn begin_single_node(config: LogConfig, env: Env) -> BoxFuture<'static, Opened> {
+        let single_node = Replication::new(Arc::new(NoPeers(Member::new(1, 1))));
+        let open = async move {
+            let journal = Self::begin(config, env, single_node).await?;
+            let Err(error) = journal.lead_single_node().await else { return Ok(journal) };
+            // A replica that needs damaged data fails. Report the damage as the root cause.
+            let damage = match error {
+                JournalError::Unavailable { .. } => journal.verify().await.err(),
+                _ => None,
+            };
+            journal.shutdown().await;
+            Err(damage.unwrap_or(error))
+        };
+        open.boxed()
+    }
+
+    /// Opens the log as one of several replicas, using the transport's identity for this node.
+    ///
+    /// A group stays inactive until it is [initialized](Self::initialize) here or a remote leader
+    /// adds this node as a member.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`open`](Self::open).
+    pub async fn open_replicated(
+        config: LogConfig,
+        env: Env,
+        replication: Replication,
+    ) -> Result<Arc<Self>, JournalError> {
+        Self::begin(config, env, replication).await
+    }
+
+    /// Returns a boxed future so that the log and its groups are compiled once, in this crate. The
+    /// body of an `async fn` is compiled again by every crate that awaits it.
+    #[inline(never)]
+    fn begin(config: LogConfig, env: Env, replication: Replication) -> BoxFuture<'static, Opened> {
+        Self::assemble(config, env, replication).boxed()
+    }
+
+    async fn assemble(config: LogConfig, env: Env, replication: Replication) -> Opened {
+        runtime::seed(env.entropy.next_u64());
+        let me = replication.transport.me();
+        let (log, requests) = NodeLog::open(config, env).await?;
+        let shards = log.shards();
+        let (peers, wanted) = Peers::new(replication.transport, shards);
+        let registry = ReplicaRegistry::new(shards);
+        let all_waiting = Arc::<AtomicUsize>::default();
+        let proposals: Vec<_> =
+            (0..shards).map(|n| Proposals::new(ShardId(n), all_waiting.clone())).collect();
+        let (damaged, reports) = mpsc::unbounded_channel();
+        let damage_reporter = DamageReporter(damaged);
+        let common = Common {
+            log: log.clone(),
+            peers: peers.clone(),
+            proposals: proposals.clone(),
+            registry: registry.clone(),
+            timing: replication.timing,
+            damage_reporter: damage_reporter.clone(),
+        };
+        let started = Actor::spawn(None, Supervisor, Arc::new(common)).await;
+        let (supervisor, _) = match started {
+            Ok(started) => started,
+            Err(error) => {
+                log.shutdown().await;
+                return Err(JournalError::Failed { cause: error.to_string() });
+            }
+        };
+        let repair_worker = RepairWorker {
+            log: log.clone(),
+            peers,
+            registry: registry.clone(),
+            supervisor: supervisor.clone(),
+        };
+        let tasks = vec![
+            tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
+            tokio::spawn(serve_log_requests(
+                requests,
+                registry.clone(),
+                damage_reporter.clone(),
+                supervisor.clone(),
+            ))
+            .abort_handle(),
+            tokio::spawn(repair_worker.clone().run(reports)).abort_handle(),
+            tokio::spawn(end_with_log(log.clone(), proposals.clone())).abort_handle(),
+        ];
+        let single_node = AtomicBool::new(false);
+        let journal = Arc::new(Self {
+            log,
+            registry,
+            proposals,
+            all_waiting,
+            supervisor,
+            tasks,
+            me,
+            single_node,
+            repair_worker,
+            damage_reporter,
+        });
+        for n in 0..shards {
+            let state = journal.log.group(ShardId(n)).state();
+            if state.last.is_some() || state.purged.is_some() || state.vote.is_some() {
+                journal.start(ShardId(n));
+            }
+        }
+        Ok(journal)
+    }
+
+    /// Makes this node the leader and only voter of every group.
+    async fn lead_single_node(&self) -> Result<(), JournalError> {
+        let until = Instant::now() + STARTUP_TIMEOUT;
+        for n in 0..self.shards() {
+            self.start(ShardId(n));
+        }
+        for n in 0..self.shards() {
+            let shard = ShardId(n);
+            let replica = self.running(shard, until).await?;
+            let voters = members::voters(&replica).await?;
+            if voters.is_empty() {
+                members::initialize(&replica, BTreeSet::from([self.me])).await?;
+            } else if voters != BTreeSet::from([self.me]) {
+                let voters: Vec<_> = voters.iter().map(ToString::to_string).collect();
+                return Err(JournalError::Incompatible {
+                    path: self.log.config().dir.clone(),
+                    reason: format!(
+                        "it belongs to a cluster ({shard} is replicated on {}); open it as part \
+                         of that cluster",
+                        voters.join(", ")
+                    ),
+                });
+            } else {
+                // An error means that the engine has stopped, which the wait below reports.
+                let _ = replica.raft.trigger().elect(false).await;
+            }
+        }
+        for n in 0..self.shards() {
+            self.wait_until_leader(ShardId(n), until).await?;
+        }
+        self.single_node.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// Starts the replicas that other nodes send requests to.
+async fn start_requested_replicas(
+    mut wanted: mpsc::UnboundedReceiver<ShardId>,
+    supervisor: ActorRef<SupervisorMessage>,
+) {
+    while let Some(shard) = wanted.recv().await {
+        if supervisor.cast(SupervisorMessage::Start(shard)).is_err() {
+            return;
+        }
+    }
+}
+
+/// Serves the log's requests: has Raft release entries that block sealing, and reports damage found
+/// by background work.
+async fn serve_log_requests(
+    mut requests: mpsc::UnboundedReceiver<LogRequest>,
+    registry: Arc<ReplicaRegistry>,
+    damage_reporter: DamageReporter,
+    supervisor: ActorRef<SupervisorMessage>,
+) {
+    while let Some(request) = requests.recv().await {
+        match request {
+            LogRequest::Release { shard, upto, must } => match registry.replica(shard) {
+                Some(replica) => {
+                    tokio::spawn(async move { replica.purge(upto, must).await });
+                }
+                // An error means that the journal is shutting down.
+                None => drop(supervisor.cast(SupervisorMessage::Release(shard))),
+            },
+            LogRequest::Repair(shard, error) => damage_reporter.report(shard, &error),
+        }
+    }
+}
+
+/// Fails all pending writes once the log has stopped.
+async fn end_with_log(log: Arc<NodeLog>, proposals: Vec<Arc<Proposals>>) {
+    let reason = log.stopped().await;
+    proposals.iter().for_each(|proposals| proposals.end(reason.clone()));
+}
