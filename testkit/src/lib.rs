@@ -36,7 +36,7 @@ mod scenarios;
 pub mod sim;
 #[cfg_attr(
     all(feature = "no-scenarios", not(feature = "tools")),
-    allow(dead_code, reason = "parts of the simulator serve only the scenarios")
+    allow(dead_code, unreachable_pub, reason = "parts of the simulator serve only the scenarios")
 )]
 mod simulator;
 pub mod stage;

@@ -134,6 +134,27 @@ fn server_shuts_node_down_if_port_is_taken() {
 }
 
 #[test]
+fn piped_log_has_bare_identifiers_and_no_color_codes() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))
+        .args(["serve", "--listen", "127.0.0.1:0", "--data"])
+        .arg(data_dir.path())
+        .env("RUST_LOG", "duractor=info")
+        .env_remove("NO_COLOR")
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let line = lines.find(|line| line.contains("epoch"));
+    server.kill().unwrap();
+    server.wait().unwrap();
+    let line = line.expect("the node should log that it owns a shard");
+    assert!(line.contains(" term=1 epoch=1") && !line.contains("shard=shard"), "{line}");
+    assert!(!line.contains('\x1b'), "{line}");
+}
+
+#[test]
 fn cluster_survives_leader_kill_without_loss() {
     let (run, text) = demo(&["--nodes", "3", "--kills", "1"]);
     assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
