@@ -136,22 +136,18 @@ fn server_shuts_node_down_if_port_is_taken() {
 #[test]
 fn piped_log_has_bare_identifiers_and_no_color_codes() {
     let data_dir = tempfile::tempdir().unwrap();
-    let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", "127.0.0.1:0", "--data"])
+    // The port is taken, so the server exits after its journal has elected itself in every shard.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_orders"))
+        .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
         .arg(data_dir.path())
-        .env("RUST_LOG", "duractor=info")
+        .env("RUST_LOG", "duractor=debug")
         .env_remove("NO_COLOR")
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
+        .output()
         .unwrap();
-    let mut lines = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let line = lines.find(|line| line.contains("epoch"));
-    server.kill().unwrap();
-    server.wait().unwrap();
-    let line = line.expect("the node should log that it owns a shard");
-    assert!(line.contains(" term=1 epoch=1") && !line.contains("shard=shard"), "{line}");
-    assert!(!line.contains('\x1b'), "{line}");
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(log.contains("shard=7 ") && !log.contains("shard=shard"), "{log}");
+    assert!(!log.contains('\x1b'), "{log}");
 }
 
 #[test]
