@@ -136,6 +136,22 @@ impl Channel {
     }
 }
 
+/// The version of the protocols that two nodes use with each other: the highest that both support.
+///
+/// A node reads the messages of every released version. It sends a message only to peers whose
+/// version includes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ProtocolVersion(pub u16);
+
+impl ProtocolVersion {
+    /// The protocols of release 0.1.0.
+    pub const V1: Self = Self(1);
+    /// Adds the shapes of commands and replies, and the messages that compare and repair replicas.
+    pub const V2: Self = Self(2);
+    /// The highest version that this release supports.
+    pub const CURRENT: Self = Self::V2;
+}
+
 /// The reason that a frame was not accepted. The frame was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
@@ -230,6 +246,15 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns the currently reachable peers in sorted order.
     fn peers(&self) -> Vec<Member>;
+
+    /// Returns the protocol version of the session with `peer`.
+    ///
+    /// The default is [`ProtocolVersion::V1`], which every release understands. The result is
+    /// unspecified if there is no session.
+    fn version(&self, peer: Member) -> ProtocolVersion {
+        let _ = peer;
+        ProtocolVersion::V1
+    }
 
     /// Returns the phi accrual suspicion level of a connected peer: 10^-phi is the probability that
     /// a live peer would be silent for this long. Returns `None` if there is no link or no

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::{Channel, Event, Member, Priority, Receiver, SendError, Transport};
+use super::{Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport};
 
 /// Maximum bytes in flight to a peer, per class. A single frame may exceed it.
 const WINDOW: usize = 4 << 20;
@@ -294,6 +294,10 @@ pub struct MemoryTransport {
 }
 
 impl Transport for MemoryTransport {
+    fn version(&self, _: Member) -> ProtocolVersion {
+        ProtocolVersion::CURRENT
+    }
+
     fn me(&self) -> Member {
         self.node.me
     }

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Event, Priority, Receiver, SendError},
+    transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 
 use crate::net::link::is_client;
@@ -150,6 +150,10 @@ impl Transport for PeerFilter {
         let mut peers = self.inner.peers();
         peers.retain(|peer| self.is_admitted(*peer) && !is_client(*peer));
         peers
+    }
+
+    fn version(&self, peer: Member) -> ProtocolVersion {
+        self.inner.version(peer)
     }
 
     fn phi(&self, peer: Member) -> Option<f64> {

@@ -19,7 +19,7 @@ use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, Head, JournalError,
     Limits, Member, MemoryJournal, Ownership, Ownerships, Position, RecordChunks, ReplayRange, Seq,
     ShardId, Term, Transport,
-    transport::{Channel, Event, Priority, Receiver, SendError},
+    transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use duractor_snapshot::MemorySnapshots;
 use futures_util::{StreamExt, future::BoxFuture, stream};
@@ -378,6 +378,10 @@ impl Wires {
 }
 
 impl Transport for End {
+    fn version(&self, _: Member) -> ProtocolVersion {
+        ProtocolVersion::CURRENT
+    }
+
     fn me(&self) -> Member {
         self.me
     }

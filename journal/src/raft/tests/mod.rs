@@ -26,7 +26,9 @@ use crate::{
     ReplayRange, Seq, ShardId, Term, Timestamp,
     disk::crash::CrashDisk,
     log::tests::env,
-    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
+    transport::{
+        Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
+    },
 };
 
 /// A network that delivers everything immediately, unless the link is cut.
@@ -48,6 +50,10 @@ struct TestTransport {
 }
 
 impl Transport for TestTransport {
+    fn version(&self, _: Member) -> ProtocolVersion {
+        ProtocolVersion::CURRENT
+    }
+
     fn me(&self) -> Member {
         self.me
     }

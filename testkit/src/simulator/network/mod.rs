@@ -32,7 +32,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, NodeId, Transport,
-    transport::{Channel, Priority, Receiver, SendError},
+    transport::{Channel, Priority, ProtocolVersion, Receiver, SendError},
 };
 use tokio::{
     sync::Notify,
@@ -358,6 +358,10 @@ impl SimTransport {
 }
 
 impl Transport for SimTransport {
+    fn version(&self, _: Member) -> ProtocolVersion {
+        ProtocolVersion::CURRENT
+    }
+
     fn me(&self) -> Member {
         self.member
     }
