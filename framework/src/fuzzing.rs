@@ -108,9 +108,7 @@ pub fn entity_image(data: &[u8]) {
     let entity = crate::entity::erased::erase(Coordinator.into());
     let read = |bytes: &[u8]| {
         let read = image::decode(&*entity, &settings, settings.state_version, bytes);
-        read.and_then(|(state, window, meta)| {
-            image::encode_with(|out| state.encode(out), &window, &meta)
-        })
+        read.and_then(|(state, window, meta)| image::encode(None, &state.encode()?, &window, &meta))
     };
     if let Ok(bytes) = read(data) {
         assert_eq!(read(&bytes), Ok(bytes));

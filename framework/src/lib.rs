@@ -151,16 +151,20 @@ pub mod testing;
 
 pub use cluster::model::load;
 #[doc(inline)]
-pub use codec::{command, event};
+pub use codec::{command, event, json};
 pub use net::link;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use support::planted;
 
 pub use codec::{
-    CodecError, Payload, Schema, SchemaError, check_schemas,
+    CodecError, Payload, Schema, SchemaError, Shape,
+    catalog::SchemaConflict,
+    check_schemas,
     command::{Command, decode_reply, encode_reply},
     event::{Event, Upcast},
+    json::Json,
+    shape::render::RenderError,
 };
 pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
 
@@ -193,6 +197,7 @@ pub use services::{
     leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
     projection::{Chunk, Committed, Projection, Resume},
     schedule::{Occurrence, Schedule},
+    schemas::{SchemaFile, SchemaFileError, StoredSchemas},
     singleton::Singleton,
     transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
 };
@@ -234,10 +239,17 @@ pub mod prelude {
 /// Items used by derive-generated code. Not public API.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::codec::{Decoder, Encoder, event::upcast, unknown};
+    pub use crate::codec::{
+        Decoder, Encoder,
+        declare::CommandLayout,
+        event::upcast,
+        shape::layout::{Field, Fields, Layout, Style},
+        unknown,
+    };
     pub use bytes::Bytes;
     pub use std::{
         convert::From,
+        option::Option::{self, Some},
         primitive::{str, u8, u16},
         result::Result::{self, Err, Ok},
         vec::Vec,

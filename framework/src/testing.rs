@@ -106,7 +106,11 @@ pub fn register_shared<E: EventSourced>(builder: NodeBuilder, entity: Arc<E>) ->
 ///
 /// Returns an error if the state cannot be encoded.
 pub fn snapshot_image<S: Serialize>(state: &S) -> Result<Bytes, CodecError> {
-    image::encode(state, &DedupWindow::default(), &SystemState::default())
+    let state = postcard::to_allocvec(state).map_err(|error| error.to_string());
+    state
+        .and_then(|state| {
+            image::encode(None, &state, &DedupWindow::default(), &SystemState::default())
+        })
         .map_err(|error| CodecError::Encode { name: "state".to_owned(), reason: error })
 }
 

@@ -146,7 +146,7 @@ pub struct ProtocolVersion(pub u16);
 impl ProtocolVersion {
     /// The protocols of release 0.1.0.
     pub const V1: Self = Self(1);
-    /// Adds the shapes of commands and replies, and the messages that compare and repair replicas.
+    /// Adds the messages that compare and repair replicas.
     pub const V2: Self = Self(2);
     /// The highest version that this release supports.
     pub const CURRENT: Self = Self::V2;

@@ -14,6 +14,7 @@ pages! {
     SendingCommands: "sending-commands.md",
     EntitySettings: "entity-settings.md",
     Evolution: "evolution.md",
+    StoredSchemas: "stored-schemas.md",
     Quarantine: "quarantine.md",
     Messages: "messages.md",
     Sagas: "sagas.md",

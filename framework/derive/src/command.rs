@@ -8,6 +8,7 @@ use crate::{
     attrs::{Attrs, Place, reject_generics},
     fields::Fields,
     history::{History, value},
+    ignored_serde::warnings,
 };
 
 const PATHS: &[&str] = &["command"];
@@ -40,10 +41,14 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
 
     let (ident, constructor) = (&input.ident, quote!(Self));
     let History { name, newest, .. } = &history;
-    let (pattern, encode) = (fields.pattern(&constructor), fields.encode(name));
+    let (pattern, encode) = (fields.pattern(&constructor), fields.encode());
+    let (layouts, warnings) =
+        (history.layouts(Some(fields.describe())), warnings(input, "command"));
     let (decode, decode_old) = (fields.decode(&constructor), decode_old(&history));
     let (schema, own) = (history.schema(), history.own());
     Ok(quote! {
+        #warnings
+
         #[automatically_derived]
         #[allow(deprecated)]
         impl ::duractor::Command for #ident {
@@ -57,7 +62,14 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
                 ::duractor::CodecError,
             > {
                 let #pattern = self;
-                #encode
+                ::duractor::__private::Encoder::command(#name, &|__out| {
+                    #encode
+                    ::duractor::__private::Ok(())
+                })
+            }
+
+            fn layouts() -> ::duractor::__private::Vec<::duractor::__private::Layout> {
+                ::duractor::__private::Vec::from([#(#layouts),*])
             }
 
             fn decode(

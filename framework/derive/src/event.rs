@@ -10,6 +10,7 @@ use crate::{
     attrs::{Attrs, Place, reject_generics},
     fields::Fields,
     history::History,
+    ignored_serde::warnings,
 };
 
 const PATHS: &[&str] = &["event"];
@@ -48,7 +49,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     // Retired names come first, so that a duplicate is reported on the name in use, which is the
     // one to change.
     reject_duplicates(retired.iter().chain(live.iter().map(|live| &live.history)))?;
-    Ok(implement(&input.ident, &live, &retired))
+    Ok([implement(&input.ident, &live, &retired), warnings(input, "event")].into_iter().collect())
 }
 
 fn live(
@@ -96,9 +97,19 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
         quote!(#constructor { .. } => #schema)
     });
     let encode = live.iter().map(|Live { constructor, fields, history }| {
-        let (pattern, encode) = (fields.pattern(constructor), fields.encode(&history.name));
-        quote!(#pattern => { #encode })
+        let (pattern, encode) = (fields.pattern(constructor), fields.encode());
+        let name = &history.name;
+        quote! {
+            #pattern => {
+                let mut __encoder = ::duractor::__private::Encoder::new(#name);
+                let __out = &mut __encoder;
+                #encode
+                __encoder.finish()
+            }
+        }
     });
+    let layouts = live.iter().flat_map(|live| live.history.layouts(Some(live.fields.describe())));
+    let layouts = layouts.chain(retired.iter().flat_map(|history| history.layouts(None)));
     // An empty match is exhaustive for an enum without variants, but not for a reference to it.
     let this = if live.is_empty() { quote!(*self) } else { quote!(self) };
     let decode = live.iter().map(decode_own);
@@ -110,6 +121,10 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
         impl ::duractor::Event for #ident {
             fn schemas() -> &'static [::duractor::Schema] {
                 &[#(#schemas),*]
+            }
+
+            fn layouts() -> ::duractor::__private::Vec<::duractor::__private::Layout> {
+                ::duractor::__private::Vec::from([#(#layouts),*])
             }
 
             fn schema(&self) -> ::duractor::Schema {

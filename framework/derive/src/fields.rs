@@ -25,7 +25,11 @@ struct Field {
 
 /// The fields of one version, in storage order: named fields by stable name, unnamed fields by
 /// position.
-pub(crate) struct Fields(Vec<Field>);
+pub(crate) struct Fields {
+    list: Vec<Field>,
+    /// The variant of `Style` that says how the fields are declared.
+    style: TokenStream,
+}
 
 impl Fields {
     /// Parses and orders `fields`, reading the attributes whose name is in `paths`.
@@ -59,15 +63,35 @@ impl Fields {
             })
             .collect::<Result<Vec<_>>>()?;
         reject_duplicates(&ordered)?;
-        if matches!(fields, syn::Fields::Named(_)) {
-            ordered.sort_by(|(a, _), (b, _)| a.stable.cmp(&b.stable));
+        let style = match fields {
+            syn::Fields::Unnamed(_) => quote!(Tuple),
+            _ if ordered.is_sorted_by_key(|(field, _)| &field.stable) => quote!(Named),
+            _ => {
+                ordered.sort_by(|(a, _), (b, _)| a.stable.cmp(&b.stable));
+                quote!(Sorted)
+            }
+        };
+        Ok(Self { list: ordered.into_iter().map(|(field, _)| field).collect(), style })
+    }
+
+    /// Generates an expression that describes the fields, from which their shape is traced.
+    pub(crate) fn describe(&self) -> TokenStream {
+        let fields = self.list.iter().map(|Field { stable, ty, since, .. }| {
+            let since = since.map_or(1, |(since, _)| since);
+            quote_spanned!(at(ty)=> ::duractor::__private::Field::of::<#ty>(#stable, #since))
+        });
+        let style = &self.style;
+        quote! {
+            ::duractor::__private::Some(::duractor::__private::Fields(
+                ::duractor::__private::Style::#style,
+                ::duractor::__private::Vec::from([#(#fields),*]),
+            ))
         }
-        Ok(Self(ordered.into_iter().map(|(field, _)| field).collect()))
     }
 
     /// Returns the versions that added a field, with the spans of those attributes.
     pub(crate) fn since(&self) -> Vec<(u16, Span)> {
-        self.0.iter().filter_map(|field| field.since).collect()
+        self.list.iter().filter_map(|field| field.since).collect()
     }
 
     /// Generates a pattern that binds each field to its variable.
@@ -75,29 +99,22 @@ impl Fields {
         self.construct(constructor)
     }
 
-    /// Generates statements that encode the variables bound by [`pattern`](Self::pattern) and
-    /// evaluate to `Ok(bytes)`.
-    pub(crate) fn encode(&self, name: &str) -> TokenStream {
-        if self.0.is_empty() {
-            return quote!(::duractor::__private::Ok(::duractor::__private::Bytes::new()));
-        }
-        let fields = self.0.iter().map(|Field { variable, stable, ty, .. }| {
+    /// Generates statements that write the variables bound by [`pattern`](Self::pattern) to
+    /// `__out`, a mutable reference to an `Encoder`.
+    pub(crate) fn encode(&self) -> TokenStream {
+        let fields = self.list.iter().map(|Field { variable, stable, ty, .. }| {
             quote_spanned! {at(ty)=>
-                ::duractor::__private::Encoder::field::<#ty>(&mut __out, #stable, #variable)?;
+                ::duractor::__private::Encoder::field::<#ty>(__out, #stable, #variable)?;
             }
         });
-        quote! {
-            let mut __out = ::duractor::__private::Encoder::new(#name);
-            #(#fields)*
-            ::duractor::__private::Ok(__out.finish())
-        }
+        quote!(#(#fields)*)
     }
 
     /// Generates statements that evaluate to the value decoded from `__name`, `__version` and
     /// `__payload`.
     pub(crate) fn decode(&self, constructor: &TokenStream) -> TokenStream {
-        let mutable = (!self.0.is_empty()).then(|| quote!(mut));
-        let fields = self.0.iter().map(|field| {
+        let mutable = (!self.list.is_empty()).then(|| quote!(mut));
+        let fields = self.list.iter().map(|field| {
             let (variable, ty, value) = (&field.variable, &field.ty, field.decode());
             quote_spanned! {at(ty)=>
                 let #variable: #ty = #value;
@@ -116,7 +133,8 @@ impl Fields {
     /// Generates `Type { by: __field_0, 1: __field_1 }`. Brace syntax works for variants and
     /// structs of every shape.
     fn construct(&self, constructor: &TokenStream) -> TokenStream {
-        let fields = self.0.iter().map(|Field { member, variable, .. }| quote!(#member: #variable));
+        let fields =
+            self.list.iter().map(|Field { member, variable, .. }| quote!(#member: #variable));
         quote!(#constructor { #(#fields),* })
     }
 }

@@ -59,6 +59,19 @@ impl History {
         quote!(#first..=#newest)
     }
 
+    /// Generates one `Layout` for each old version, and one for the item's own fields if it has any.
+    pub(crate) fn layouts(&self, own: Option<TokenStream>) -> impl Iterator<Item = TokenStream> {
+        let old = self.old.iter().map(|(version, payload)| {
+            (quote!(#version..=#version), quote!(<#payload as ::duractor::Payload>::fields()))
+        });
+        let name = &self.name;
+        old.chain(own.map(|fields| (self.own(), fields))).map(move |(versions, fields)| {
+            quote! {
+                ::duractor::__private::Layout { name: #name, versions: #versions, fields: #fields }
+            }
+        })
+    }
+
     /// Generates the schema as a constant expression.
     pub(crate) fn schema(&self) -> TokenStream {
         let Self { name, newest, .. } = self;

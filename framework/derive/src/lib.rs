@@ -17,6 +17,7 @@ mod command;
 mod event;
 mod fields;
 mod history;
+mod ignored_serde;
 mod payload;
 
 use proc_macro::TokenStream;

@@ -7,6 +7,7 @@ use syn::{Data, DeriveInput, Error, Result};
 use crate::{
     attrs::{Attrs, Place, reject_generics},
     fields::Fields,
+    ignored_serde::warnings,
 };
 
 const PATHS: &[&str] = &["event", "command"];
@@ -20,8 +21,12 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     };
     Attrs::parse(&input.attrs, PATHS, Place::PayloadStruct)?;
     let ident = &input.ident;
-    let value = Fields::parse(&data.fields, PATHS, Place::PayloadField)?.decode(&quote!(Self));
+    let fields = Fields::parse(&data.fields, PATHS, Place::PayloadField)?;
+    let (value, describe) = (fields.decode(&quote!(Self)), fields.describe());
+    let warnings = warnings(input, "event");
     Ok(quote! {
+        #warnings
+
         #[automatically_derived]
         #[allow(deprecated)]
         impl ::duractor::Payload for #ident {
@@ -31,6 +36,10 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
                 __payload: &[::duractor::__private::u8],
             ) -> ::duractor::__private::Result<Self, ::duractor::CodecError> {
                 ::duractor::__private::Ok({ #value })
+            }
+
+            fn fields() -> ::duractor::__private::Option<::duractor::__private::Fields> {
+                #describe
             }
         }
     })

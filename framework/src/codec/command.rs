@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::{CodecError, Decoder, Encoder, Schema};
+use crate::codec::{CodecError, Decoder, Encoder, Schema, shape::layout::Layout};
 
 /// A command: a struct that an entity handles, together with the type of its reply.
 ///
@@ -43,6 +43,11 @@ use crate::codec::{CodecError, Decoder, Encoder, Schema};
 /// |---|---|
 /// | `#[command(rename = "old")]` | The stable name of a field that was renamed. |
 /// | `#[command(since = 2)]` | The version that added the field. Add `default = ...` to give an expression for its value in older versions; otherwise that is `Default::default()`. |
+///
+/// # Field and reply types
+///
+/// Any type that implements serde's `Serialize` and `Deserialize` works from every node. A value
+/// that postcard cannot represent, such as a `serde_json::Value` or a `Decimal`, is sent as JSON.
 ///
 /// # Changing a command
 ///
@@ -117,6 +122,13 @@ pub trait Command: Sized + Send + 'static {
     fn schema() -> Schema {
         Schema { name: Self::NAME, version: Self::VERSION }
     }
+
+    /// Describes every known version. Hand-written implementations have no shape and are not
+    /// checked.
+    #[doc(hidden)]
+    fn layouts() -> Vec<Layout> {
+        Vec::new()
+    }
 }
 
 /// Encodes a reply, tagged with the command's name and [`REPLY_VERSION`](Command::REPLY_VERSION).
@@ -126,13 +138,21 @@ pub trait Command: Sized + Send + 'static {
 ///
 /// # Errors
 ///
-/// Returns [`CodecError::Encode`] if the reply cannot be serialized.
+/// Returns [`CodecError::Encode`] if the reply cannot be serialized, or if neither postcard nor JSON
+/// would preserve it.
 pub fn encode_reply<C: Command>(reply: &C::Reply) -> Result<Bytes, CodecError> {
+    let (bytes, unreadable) = encode_local_reply::<C>(reply)?;
+    unreadable.map_or(Ok(bytes), Err)
+}
+
+/// Like [`encode_reply`], for a reply whose caller receives the value itself. If no encoding
+/// preserves the reply, returns bytes that never decode, together with the reason.
+pub(crate) fn encode_local_reply<C: Command>(
+    reply: &C::Reply,
+) -> Result<(Bytes, Option<CodecError>), CodecError> {
     let mut out = Encoder::new(C::NAME);
-    out.field("name", C::NAME)?;
-    out.field("version", &C::REPLY_VERSION)?;
-    out.field("reply", reply)?;
-    Ok(out.finish())
+    out.tag(C::REPLY_VERSION)?;
+    out.message(&|out| out.field("reply", reply))
 }
 
 /// Decodes a reply encoded by [`encode_reply`].
@@ -154,6 +174,7 @@ pub fn decode_reply<C: Command>(bytes: &[u8]) -> Result<C::Reply, CodecError> {
             found: format!("{name:?} version {version}"),
         });
     }
+    let mut input = input.nested();
     let reply = input.field("reply")?;
     input.finish()?;
     Ok(reply)

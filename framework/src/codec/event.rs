@@ -85,11 +85,11 @@
 //! **Only the event's own fields are stored by name.** Serde encodes nested types in source order,
 //! so adding, removing or **reordering** their fields or variants changes the bytes. Adding a
 //! variant at the end of a nested enum needs no new version, but older releases cannot read events
-//! that use it. The encoding is not self-describing, so serde's `skip`, `skip_serializing_if`,
-//! `flatten`, `untagged` and `tag = "..."` do not work at any depth.
+//! that use it. To rename a nested field or variant, add `#[serde(alias = "old_name")]` to it.
 //!
-//! Define types that are used only in events next to the events, and do not put a type in an event
-//! if other code may need to change it. [Golden bytes](#golden-bytes) catch accidental changes.
+//! The cluster records the [shape](crate::Shape) of every event version, and a node refuses to start
+//! if a change would misread stored events. [`SchemaFile`](crate::SchemaFile) finds such changes in
+//! your tests. Neither can see a change of meaning alone, such as a new unit.
 //!
 //! If you only add fields, increment the event's `version` and mark each new field with `since`.
 //! Its value in older versions is the `default` expression, or `Default::default()` if there is
@@ -232,13 +232,12 @@
 //!
 //! # Golden bytes
 //!
-//! The compiler cannot check what is on disk, but a [`golden`](crate::golden()) test can. It lists
-//! the stored bytes of each event in each version. It fails, with instructions, if a code change
-//! alters the encoding or if a version has no row.
+//! A [`golden`](crate::golden()) test lists the stored bytes of each event in each version, with the
+//! value that they decode to. Use it to test upcasts and hand-written encodings.
 
 use bytes::Bytes;
 
-use crate::codec::{CodecError, Schema};
+use crate::codec::{CodecError, Schema, shape::layout::Layout};
 
 /// The events of one entity kind: an enum, or a struct if there is only one event.
 ///
@@ -273,8 +272,22 @@ use crate::codec::{CodecError, Schema};
 ///
 /// Field types must implement serde's `Serialize` and `Deserialize`; the event itself does not have
 /// to. Serde attributes on the event and its own fields (`skip`, `default`, `with`, `rename`) are
-/// ignored: every field is stored, using its type's encoding. An event that could not be decoded
-/// again, such as one containing a `serde_json::Value`, is rejected.
+/// ignored, with a warning: every field is stored, using its type's encoding. If the attributes are
+/// meant for another format, silence the warning with `#[allow(deprecated)]` on the type.
+///
+/// ```compile_fail
+/// #![deny(deprecated)]
+/// #[derive(duractor::Event, serde::Serialize)]
+/// struct Moved {
+///     #[serde(rename = "from")] // Write `#[event(rename = "from")]`.
+///     source: String,
+/// }
+/// ```
+///
+/// An event that would not be read back, or would come back as another variant or in another field,
+/// is rejected before anything is written. Wrap types that need a self-describing format, such as
+/// `serde_json::Value`, in [`Json`](crate::Json). If a type loses information, such as a skipped
+/// field, `apply` receives the stored value.
 ///
 /// Events cannot be generic, because the name must determine the stored type.
 #[diagnostic::on_unimplemented(
@@ -309,6 +322,13 @@ pub trait Event: Sized + Send + Sync + 'static {
     #[doc(hidden)]
     fn is_whole_state() -> bool {
         false
+    }
+
+    /// Describes every known version of every name. Hand-written implementations have no shape and
+    /// are not checked.
+    #[doc(hidden)]
+    fn layouts() -> Vec<Layout> {
+        Vec::new()
     }
 }
 

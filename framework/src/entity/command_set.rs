@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    codec::{CodecError, Schema, command::Command},
+    codec::{CodecError, Schema, command::Command, declare::CommandLayout},
     entity::{
         effect::Handle,
         envelope::{RemoteReply, remote},
@@ -64,6 +64,10 @@ macro_rules! command_sets {
 
             fn schemas() -> Vec<Schema> {
                 vec![$($command::schema()),*]
+            }
+
+            fn layouts() -> Vec<CommandLayout> {
+                vec![$(CommandLayout::of::<$command>()),*]
             }
 
             fn door(name: &str) -> Option<Box<dyn Any>> {

@@ -12,7 +12,12 @@ use duractor_journal::Seq;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    codec::{CodecError, Decoder, Encoder, Schema, event::Event, unknown},
+    codec::{
+        CodecError, Decoder, Encoder, Schema,
+        event::Event,
+        shape::layout::{Field, Fields, Layout, Style},
+        unknown,
+    },
     entity::{
         effect::{Effect, EffectBuilder},
         event_sourced::{CommandSet, EventSourced},
@@ -128,7 +133,7 @@ impl<T: DurableState> Event for Replaced<T> {
     fn encode(&self) -> Result<Bytes, CodecError> {
         let mut out = Encoder::new(NAME);
         out.field("state", &self.state)?;
-        Ok(out.finish())
+        out.finish()
     }
 
     fn decode(name: &str, version: u16, payload: &[u8]) -> Result<Vec<Self>, CodecError> {
@@ -148,6 +153,11 @@ impl<T: DurableState> Event for Replaced<T> {
 
     fn is_whole_state() -> bool {
         true
+    }
+
+    fn layouts() -> Vec<Layout> {
+        let fields = Some(Fields(Style::Named, vec![Field::of::<T::State>("state", 0)]));
+        vec![Layout { name: NAME, versions: T::VERSION..=T::VERSION, fields }]
     }
 }
 

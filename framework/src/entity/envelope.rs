@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     codec::{
         CodecError,
-        command::{Command, decode_reply, encode_reply},
+        command::{Command, decode_reply, encode_local_reply, encode_reply},
     },
     entity::{
         context::Context,
@@ -75,8 +75,8 @@ enum Stage<E: Handle<C>, C: Command> {
     /// The command was handled; its reply needs the state after the events.
     Decided(ReplySource<E, C::Reply>),
     Settled(Result<C::Reply, AskError>),
-    /// The command is a duplicate. Holds the original reply, if known.
-    Repeated(Option<Bytes>),
+    /// The reply for a remote caller, if it is known. A duplicate gets the original reply.
+    Encoded(Option<Bytes>),
     /// A placeholder while user code runs. It remains if that code panics.
     Empty,
 }
@@ -170,8 +170,26 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         }
     }
 
+    fn prepare_reply(&mut self) -> Result<(), CodecError> {
+        // The sender of a delivery does not always need the reply.
+        let is_wanted = self.options.origin.as_ref().is_none_or(|origin| origin.wants_reply());
+        if let (Stage::Settled(Ok(reply)), Some(Reply::RemoteReply(_))) = (&self.stage, &self.reply)
+        {
+            self.stage = Stage::Encoded(match encode_reply::<C>(reply) {
+                Err(error) if is_wanted => return Err(error),
+                reply => reply.ok(),
+            });
+        }
+        Ok(())
+    }
+
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         match &self.stage {
+            Stage::Encoded(Some(reply)) => Ok(reply.clone()),
+            // A caller in this process receives the value itself, even if a retry could not.
+            Stage::Settled(Ok(reply)) if !matches!(self.reply, Some(Reply::RemoteReply(_))) => {
+                encode_local_reply::<C>(reply).map(|(bytes, _)| bytes)
+            }
             Stage::Settled(Ok(reply)) => encode_reply::<C>(reply),
             _ => {
                 let reason = "the command has no reply yet".to_owned();
@@ -181,11 +199,16 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn recall(&mut self, reply: &[u8]) {
-        self.stage = Stage::Settled(decode_reply::<C>(reply).map_err(AskError::RequestIdReused));
+        self.stage = match (decode_reply::<C>(reply), &self.reply) {
+            (Ok(_), Some(Reply::RemoteReply(_))) => {
+                Stage::Encoded(Some(Bytes::copy_from_slice(reply)))
+            }
+            (reply, _) => Stage::Settled(reply.map_err(AskError::RequestIdReused)),
+        };
     }
 
     fn repeat(&mut self, reply: Option<Bytes>) {
-        self.stage = Stage::Repeated(reply);
+        self.stage = Stage::Encoded(reply);
     }
 
     fn reject(&mut self, error: AskError) {
@@ -193,13 +216,15 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn send(self: Box<Self>) -> Option<Sent> {
+        // A remote caller does not report that it stopped waiting, but it stops at its deadline.
+        let is_late = || self.options.is_expired(Instant::now());
         let reply_result = match self.stage {
             Stage::Settled(reply_result) => reply_result,
-            Stage::Repeated(reply) => {
+            Stage::Encoded(reply) => {
                 if let Some(Reply::RemoteReply(remote)) = self.reply {
                     remote.send(Ok(reply.unwrap_or_default()));
                 }
-                return Some(Sent::Replied);
+                return Some(if is_late() { Sent::DeadLettered } else { Sent::Replied });
             }
             _ => return None,
         };
@@ -209,19 +234,10 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
                 Some(reply.send(reply_result).map_or(Sent::DeadLettered, |()| sent))
             }
             (Some(Reply::RemoteReply(remote)), reply_result) => {
-                // The command was executed, even if its reply cannot be encoded.
-                let report_lost = |error: CodecError| {
-                    let (entity, command) = (remote.entity.clone(), C::NAME);
-                    tracing::error!(%entity, command, %error, "cannot encode the reply for a remote caller");
-                    AskError::Lost { entity }
-                };
-                let bytes =
-                    reply_result.and_then(|reply| encode_reply::<C>(&reply).map_err(report_lost));
-                remote.send(bytes);
-                // A remote caller does not report that it stopped waiting, but it stops at its
-                // deadline.
-                let is_late = self.options.is_expired(Instant::now());
-                Some(if is_late { Sent::DeadLettered } else { sent })
+                // The reply of a command that has any effect is already encoded.
+                let encode = |reply| encode_reply::<C>(&reply).map_err(AskError::Codec);
+                remote.send(reply_result.and_then(encode));
+                Some(if is_late() { Sent::DeadLettered } else { sent })
             }
             (None, Ok(_)) => Some(sent),
             (None, Err(error)) => {

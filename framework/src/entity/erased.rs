@@ -12,10 +12,11 @@ use bytes::Bytes;
 use duractor_journal::Seq;
 
 use crate::{
-    codec::{CodecError, Schema, event::Event, read_state, write_state},
+    codec::{CodecError, Schema, catalog::Declared, event::Event, read_state, write_state},
     entity::{
         event_sourced::{CommandSet, EventSourced},
         settings::EntitySettings,
+        shapes,
     },
 };
 
@@ -45,8 +46,8 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
     fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<BoxState>;
 
-    /// Encodes an event and checks that it decodes again.
-    fn encode_event(&self, event: &dyn Any) -> Result<(Schema, Bytes), CodecError>;
+    /// Returns the shapes of the kind's events, state, commands and replies.
+    fn shapes(&self) -> Vec<Declared>;
 
     /// Decodes a stored event, which an upcaster may turn into any number of events.
     fn decode_event(&self, name: &str, version: u16, payload: &[u8]) -> Result<Events, CodecError>;
@@ -63,8 +64,7 @@ pub(crate) trait DynState: Any + Send + Sync {
     /// Decodes a stored event and applies it.
     fn replay(&mut self, name: &str, version: u16, payload: &[u8]) -> Result<(), CodecError>;
 
-    /// Appends the encoded state to `out`.
-    fn encode(&self, out: Vec<u8>) -> Result<Bytes, String>;
+    fn encode(&self) -> Result<Bytes, String>;
 }
 
 struct TypedEntity<E>(Arc<E>);
@@ -134,9 +134,8 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
         self.0.upgrade_state(version, bytes).map(erase_state::<E>)
     }
 
-    fn encode_event(&self, event: &dyn Any) -> Result<(Schema, Bytes), CodecError> {
-        let event = downcast::<E::Event>(event);
-        Ok((event.schema(), encode(event)?))
+    fn shapes(&self) -> Vec<Declared> {
+        shapes::of::<E>(&self.0.settings())
     }
 
     fn decode_event(&self, name: &str, version: u16, payload: &[u8]) -> Result<Events, CodecError> {
@@ -164,8 +163,8 @@ impl<E: EventSourced> DynState for TypedState<E> {
         Ok(())
     }
 
-    fn encode(&self, out: Vec<u8>) -> Result<Bytes, String> {
-        write_state(&self.0, out)
+    fn encode(&self) -> Result<Bytes, String> {
+        write_state(&self.0)
     }
 }
 
@@ -174,10 +173,15 @@ impl<E: EventSourced> DynState for TypedState<E> {
 #[derive(Default)]
 pub(crate) struct Events(Option<Box<dyn EventList>>);
 
+/// An event's name and version, its payload, and the value that the payload decodes to.
+pub(crate) type Stored<'a> = (Schema, Bytes, &'a dyn Any);
+
 trait EventList: Any + Send + Sync {
     fn len(&self) -> usize;
 
     fn event(&self, index: usize) -> &dyn Any;
+
+    fn store(&mut self, index: usize) -> Result<(Schema, Bytes), CodecError>;
 }
 
 enum TypedEvents<V> {
@@ -198,6 +202,13 @@ impl<V: Event> EventList for TypedEvents<V> {
             Self::One(event) => event,
             Self::Many(events) => &events[index],
         }
+    }
+
+    fn store(&mut self, index: usize) -> Result<(Schema, Bytes), CodecError> {
+        store(match self {
+            Self::One(event) => event,
+            Self::Many(events) => &mut events[index],
+        })
     }
 }
 
@@ -222,6 +233,13 @@ impl Events {
         (0..self.len()).filter_map(|index| Some(self.0.as_ref()?.event(index)))
     }
 
+    /// Encodes the event at `index`, and replaces it with the value that recovery will read. Also
+    /// returns that value, or `None` if there is no such event.
+    pub(crate) fn store(&mut self, index: usize) -> Option<Result<Stored<'_>, CodecError>> {
+        let list = self.0.as_mut().filter(|list| index < list.len())?;
+        Some(list.store(index).map(|(schema, payload)| (schema, payload, list.event(index))))
+    }
+
     /// Returns the events, which must be of type `V`.
     pub(crate) fn into_typed<V: Event>(self) -> Vec<V> {
         let Some(list) = self.0 else { return Vec::new() };
@@ -233,15 +251,17 @@ impl Events {
     }
 }
 
-/// Encodes an event and verifies that it decodes. Some serde types do not round-trip, and
-/// discovering that only during recovery would lose the entity.
-fn encode<T: Event>(event: &T) -> Result<Bytes, CodecError> {
+/// Encodes an event and replaces it with its decoded payload. Some serde types do not round-trip,
+/// and the state must not depend on anything that recovery would not find.
+fn store<T: Event>(event: &mut T) -> Result<(Schema, Bytes), CodecError> {
     let (schema, payload) = (event.schema(), event.encode()?);
-    match T::decode(schema.name, schema.version, &payload) {
-        Ok(_) => Ok(payload),
-        Err(error) => {
-            let reason = format!("the encoded event cannot be decoded: {error}");
-            Err(CodecError::Encode { name: schema.name.to_owned(), reason })
+    let reason = match T::decode(schema.name, schema.version, &payload).map(<[T; 1]>::try_from) {
+        Ok(Ok([stored])) if stored.schema() == schema => {
+            *event = stored;
+            return Ok((schema, payload));
         }
-    }
+        Ok(_) => "the encoded event would be read back as other events".to_owned(),
+        Err(error) => format!("the encoded event cannot be decoded: {error}"),
+    };
+    Err(CodecError::Encode { name: schema.name.to_owned(), reason })
 }

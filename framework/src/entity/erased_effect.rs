@@ -112,6 +112,12 @@ pub(crate) trait Envelope: Send {
     /// code.
     fn settle(&mut self, state: &dyn DynState);
 
+    /// Encodes the settled reply if the caller is on another node, so that a command whose reply
+    /// cannot be sent fails before it takes effect.
+    fn prepare_reply(&mut self) -> Result<(), CodecError> {
+        Ok(())
+    }
+
     /// Encodes the settled reply, to be stored with the request id.
     fn encode_reply(&self) -> Result<Bytes, CodecError>;
 

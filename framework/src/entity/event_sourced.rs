@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use duractor_journal::Seq;
 
 use crate::{
-    codec::{Schema, event::Event},
+    codec::{Schema, declare::CommandLayout, event::Event},
     entity::settings::EntitySettings,
 };
 
@@ -83,6 +83,12 @@ pub trait CommandSet<E> {
     /// Returns the commands' names and versions.
     #[doc(hidden)]
     fn schemas() -> Vec<Schema>;
+
+    /// Describes the commands and their replies.
+    #[doc(hidden)]
+    fn layouts() -> Vec<CommandLayout> {
+        Vec::new()
+    }
 
     /// Returns the decoder for the command with this name, as a boxed `CommandDecoder`.
     #[doc(hidden)]

@@ -39,6 +39,7 @@ use crate::{
         coordination::SessionOptions,
         leader::Leader,
         query::keys::{self, Keys},
+        schemas,
         transaction::single_shard,
     },
     sharding::{
@@ -218,6 +219,9 @@ impl Host for CommandDispatcher {
         let (Some(shared), Some(kinds)) = (self.shared.upgrade(), self.kinds.upgrade()) else {
             return inbound.reply.send(Err(AskError::ShuttingDown));
         };
+        if inbound.entity.kind() == schemas::store::KIND {
+            return schemas::store::inbound(shared, inbound);
+        }
         // Check ownership before decoding, because the shard's owner may run a release that knows
         // commands that this one does not.
         let shard = inbound.entity.shard(shared.journal.shards());

@@ -33,6 +33,7 @@ use crate::{
         leader::{Forward, Handlers, Leader, Setup},
         projection::Cursors,
         schedule::Schedules,
+        schemas::startup::{Recorder, Release},
         singleton::SingletonSpec,
     },
     sharding::{
@@ -64,6 +65,7 @@ impl Node {
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
+            release: Release::default(),
         }
     }
 }
@@ -94,6 +96,7 @@ pub struct NodeBuilder {
     session: SessionOptions,
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
+    release: Release,
 }
 
 type AddHandler = Box<dyn FnOnce(&mut Handlers) -> Result<(), NodeError> + Send + Sync>;
@@ -119,6 +122,9 @@ impl NodeBuilder {
         check: fn() -> Result<(), NodeError>,
     ) -> Self {
         let kind = entity.kind();
+        if !is_reserved(kind) {
+            self.release.shapes.extend(entity.shapes());
+        }
         let deletes_events = entity.settings().delete_events;
         let register: Registration = Box::new(move |shared| {
             let kind = EntityRegistry::new(entity, shared.clone());
@@ -126,6 +132,18 @@ impl NodeBuilder {
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
         self.kinds.push(Entry { kind, id, deletes_events, check, register });
+        self
+    }
+
+    /// Starts the node although a type's shape differs incompatibly from the recorded one.
+    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that shape
+    /// of that type.
+    ///
+    /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes mean
+    /// the same, or if no data was ever written with the recorded one. You can remove the call once
+    /// a node has started with it.
+    pub fn accept_shape(mut self, fingerprint: u64) -> Self {
+        self.release.accepted.insert(fingerprint);
         self
     }
 
@@ -244,8 +262,9 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// Returns a [`NodeError`] if the registered kinds or tasks are invalid, the data directory
-    /// cannot be opened, or the cluster cannot be started.
+    /// Returns a [`NodeError`] if the registered kinds or tasks are invalid, a type has changed in a
+    /// way that would misread stored data, the data directory cannot be opened, or the cluster cannot
+    /// be started.
     pub async fn start(self) -> Result<Node, NodeError> {
         self.boxed_start().await
     }
@@ -361,9 +380,23 @@ impl NodeBuilder {
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
         let own = (self.shutdown_timeout, self.session, leader);
-        let started =
-            assemble(shared, self.kinds, own, (self.cluster, listening), self.quiet).await;
-        let started = started.and_then(|node| node.run_singletons(singletons));
+        let is_alone = match &self.cluster {
+            Some(cluster) => cluster.state().present().keys().eq([&cluster.me()]),
+            None => shared.router.is_none(),
+        };
+        let started = async {
+            let mut recorder = Recorder::check(&shared, self.release, is_alone).await?;
+            if !self.quiet {
+                recorder.record_locally(is_alone).await?;
+            }
+            // This is set only here.
+            let _ = shared.shapes.set(recorder.catalog().clone());
+            let node =
+                assemble(shared, self.kinds, own, (self.cluster, listening), self.quiet).await?;
+            let node = if self.quiet { node } else { node.record_shapes(recorder).await? };
+            node.run_singletons(singletons)
+        };
+        let started = started.await;
         if started.is_err() {
             // Release the data directory, so that the start can be retried.
             journal.shutdown().await;

@@ -17,14 +17,17 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::{ClientComponents, ClientConnection, ClusterError},
-    codec::command::Command,
+    codec::{command::Command, declare::CommandLayout},
     config::Config,
     entity::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
         event_sourced::EventSourced,
     },
     runtime::entity_ref::{generate_request_id, send_in_background},
-    services::query::keys::{Keys, REQUEST_TIMEOUT, Search},
+    services::{
+        query::keys::{Keys, REQUEST_TIMEOUT, Search},
+        schemas::client::ClientShapes,
+    },
     sharding::router::{Outgoing, Route, Router},
     support::task::deadline,
 };
@@ -32,6 +35,8 @@ use crate::{
 /// The default ask timeout. Equals the default of
 /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout).
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long connecting waits for the shapes that the cluster recorded.
+const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster client: a process that sends commands to entities, joins no Raft group and stores
 /// nothing.
@@ -98,6 +103,7 @@ struct Inner {
     connection: Arc<ClientConnection>,
     router: Arc<Router>,
     shards: u16,
+    shapes: ClientShapes,
     closed: AtomicBool,
     entropy: Arc<dyn Entropy>,
 }
@@ -139,7 +145,10 @@ impl Client {
         let (connection, shards) = ClientConnection::begin(parts).await?;
         let router = Router::start(connection.transport(), shards, &env);
         let (closed, entropy) = (AtomicBool::new(false), env.entropy);
-        let inner = Inner { connection, router, shards, closed, entropy };
+        let shapes = ClientShapes::new(router.clone(), shards);
+        // If this fails, the first command tries again.
+        let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
+        let inner = Inner { connection, router, shards, shapes, closed, entropy };
         let client = Self { inner: Arc::new(inner) };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
@@ -178,7 +187,7 @@ impl Client {
                 options: &options,
             };
             let tries = (true, deadline(REQUEST_TIMEOUT));
-            search.add_page(self.inner.ask::<Keys>(&outgoing, tries).await?);
+            search.add_page(self.inner.ask::<Keys>(&outgoing, None, tries).await?);
         }
         Ok(search.keys)
     }
@@ -331,7 +340,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
                 payload: &payload,
                 options: &options,
             };
-            inner.ask::<C>(&outgoing, (options.request_id.is_some(), deadline)).await
+            inner.ask::<C>(&outgoing, Some(E::KIND), (options.request_id.is_some(), deadline)).await
         })
     }
 }
@@ -340,6 +349,7 @@ impl Inner {
     async fn ask<C: Command>(
         &self,
         outgoing: &Outgoing<'_>,
+        checked_kind: Option<&'static str>,
         (repeatable, deadline): (bool, Instant),
     ) -> Result<C::Reply, AskError> {
         let closed = || self.closed.load(Relaxed).then_some(AskError::ShuttingDown);
@@ -349,7 +359,17 @@ impl Inner {
         let shard: ShardId = outgoing.entity.shard(self.shards);
         let mut way = Route::new(Some(self.router.clone()), shard, repeatable, deadline);
         loop {
-            match way.ask::<C>(outgoing, None).await {
+            let checked = match checked_kind {
+                Some(kind) => {
+                    self.shapes.check((kind, shard), &CommandLayout::of::<C>(), deadline).await
+                }
+                None => Ok(()),
+            };
+            let result = match checked {
+                Ok(()) => way.ask::<C>(outgoing, None).await,
+                Err(error) => Err(error),
+            };
+            match result {
                 Ok(reply) => return Ok(reply),
                 Err(error) => way.failed(error, closed).await?,
             }

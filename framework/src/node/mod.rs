@@ -37,6 +37,7 @@ use crate::{
         leader::Leader,
         query::keys::{REQUEST_TIMEOUT, Search},
         schedule::{ResetSchedule, Schedules},
+        schemas::{StoredSchemas, startup::Recorder},
         singleton::{SingletonSpec, supervise_all},
         transaction::Transaction,
     },
@@ -136,6 +137,16 @@ impl Node {
             search.add_page(dispatch::ask(&self.shared, &wakeup_index, &question, tries).await?);
         }
         Ok(search.keys)
+    }
+
+    /// Returns the shapes that the cluster has recorded, according to this node's replica. They
+    /// render stored events, states and replies as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Journal`] if the journal cannot be read.
+    pub async fn stored_schemas(&self) -> Result<StoredSchemas, AskError> {
+        StoredSchemas::read(&*self.shared.journal).await
     }
 
     /// Returns the node's own session, which [`lock`](Self::lock) and the related methods use.
@@ -335,6 +346,18 @@ impl Node {
         let shards = (0..self.shared.journal.shards()).map(ShardId);
         let shards = shards.filter_map(|shard| self.shared.shard(shard));
         shards.map(|shard| shard.runs.end(within)).collect()
+    }
+
+    /// Finishes recording this release's shapes. Stops the node if they turn out to conflict.
+    async fn record_shapes(self, recorder: Recorder) -> Result<Self, NodeError> {
+        match recorder.finish().await {
+            Ok(task) => self.root.cast(RootMessage::Keep(task)).map_err(actor_error)?,
+            Err(error) => {
+                self.kill().await;
+                return Err(error);
+            }
+        }
+        Ok(self)
     }
 
     fn run_singletons(self, plans: Vec<SingletonSpec>) -> Result<Self, NodeError> {

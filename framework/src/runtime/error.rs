@@ -5,7 +5,13 @@ use std::fmt;
 use duractor_journal::{CommitStatus, InvalidId, JournalError};
 use duractor_snapshot::SnapshotError;
 
-use crate::{cluster::ClusterError, codec::SchemaError};
+use crate::{
+    cluster::ClusterError,
+    codec::{
+        SchemaError,
+        catalog::{SchemaConflict, describe_all},
+    },
+};
 
 /// The reason why a node failed to start. [`NodeError::commit_status`] reports whether anything may
 /// have been written.
@@ -77,6 +83,22 @@ pub enum NodeError {
         what: &'static str,
         /// The underlying error.
         error: SchemaError,
+    },
+    /// Types changed in a way that would misread stored data, or the commands and replies of another
+    /// release.
+    #[error("{}", describe_all(conflicts))]
+    ChangedShapes {
+        /// One conflict for each type.
+        conflicts: Vec<SchemaConflict>,
+    },
+    /// Another release recorded a different shape for a kind's state while this node was starting.
+    #[error(
+        "another release recorded a different shape for the state of the kind {kind:?} while this \
+         node was starting; start this node again"
+    )]
+    ShapesRaced {
+        /// The entity kind.
+        kind: String,
     },
     /// The journal could not be opened.
     #[error(transparent)]

@@ -22,6 +22,7 @@ use tokio::{
 
 use crate::{
     cluster::{HandoffHooks, model::load::Load},
+    codec::catalog::Catalog,
     entity::{
         context::Kinds,
         envelope::RemoteReply,
@@ -249,6 +250,8 @@ pub(crate) struct NodeContext {
     /// The channel to the ownership watcher.
     pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
+    /// The shapes that were recorded when the node started, including its own.
+    pub(crate) shapes: OnceLock<Catalog>,
     /// The receiver of encoded commands.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// The wakeup scheduler.
@@ -295,6 +298,7 @@ impl NodeContext {
             shards: OnceLock::new(),
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),
+            shapes: OnceLock::new(),
             host: OnceLock::new(),
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
@@ -363,7 +367,8 @@ impl NodeContext {
         until(&self.closed, || self.closed_error().map(drop)).await;
     }
 
-    /// Handles a permanent journal failure: stops accepting commands and notifies the root actor.
+    /// Handles a permanent failure, usually of the journal: stops accepting commands and notifies
+    /// the root actor.
     pub(crate) fn fail(&self, cause: &str) {
         if self.status.closing.get().is_some() {
             // A journal that closes during shutdown has not failed, but no shard can be owned
@@ -371,7 +376,7 @@ impl NodeContext {
             return self.release_shards();
         }
         if self.status.failed.set(cause.into()).is_ok() {
-            tracing::error!(cause, "the journal stopped permanently; stopping the node");
+            tracing::error!(cause, "stopping the node after a permanent failure");
             self.closed.notify_waiters();
             self.failing.notify_one();
         }

@@ -5,5 +5,6 @@ pub(crate) mod leader;
 pub(crate) mod projection;
 pub(crate) mod query;
 pub(crate) mod schedule;
+pub(crate) mod schemas;
 pub(crate) mod singleton;
 pub(crate) mod transaction;

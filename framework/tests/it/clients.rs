@@ -358,3 +358,41 @@ async fn client_requires_seeds() {
     assert!(error.to_string().contains("discovery.seeds"), "{error}");
     assert!(site.ca.client("no/such").is_err(), "the name is not valid in a certificate");
 }
+
+/// Another release's `Counter`, in which `Add` changed without a new version.
+struct Changed;
+
+#[derive(Command)]
+#[command(reply = i64, name = "Add")]
+struct AddUnsigned {
+    by: u64,
+}
+
+impl EventSourced for Changed {
+    const KIND: &'static str = "counter";
+    type State = i64;
+    type Event = Counted;
+    type Commands = (AddUnsigned,);
+
+    fn apply(_: &mut i64, _: &Counted) {}
+}
+
+impl Handle<AddUnsigned> for Changed {
+    fn handle(&self, total: &i64, _: AddUnsigned, _: &Context) -> Effect<Self, i64> {
+        Effect::reply(*total)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_with_another_shape_is_not_sent() {
+    let site = Site::new();
+    let members = site.members(1).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let changed = client.entity::<Changed>("a").unwrap();
+    let error = changed.ask(AddUnsigned { by: 1001 }).await.unwrap_err();
+    assert!(error.to_string().contains("i64 became u64"), "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::None);
+    assert_eq!(client.entity::<Counter>("a").unwrap().ask(Add { by: 1 }).await.unwrap(), 1);
+    client.shutdown().await;
+    stop(members).await;
+}

@@ -33,6 +33,7 @@ mod projections;
 mod replicas;
 mod routing;
 mod schedules;
+mod schemas;
 mod singletons;
 mod snapshots;
 mod stored_data;

@@ -3,17 +3,18 @@
 //! ```text
 //! format (1)   window (postcard: sequence of request id, seq, time, reply)   state (postcard)
 //! format (2)   window   system state (postcard: sequence of section name, version, fields)   state
+//! format (3)   generation (8 bytes, little-endian)   an image of format 1 or 2
 //! ```
 //!
-//! Format 2 is written only if the system state is not empty. The version of the state's schema is
-//! stored in the snapshot's own header.
+//! Format 2 is written only if the system state is not empty. Format 3 is written only after the
+//! state's shape has changed without a new version. Releases that do not know it replay the events
+//! instead. The version of the state's schema is stored in the snapshot's own header.
 
 use bytes::Bytes;
-use serde::Serialize;
 
 use super::window::{CompletedRequest, DedupWindow};
 use crate::{
-    codec::write_state,
+    codec::catalog::Generation,
     entity::{
         erased::{BoxState, DynEntity},
         settings::EntitySettings,
@@ -24,87 +25,88 @@ use crate::{
 /// The format, stored in the first byte.
 const PLAIN: u8 = 1;
 const WITH_META: u8 = 2;
+const WITH_GENERATION: u8 = 3;
 
-/// Encodes a snapshot.
-pub(crate) fn encode<S: Serialize>(
-    state: &S,
-    window: &DedupWindow,
-    meta: &SystemState,
-) -> Result<Bytes, String> {
-    encode_with(|out| write_state(state, out), window, meta)
-}
-
-/// Encodes a snapshot. `append_state` appends the encoded state to the bytes that precede it.
-pub(crate) fn encode_with(
-    append_state: impl FnOnce(Vec<u8>) -> Result<Bytes, String>,
+/// Encodes a snapshot of an encoded state.
+pub(crate) fn encode(
+    generation: Generation,
+    state: &[u8],
     window: &DedupWindow,
     meta: &SystemState,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
+    let mut out = Vec::new();
+    if let Some(generation) = generation {
+        out.push(WITH_GENERATION);
+        out.extend(generation.to_le_bytes());
+    }
+    out.push(if meta.is_empty() { PLAIN } else { WITH_META });
     let replied: Vec<&CompletedRequest> = window.iter().collect();
-    let format = if meta.is_empty() { PLAIN } else { WITH_META };
-    let mut out = postcard::to_extend(&replied, vec![format]).map_err(text)?;
+    out = postcard::to_extend(&replied, out).map_err(text)?;
     if !meta.is_empty() {
         let packed = meta.pack().map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
     }
-    append_state(out)
+    Ok([&out, state].concat().into())
 }
 
-/// Decodes a snapshot that was written with `version` of the state's schema. `Err` explains why the
-/// snapshot is unusable, in which case the entity must recover from its events.
+/// Returns the generation of the shape that wrote a snapshot, and the image of format 1 or 2.
+pub(crate) fn generation(bytes: &[u8]) -> (Generation, &[u8]) {
+    match bytes.strip_prefix(&[WITH_GENERATION]).and_then(<[u8]>::split_first_chunk) {
+        Some((generation, image)) => (Some(u64::from_le_bytes(*generation)), image),
+        None => (None, bytes),
+    }
+}
+
+/// The parts of an image.
+pub(crate) struct Parts<'a> {
+    pub(crate) requests: Vec<CompletedRequest>,
+    pub(crate) system: Vec<Packed>,
+    pub(crate) state: &'a [u8],
+}
+
+/// Splits an image of format 1 or 2.
+pub(crate) fn split(bytes: &[u8]) -> Result<Parts<'_>, String> {
+    let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
+        return Err("unknown snapshot format".to_owned());
+    };
+    let (requests, rest) = postcard::take_from_bytes(rest)
+        .map_err(|e| format!("cannot decode the deduplication window: {e}"))?;
+    let (system, state) = match format {
+        PLAIN => (Vec::new(), rest),
+        _ => postcard::take_from_bytes(rest)
+            .map_err(|e| format!("cannot decode the system state: {e}"))?,
+    };
+    Ok(Parts { requests, system, state })
+}
+
+/// Checks that a decoded state used all of its bytes.
+pub(super) fn whole_state(decoded: Result<(BoxState, &[u8]), String>) -> Result<BoxState, String> {
+    match decoded {
+        Ok((state, [])) => Ok(state),
+        Ok((_, rest)) => Err(format!("{} trailing bytes after the state", rest.len())),
+        Err(error) => Err(format!("cannot decode the state: {error}")),
+    }
+}
+
+/// Decodes an image of format 1 or 2 that was written with `version` of the state's schema. `Err`
+/// explains why the snapshot is unusable, in which case the entity must recover from its events.
 pub(crate) fn decode(
     entity: &dyn DynEntity,
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
 ) -> Result<(BoxState, DedupWindow, SystemState), String> {
-    read(entity, settings, (version, bytes), false)
-}
-
-/// Checks that a snapshot about to be saved will decode, leaving a margin of stack for later
-/// releases.
-pub(crate) fn check(
-    entity: &dyn DynEntity,
-    settings: &EntitySettings,
-    version: u16,
-    bytes: &[u8],
-) -> Result<(), String> {
-    read(entity, settings, (version, bytes), true).map(drop)
-}
-
-fn read(
-    entity: &dyn DynEntity,
-    settings: &EntitySettings,
-    (version, bytes): (u16, &[u8]),
-    is_new: bool,
-) -> Result<(BoxState, DedupWindow, SystemState), String> {
-    let Some((&format @ (PLAIN | WITH_META), rest)) = bytes.split_first() else {
-        return Err("unknown snapshot format".to_owned());
-    };
-    let (replied, rest): (Vec<CompletedRequest>, &[u8]) = postcard::take_from_bytes(rest)
-        .map_err(|e| format!("cannot decode the deduplication window: {e}"))?;
-    let (meta, state) = if format == WITH_META {
-        let taken = postcard::take_from_bytes::<Vec<Packed>>(rest);
-        let (packed, state) = taken.map_err(|e| format!("cannot decode the system state: {e}"))?;
-        (
-            SystemState::unpack(packed)
-                .map_err(|e| format!("cannot decode the system state: {e}"))?,
-            state,
-        )
-    } else {
-        (SystemState::default(), rest)
-    };
+    let Parts { requests: replied, system, state } = split(bytes)?;
+    let meta =
+        SystemState::unpack(system).map_err(|e| format!("cannot decode the system state: {e}"))?;
     if version > settings.state_version {
         // Decoding it as an older version might succeed and produce the wrong state.
         return Err(format!("the state has version {version} and was written by a newer release"));
     }
     let state = if version == settings.state_version {
-        match entity.decode_state(state, is_new) {
-            Ok((state, [])) => state,
-            Ok((_, rest)) => return Err(format!("{} trailing bytes after the state", rest.len())),
-            Err(error) => return Err(format!("cannot decode the state: {error}")),
-        }
+        // The depth was limited when the snapshot was taken, which leaves a margin for this release.
+        whole_state(entity.decode_state(state, false))?
     } else {
         let upgraded = entity.upgrade_state(version, state);
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
@@ -112,4 +114,18 @@ fn read(
     let mut window = DedupWindow::default();
     replied.into_iter().for_each(|replied| window.insert(replied, settings));
     Ok((state, window, meta))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_3_is_stable() {
+        let image = encode(Some(0x0102), b"*", &DedupWindow::default(), &SystemState::default());
+        let golden = b"\x03\x02\x01\0\0\0\0\0\0\x01\0*";
+        assert_eq!(*image.unwrap(), *golden);
+        let (generation, image) = generation(golden);
+        assert_eq!((generation, split(image).unwrap().state), (Some(0x0102), &b"*"[..]));
+    }
 }

@@ -8,6 +8,7 @@
 pub(crate) mod image;
 mod kept;
 pub(crate) mod pipeline;
+mod snapshot;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transact;
@@ -50,6 +51,8 @@ pub(crate) struct Rules {
     pub(crate) entity: BoxEntity,
     pub(crate) settings: EntitySettings,
     pub(crate) limits: Limits,
+    /// The generation of each state version's shape, unless it is the first.
+    pub(crate) generations: BTreeMap<u16, u64>,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
 }
@@ -58,7 +61,7 @@ impl Rules {
     pub(crate) fn new(entity: BoxEntity, limits: Limits) -> Self {
         let settings = entity.settings().checked();
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
-        Self { entity, settings, limits, names }
+        Self { entity, settings, limits, generations: BTreeMap::new(), names }
     }
 
     fn name(&self, name: &'static str) -> Arc<str> {
@@ -241,9 +244,9 @@ impl StateMachine {
     }
 
     /// Takes the deferred snapshot, if any. There may be no further event to trigger it.
-    pub(crate) fn take_deferred_snapshot(&mut self) {
+    pub(crate) fn take_deferred_snapshot(&mut self, rules: &Rules) {
         if mem::take(&mut self.snapshot_deferred)
-            && let Some(image) = self.snapshot()
+            && let Some(image) = self.snapshot(rules)
         {
             self.hold(ReplyKind::Repeat, None, ErasedEffect::default(), Some(image));
         }
@@ -400,6 +403,9 @@ impl StateMachine {
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if effect.events.is_empty() && kept.is_empty() && origin.is_none() {
             envelope.settle(&*self.state);
+            if !effect.stash && !effect.changes_nothing() {
+                envelope.prepare_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+            }
             if !effect.stash && !effect.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
             }
@@ -411,39 +417,43 @@ impl StateMachine {
             .as_ref()
             .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
         let done = done.transpose()?;
-        let events = mem::take(&mut effect.events);
+        let mut events = mem::take(&mut effect.events);
         let system_events = kept.len() + usize::from(done.is_some());
-        let (mut encoded, mut bytes) = self.encode(rules, &events, system_events)?;
+        let (mut encoded, mut bytes) = self.encode(rules, &mut events, system_events)?;
         let reserved = kept.iter().chain(&done).map(|(_, event)| event);
         let size = self.check_capacity(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
-        let mut wanted = self.apply(rules, &events);
+        let wanted =
+            self.apply(rules, &events) || self.wants_snapshot(&rules.settings, system_events);
+        // The reply must come from the state that the snapshot preserves.
+        let stored = if wanted { self.store_state(rules) } else { None };
         envelope.settle(&*self.state);
+        envelope.prepare_reply().map_err(crash)?;
         if system_events > 0 {
             let done = done.zip(origin);
             let done = done.map(|(done, of)| self.add_reply(rules, envelope, &of, done, size));
             for event in kept.into_iter().chain(done.transpose()?) {
                 bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
-            wanted |= self.wants_snapshot(&rules.settings);
             effect.after.kept = Some(self.meta.assigned_numbers());
         }
         let last = self.seq();
         // A stashed command has no reply yet.
         let request =
             if effect.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
-        let snapshot = if wanted { self.snapshot() } else { None };
+        let snapshot = stored.and_then(|state| self.image(rules, &state));
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
         let due = self.meta.due();
         let draft = PendingBatch { expected, last, timestamp: now, request, events: encoded, due };
         Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
     }
 
-    /// Encodes a batch and checks it against the journal's limits before any state is changed.
+    /// Encodes a batch and checks it against the journal's limits before any state is changed. The
+    /// events are replaced with their stored values.
     fn encode(
         &self,
         rules: &Rules,
-        events: &Events,
+        events: &mut Events,
         system_events: usize,
     ) -> Result<(Vec<NewEvent>, usize), Halt> {
         let entity = || self.context.entity.clone();
@@ -456,9 +466,8 @@ impl StateMachine {
         }
         let mut encoded = Vec::with_capacity(count);
         let mut total = 0;
-        for event in events.iter() {
-            let (schema, payload) =
-                rules.entity.encode_event(event).map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+        while let Some(stored) = events.store(encoded.len()) {
+            let (schema, payload, event) = stored.map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
             let bytes = payload.len();
             total += bytes;
             let too_large = |what, bytes, limit| {
@@ -502,12 +511,13 @@ impl StateMachine {
     /// saved is deferred.
     fn takes_snapshot(&mut self, wanted: bool, settings: &EntitySettings) -> bool {
         self.snapshot_deferred |= wanted;
-        (!self.saving && mem::take(&mut self.snapshot_deferred)) || self.wants_snapshot(settings)
+        (!self.saving && mem::take(&mut self.snapshot_deferred)) || self.wants_snapshot(settings, 0)
     }
 
-    /// Returns whether enough events have accumulated since the last snapshot to take another.
-    fn wants_snapshot(&self, settings: &EntitySettings) -> bool {
-        let since = self.seq().0 - self.snapshot_at.0;
+    /// Returns whether enough events have accumulated since the last snapshot to take another,
+    /// counting `ahead` events that are about to be applied.
+    fn wants_snapshot(&self, settings: &EntitySettings, ahead: usize) -> bool {
+        let since = self.seq().0 + ahead as u64 - self.snapshot_at.0;
         !self.saving && settings.snapshot_every.is_some_and(|n| since >= n)
     }
 
@@ -542,19 +552,6 @@ impl StateMachine {
         let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
         self.unwritten.insert(replied, &rules.settings);
         Ok(())
-    }
-
-    fn snapshot(&mut self) -> Option<Bytes> {
-        match image::encode_with(|out| self.state.encode(out), &self.window, &self.meta) {
-            Ok(image) => {
-                self.snapshot_at = self.seq();
-                Some(image)
-            }
-            Err(error) => {
-                tracing::error!(entity = %self.context.entity, %error, "cannot encode the entity's state for a snapshot");
-                None
-            }
-        }
     }
 
     /// Returns the resulting set of timers if the command changes it. Rejects the command if there

@@ -169,7 +169,7 @@ impl StateMachine {
                     let replied = CompletedRequest { id, seq: self.seq(), at, reply };
                     self.window.insert(replied, &rules.settings);
                 }
-                let snapshot = if wanted { self.snapshot() } else { None };
+                let snapshot = if wanted { self.snapshot(rules) } else { None };
                 set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
                 // A read-only participant waits for confirmation that no other node has written.
                 let what = if wrote { ReplyKind::Repeat } else { ReplyKind::Read };
@@ -315,7 +315,7 @@ impl StateMachine {
             Ok(written) => written,
             Err(panic) => return Decision::Crashed(envelope, panic_text(panic.as_ref())),
         };
-        let snapshot = if wanted { self.snapshot() } else { None };
+        let snapshot = if wanted { self.snapshot(rules) } else { None };
         let (last, due) = (self.seq(), self.meta.due());
         self.hold(ReplyKind::Write(bytes), Some(envelope), ErasedEffect::default(), snapshot);
         Decision::Submit(PendingBatch {
@@ -347,8 +347,8 @@ impl StateMachine {
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));
             }
             self.check_allowed_in_transaction(&effect)?;
-            let events = effect.events;
-            let (encoded, _) = self.encode(rules, &events, 1)?;
+            let mut events = effect.events;
+            let (encoded, _) = self.encode(rules, &mut events, 1)?;
             if events.is_empty() {
                 command.settle(&*self.state);
             } else {
@@ -380,8 +380,7 @@ impl StateMachine {
 
     fn copy(&self, rules: &Rules) -> Result<BoxState, Halt> {
         let failed = |reason| codec(CodecError::Encode { name: "state".to_owned(), reason });
-        let bytes = self.state.encode(Vec::new()).map_err(failed)?;
-        rules.entity.decode_state(&bytes, true).map(|(state, _)| state).map_err(failed)
+        self.round_trip(rules).map(|(_, state)| state).map_err(failed)
     }
 
     /// Checks that the journal will accept the batch that a commit writes. It must not be rejected

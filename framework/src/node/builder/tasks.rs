@@ -5,8 +5,10 @@ use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
+    codec::declare::CommandLayout,
     entity::{erased_effect::BoxError, event_sourced::EventSourced},
     runtime::error::NodeError,
+    services::schemas::LEADER_KIND,
     services::{
         leader::Leadership,
         projection::{self, Projection},
@@ -233,6 +235,7 @@ impl NodeBuilder {
         C: crate::Command,
         F: Future<Output = C::Reply> + Send + 'static,
     {
+        self.release.shapes.extend(CommandLayout::of::<C>().declare(LEADER_KIND));
         self.handlers.push(Box::new(move |handlers| handlers.add(handler)));
         self
     }

@@ -21,7 +21,6 @@ use crate::{
         context::SideEffectContext,
         erased_effect::{BoxEnvelope, PostCommit, SideEffect, TimerChange, panic_text},
         error::AskError,
-        state_machine::image,
     },
     runtime::mailbox::{Mailbox, RejectedCommand, Signal},
     support::task::{AbortOnDrop, spawn},
@@ -29,9 +28,6 @@ use crate::{
 
 /// The delay before a timer's command is retried if the entity or node was busy.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// States larger than this many bytes are decoded off the runtime's threads.
-const OFFLOAD_THRESHOLD: usize = 64 << 10;
 
 /// A running timer.
 pub(super) struct Timer {
@@ -168,25 +164,6 @@ impl Incarnation {
         let epoch = self.ownership_epoch.epoch;
         spawn(Box::pin(async move {
             let mailbox = &task_guard.0;
-            let (of, image) = (mailbox.clone(), snapshot.clone());
-            let check = move || {
-                let checked = catch_unwind(AssertUnwindSafe(|| check(&of, &image)));
-                checked.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())))
-            };
-            let checked = match snapshot.state.len() > OFFLOAD_THRESHOLD {
-                true => shared
-                    .env
-                    .offload(check)
-                    .await
-                    .unwrap_or(Err("the node is shutting down".into())),
-                false => check(),
-            };
-            if let Err(reason) = checked {
-                tracing::error!(entity = %mailbox.id, reason, "snapshot skipped: the encoded state \
-                                                            cannot be decoded");
-                mailbox.tell(generation, Signal::Saved);
-                return;
-            }
             match shared.snapshots.save(vec![snapshot.clone()], retention).await {
                 Ok(saved) => {
                     tracing::debug!(entity = %mailbox.id, %seq, "snapshot saved");
@@ -221,18 +198,10 @@ impl Incarnation {
     /// Saves the snapshot that was deferred during another save, once its events are committed.
     pub(super) fn save_deferred_snapshot(&mut self) {
         if let Some(core) = &mut self.core {
-            core.take_deferred_snapshot();
+            core.take_deferred_snapshot(&self.mailbox.kind.rules);
             self.release();
         }
     }
-}
-
-/// Checks that a snapshot is usable, because older snapshots and events may be deleted on the
-/// strength of it.
-fn check(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<(), String> {
-    let rules = &mailbox.kind.rules;
-    let version = snapshot.schema_version;
-    image::check(&*rules.entity, &rules.settings, version, &snapshot.state)
 }
 
 /// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.

@@ -46,10 +46,13 @@ pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
 /// Decodes a snapshot, or returns why it is unusable.
 pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
     let rules = &mailbox.kind.rules;
-    let decoded = catch_unwind(AssertUnwindSafe(|| {
-        let (version, state) = (snapshot.schema_version, &snapshot.state);
-        image::decode(&*rules.entity, &rules.settings, version, state)
-    }));
+    let (version, (generation, image)) =
+        (snapshot.schema_version, image::generation(&snapshot.state));
+    if generation != rules.generations.get(&version).copied() {
+        return Err("the state had another shape when the snapshot was taken".to_owned());
+    }
+    let decode = || image::decode(&*rules.entity, &rules.settings, version, image);
+    let decoded = catch_unwind(AssertUnwindSafe(decode));
     let (state, window, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
     Ok(Box::new(StateMachine::new(mailbox.id.clone(), state, snapshot.seq, (window, meta))))
 }

@@ -171,8 +171,12 @@ enum Phase {
 
 impl EntityRegistry {
     pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
+        let mut rules = Rules::new(entity, shared.limits);
+        if let Some(shapes) = shared.shapes.get() {
+            rules.generations = shapes.state_generations(rules.entity.kind());
+        }
         Arc::new(Self {
-            rules: Rules::new(entity, shared.limits),
+            rules,
             shared,
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),

@@ -49,7 +49,7 @@ use self::{
 pub(crate) use self::{
     deferred_replies::{DeferredReplies, class_of},
     route::Route,
-    wire::KEYS_COMMAND,
+    wire::{KEYS_COMMAND, SCHEMAS_COMMAND},
 };
 use crate::{
     entity::{
@@ -111,6 +111,8 @@ pub(crate) struct Router {
     leaders: Vec<AtomicU64>,
     /// The number of fire-and-forget commands in flight.
     unattended: AtomicUsize,
+    /// The number of sessions that have started.
+    sessions: AtomicU64,
 }
 
 /// A guard that counts a fire-and-forget command while it is in flight.
@@ -133,6 +135,7 @@ impl Router {
             pending: PendingRequests::new(env.entropy.next_u64()),
             leaders: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             unattended: AtomicUsize::new(0),
+            sessions: AtomicU64::new(0),
         });
         router
             .transport
@@ -156,6 +159,11 @@ impl Router {
 
     pub(crate) fn me(&self) -> Member {
         self.transport.me()
+    }
+
+    /// Returns how many sessions with other nodes have started. A peer's restart starts one.
+    pub(crate) fn sessions(&self) -> u64 {
+        self.sessions.load(Relaxed)
     }
 
     /// Records a shard's leader.
@@ -297,9 +305,10 @@ impl Router {
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
         // Clients must not send system commands, because the entities behind locks and transactions
-        // trust them. They may only list entity keys.
+        // trust them. They may only list entity keys and read the recorded shapes.
         let is_system = is_reserved(entity.kind()) || is_reserved(&ask.command);
-        if is_client(from) && is_system && ask.command != KEYS_COMMAND {
+        if is_client(from) && is_system && ![KEYS_COMMAND, SCHEMAS_COMMAND].contains(&&*ask.command)
+        {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
             return self.reply(back, Err(AskError::UnknownCommand { kind, command }));
         }
@@ -429,7 +438,7 @@ impl Receiver for EventReceiver {
     fn event(&self, event: Event) {
         let Some(router) = self.0.upgrade() else { return };
         match event {
-            Event::Up { .. } => {}
+            Event::Up { .. } => drop(router.sessions.fetch_add(1, Relaxed)),
             Event::Down { peer, .. } => router.pending.lost(peer),
             Event::Frame { from, frame, .. } => router.frame(from, &frame),
         }

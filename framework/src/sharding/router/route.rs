@@ -18,6 +18,8 @@ pub(crate) struct Route {
     router: Option<Arc<Router>>,
     shard: ShardId,
     deadline: Instant,
+    /// The deadline of the next attempt.
+    attempt_deadline: Instant,
     retry_state: RetryState,
     /// The nodes tried so far.
     tried: TriedNodes,
@@ -38,12 +40,27 @@ impl Route {
         deadline: Instant,
     ) -> Self {
         let (retry_state, tried) = (RetryState::new(shard, repeatable), TriedNodes::default());
-        Self { router, shard, deadline, retry_state, tried, named: None, follow: false }
+        let attempt_deadline = deadline;
+        Self {
+            router,
+            shard,
+            deadline,
+            attempt_deadline,
+            retry_state,
+            tried,
+            named: None,
+            follow: false,
+        }
     }
 
     /// Returns whether an unacknowledged attempt may have taken effect, or may still do so.
     pub(crate) fn unknown(&self) -> bool {
         self.retry_state.unknown
+    }
+
+    /// Makes the next attempts time out before the command does.
+    pub(crate) fn limit_attempt(&mut self, deadline: Instant) {
+        self.attempt_deadline = self.deadline.min(deadline);
     }
 
     /// Records an attempt on this node.
@@ -79,7 +96,7 @@ impl Route {
         };
         let before = self.tried.last;
         self.tried.note(to);
-        let mut result = router.ask(to, outgoing, false, self.deadline).await;
+        let mut result = router.ask(to, outgoing, false, self.attempt_deadline).await;
         // An unavailable node did not execute the command, so relaying it is safe.
         let relay = match &result {
             Err(AskError::Unavailable { .. }) => router.choose_relay(to, before, &mut self.tried),
@@ -87,7 +104,7 @@ impl Route {
         };
         if let Some(relay) = relay {
             self.tried.note(relay);
-            result = router.ask(relay, outgoing, true, self.deadline).await;
+            result = router.ask(relay, outgoing, true, self.attempt_deadline).await;
         }
         let reply = result?;
         // The leader behind a relay is unknown, and may differ from the believed one.

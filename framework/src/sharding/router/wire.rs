@@ -14,8 +14,9 @@ use crate::{
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
-/// Name of the key listing query, the only framework command that clients may send.
+/// The only framework commands that clients may send: listing keys, and reading recorded shapes.
 pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
+pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
 
 const VERSION: u8 = 1;
 

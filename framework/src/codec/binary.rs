@@ -1,0 +1,128 @@
+//! Postcard input and output that limit their stack usage.
+
+use bytes::Bytes;
+use postcard::{
+    de_flavors::{self, Slice},
+    ser_flavors::Flavor,
+};
+use serde::de::DeserializeOwned;
+
+use super::stack::{self, Stack};
+
+/// The error for excessive nesting. Postcard has no variant for it and reports every buffer failure
+/// as this one, which is unambiguous because buffers here never fill up.
+pub(super) const TOO_DEEP: postcard::Error = postcard::Error::SerializeBufferFull;
+
+/// Describes an error.
+pub(super) fn describe(error: &postcard::Error) -> String {
+    if *error == TOO_DEEP { stack::TOO_DEEP.to_owned() } else { error.to_string() }
+}
+
+/// Decodes a value, and returns it with the remaining bytes.
+pub(super) fn take<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
+    let input = Input { bytes: Slice::new(bytes), stack: Stack::here() };
+    let mut input = postcard::Deserializer::from_flavor(input);
+    Ok((T::deserialize(&mut input)?, input.finalize()?))
+}
+
+#[inline]
+fn check(stack: Stack) -> postcard::Result<()> {
+    if stack.is_exhausted() { Err(TOO_DEEP) } else { Ok(()) }
+}
+
+struct Input<'a> {
+    bytes: Slice<'a>,
+    stack: Stack,
+}
+
+impl<'a> de_flavors::Flavor<'a> for Input<'a> {
+    type Remainder = &'a [u8];
+    type Source = &'a [u8];
+
+    #[inline]
+    fn pop(&mut self) -> postcard::Result<u8> {
+        check(self.stack)?;
+        self.bytes.pop()
+    }
+
+    #[inline]
+    fn size_hint(&self) -> Option<usize> {
+        self.bytes.size_hint()
+    }
+
+    #[inline]
+    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'a [u8]> {
+        self.bytes.try_take_n(count)
+    }
+
+    fn finalize(self) -> postcard::Result<&'a [u8]> {
+        self.bytes.finalize()
+    }
+}
+
+/// The inline buffer size. Most payloads fit, so encoding makes one allocation of the exact size.
+const INLINE_BYTES: usize = 256;
+
+/// A postcard output that starts on the stack and spills to the heap.
+pub(super) struct Buffer {
+    inline: [u8; INLINE_BYTES],
+    len: usize,
+    heap: Vec<u8>,
+    stack: Stack,
+}
+
+impl Buffer {
+    pub(super) fn new() -> Self {
+        Self { inline: [0; INLINE_BYTES], len: 0, heap: Vec::new(), stack: Stack::here() }
+    }
+
+    pub(super) fn as_slice(&self) -> &[u8] {
+        if self.heap.is_empty() { &self.inline[..self.len] } else { &self.heap }
+    }
+
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
+        self.heap.truncate(len);
+    }
+
+    pub(super) fn extend(&mut self, data: &[u8]) {
+        let end = self.len + data.len();
+        if self.heap.is_empty() && end <= INLINE_BYTES {
+            self.inline[self.len..end].copy_from_slice(data);
+            self.len = end;
+            return;
+        }
+        if self.heap.is_empty() {
+            self.heap.reserve(end.max(2 * INLINE_BYTES));
+            self.heap.extend_from_slice(&self.inline[..self.len]);
+        }
+        self.heap.extend_from_slice(data);
+    }
+
+    pub(super) fn into_bytes(self) -> Bytes {
+        if self.heap.is_empty() {
+            Bytes::copy_from_slice(&self.inline[..self.len])
+        } else {
+            // Shrink to the exact size, because an event stays in memory until it is committed.
+            Bytes::from(self.heap.into_boxed_slice())
+        }
+    }
+}
+
+impl Flavor for Buffer {
+    type Output = Bytes;
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        check(self.stack)?;
+        self.extend(data);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Bytes> {
+        Ok(self.into_bytes())
+    }
+}

@@ -1,0 +1,291 @@
+//! The catalog of recorded shapes, and the verdict on the shapes of a release.
+//!
+//! Each event version, state version, command version and reply has a history of shapes. A shape
+//! that reads its predecessor's data continues that predecessor's *generation*. Any other shape
+//! starts a new generation, which is allowed only if no data of the old one must be read.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::shape::{
+    Shape,
+    compare::{Difference, Renames},
+};
+
+/// What a shape describes. Stored as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Subject {
+    /// A kind that has stored entities but was never registered, so that its shapes are unknown.
+    Kind,
+    Event {
+        name: String,
+        version: u16,
+    },
+    State {
+        version: u16,
+    },
+    Command {
+        name: String,
+        version: u16,
+    },
+    Reply {
+        name: String,
+        version: u16,
+    },
+}
+
+/// A subject within an entity kind.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) kind: String,
+    pub(crate) subject: Subject,
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.subject {
+            Subject::Kind => f.write_str("the entities"),
+            Subject::Event { name, version } => write!(f, "event {name:?} version {version}"),
+            Subject::State { version } => write!(f, "state version {version}"),
+            Subject::Command { name, version } => write!(f, "command {name:?} version {version}"),
+            Subject::Reply { name, version } => {
+                write!(f, "the reply to {name:?} version {version}")
+            }
+        }?;
+        write!(f, " of kind {:?}", self.kind)
+    }
+}
+
+/// Identifies a generation by the fingerprint of its first shape. `None` is the first generation,
+/// which includes data from before shapes were recorded.
+pub(crate) type Generation = Option<u64>;
+
+/// A recorded shape.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    #[serde(flatten)]
+    pub(crate) key: Key,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) generation: Generation,
+    pub(crate) shape: Shape,
+}
+
+/// The role of a type, which determines what may change in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// An event, command or reply.
+    Payload,
+    /// A state that can be rebuilt from events.
+    CachedState,
+    /// The state of a kind that deletes its events.
+    PrimaryState,
+    /// The state of a durable-state entity, stored as an event or a snapshot.
+    DurableState,
+}
+
+/// A shape of the running release.
+#[derive(Debug, Clone)]
+pub(crate) struct Declared {
+    pub(crate) key: Key,
+    pub(crate) shape: Shape,
+    pub(crate) role: Role,
+}
+
+impl Declared {
+    /// Returns a number that identifies this shape of this subject.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        // Neither type can fail to serialize.
+        let json = serde_json::to_vec(&(&self.key, &self.shape)).unwrap_or_default();
+        xxhash_rust::xxh3::xxh3_64(&json)
+    }
+
+    pub(crate) fn renames(&self) -> Renames {
+        if self.role == Role::Payload { Renames::Rejected } else { Renames::IfUnambiguous }
+    }
+
+    pub(crate) fn entry(&self, generation: Generation) -> Entry {
+        Entry { key: self.key.clone(), generation, shape: self.shape.clone() }
+    }
+}
+
+/// How a declared shape relates to the recorded ones.
+pub(crate) enum Verdict {
+    /// The shape is recorded in the current generation. After a rollback it is not the newest, and
+    /// may fail to decode newer data, but never misreads it.
+    Recorded,
+    /// The shape is not recorded, and reads all recorded data.
+    Compatible,
+    /// The shape would misread recorded data. `generation` is the one that it would belong to.
+    Incompatible { conflict: SchemaConflict, generation: Generation },
+}
+
+/// The recorded shapes of each subject, oldest first.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Catalog(BTreeMap<Key, Vec<Entry>>);
+
+impl Catalog {
+    pub(crate) fn add(&mut self, entry: Entry) {
+        self.0.entry(entry.key.clone()).or_default().push(entry);
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.0.values().flatten()
+    }
+
+    pub(crate) fn history(&self, key: &Key) -> &[Entry] {
+        self.0.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn newest(&self, key: &Key) -> Option<&Entry> {
+        self.history(key).last()
+    }
+
+    /// Returns the current generation of a subject.
+    pub(crate) fn generation(&self, key: &Key) -> Generation {
+        self.newest(key)?.generation
+    }
+
+    /// Returns the current generation of each of a kind's state versions, unless it is the first.
+    pub(crate) fn state_generations(&self, kind: &str) -> BTreeMap<u16, u64> {
+        let states = self.0.keys().filter_map(|key| match key.subject {
+            Subject::State { version } if key.kind == kind => {
+                Some((version, self.generation(key)?))
+            }
+            _ => None,
+        });
+        states.collect()
+    }
+
+    pub(crate) fn judge(&self, declared: &Declared) -> Verdict {
+        let history = self.history(&declared.key);
+        let Some(newest) = history.last() else { return Verdict::Compatible };
+        let same = history.iter().rfind(|entry| entry.shape == declared.shape);
+        if same.is_some_and(|same| same.generation == newest.generation) {
+            return Verdict::Recorded;
+        }
+        match declared.shape.reads(&newest.shape, declared.renames()) {
+            Ok(()) => Verdict::Compatible,
+            Err(difference) => Verdict::Incompatible {
+                conflict: SchemaConflict::new(declared, &newest.shape, difference),
+                generation: same.map_or(Some(declared.fingerprint()), |same| same.generation),
+            },
+        }
+    }
+}
+
+impl FromIterator<Entry> for Catalog {
+    fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Self {
+        let mut catalog = Self::default();
+        entries.into_iter().for_each(|entry| catalog.add(entry));
+        catalog
+    }
+}
+
+/// A type that changed in a way that would misread stored data, or data from another release.
+///
+/// Its message names the type, the field, both shapes and the remedy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SchemaConflict(Box<Conflict>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Conflict {
+    key: Key,
+    role: Role,
+    difference: Difference,
+    recorded: Shape,
+    current: Shape,
+    fingerprint: u64,
+}
+
+impl SchemaConflict {
+    pub(crate) fn new(declared: &Declared, recorded: &Shape, difference: Difference) -> Self {
+        Self(Box::new(Conflict {
+            key: declared.key.clone(),
+            role: declared.role,
+            difference,
+            recorded: recorded.clone(),
+            current: declared.shape.clone(),
+            fingerprint: declared.fingerprint(),
+        }))
+    }
+
+    /// Returns the entity kind that the type belongs to.
+    #[must_use]
+    pub fn kind(&self) -> &str {
+        &self.0.key.kind
+    }
+
+    /// Returns the shape with which existing data was written.
+    #[must_use]
+    pub fn recorded(&self) -> &Shape {
+        &self.0.recorded
+    }
+
+    /// Returns the shape in this release.
+    #[must_use]
+    pub fn current(&self) -> &Shape {
+        &self.0.current
+    }
+
+    /// Returns the number to pass to
+    /// [`NodeBuilder::accept_shape`](crate::NodeBuilder::accept_shape) to override this conflict.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.0.fingerprint
+    }
+
+    fn remedy(&self) -> String {
+        let Conflict { key, role, .. } = &*self.0;
+        let next = |version: &u16| u32::from(*version) + 1;
+        let upcast = |attribute, version| {
+            format!(
+                "write `#[{attribute}(version = {}, upcast({version} = Old))]`, where `Old` is a \
+                 `#[derive(Payload)]` struct with the recorded fields",
+                next(version)
+            )
+        };
+        match &key.subject {
+            Subject::Event { version, .. } | Subject::State { version }
+                if *role == Role::DurableState =>
+            {
+                format!("set `VERSION` to {} and decode the old state in `upgrade`", next(version))
+            }
+            Subject::State { version } => format!(
+                "set `state_version({})` and decode the old state in `upgrade_state`, because the \
+                 events that could rebuild it are deleted",
+                next(version)
+            ),
+            Subject::Event { version, .. } => upcast("event", version),
+            Subject::Command { version, .. } => upcast("command", version),
+            Subject::Reply { .. } | Subject::Kind => {
+                "raise the command's `version` and set `reply_version` to the same number"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+impl fmt::Display for SchemaConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Conflict { key, difference, recorded, current, .. } = &*self.0;
+        writeln!(f, "{key} changed incompatibly: {difference}")?;
+        writeln!(f, "  recorded: {recorded}")?;
+        writeln!(f, "  current:  {current}")?;
+        let first = difference.hint.as_deref().unwrap_or("undo the change");
+        writeln!(f, "  remedy:   {first}; or {}", self.remedy())?;
+        write!(
+            f,
+            "  If both shapes mean the same, see `accept_shape({:#018x})`.",
+            self.fingerprint()
+        )
+    }
+}
+
+impl std::error::Error for SchemaConflict {}
+
+/// Formats conflicts, one after the other.
+pub(crate) fn describe_all(conflicts: &[SchemaConflict]) -> String {
+    conflicts.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,309 @@
+//! Encoding and decoding of the fields of one payload, and of states.
+
+use std::any::TypeId;
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    binary::{self, Buffer, TOO_DEEP},
+    error::CodecError,
+    escape::Encoding,
+    json,
+    shape::verify::{Mismatch, verify},
+};
+
+/// The remedy for a type that postcard cannot represent.
+const USE_JSON: &str = "store it as JSON with the type `duractor::Json<T>`, or with \
+                        `#[serde(with = \"duractor::json\")]` on a field of a nested type";
+
+/// Returns whether `T` is a common type that always decodes to the value that was encoded.
+#[inline]
+fn is_plain<T: 'static>() -> bool {
+    macro_rules! any_of {
+        ($($plain:ty),*) => { $(TypeId::of::<T>() == TypeId::of::<$plain>())||* };
+    }
+    any_of!((), bool, u8, u16, u32, u64, usize, i32, i64, f64, String, Vec<u8>, Bytes)
+}
+
+/// The reason why a value was not encoded.
+enum Failure {
+    /// The value is nested too deeply for any encoding.
+    TooDeep,
+    /// Serialization failed.
+    Unwritable(String),
+    /// The bytes would not decode, or would decode to another value.
+    Unreadable(String),
+}
+
+impl Failure {
+    fn reason(&self) -> String {
+        match self {
+            Self::TooDeep => binary::describe(&TOO_DEEP),
+            Self::Unwritable(reason) | Self::Unreadable(reason) => reason.clone(),
+        }
+    }
+}
+
+/// Appends a value, and checks that no part of it would be read back as another variant or field.
+fn write<T>(out: &mut postcard::Serializer<Buffer>, value: &T) -> Result<(), Failure>
+where
+    T: Serialize + DeserializeOwned + 'static,
+{
+    let start = out.output.as_slice().len();
+    let written = value.serialize(&mut *out);
+    if written == Err(TOO_DEEP) {
+        return Err(Failure::TooDeep);
+    }
+    if is_plain::<T>() {
+        return written.map_err(|error| Failure::Unwritable(error.to_string()));
+    }
+    let bytes = &out.output.as_slice()[start..];
+    let verified = verify(value, written.is_err(), || Some(binary::take(bytes).ok()?.0));
+    judge(written, verified)
+}
+
+fn judge(written: postcard::Result<()>, verified: Result<(), Mismatch>) -> Result<(), Failure> {
+    let reason = verified.map_err(|mismatch| match mismatch {
+        Mismatch::NotSelfDescribing(_) => format!("{mismatch}; {USE_JSON}"),
+        Mismatch::Other(reason) => reason,
+    });
+    match (written, reason) {
+        (Ok(()), reason) => reason.map_err(Failure::Unreadable),
+        // Postcard discards the text of errors, so prefer the one from the check.
+        (Err(_), Err(reason)) => Err(Failure::Unwritable(reason)),
+        (Err(error), Ok(())) => Err(Failure::Unwritable(error.to_string())),
+    }
+}
+
+/// Writes the fields of a payload to an [`Encoder`].
+pub(super) type WriteFields<'a> = &'a dyn Fn(&mut Encoder) -> Result<(), CodecError>;
+
+/// An encoder for the fields of one payload, which are written in call order.
+#[doc(hidden)]
+pub struct Encoder {
+    name: &'static str,
+    out: postcard::Serializer<Buffer>,
+    mode: Mode,
+    /// Why the last field failed.
+    failure: Option<Failure>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Postcard. The runtime decodes each event before it writes it.
+    Event,
+    /// Postcard, decoding each field to check it.
+    Message,
+    Json,
+}
+
+impl Encoder {
+    /// Creates an encoder for an event.
+    #[must_use]
+    pub fn new(name: &'static str) -> Self {
+        let out = postcard::Serializer { output: Buffer::new() };
+        Self { name, out, mode: Mode::Event, failure: None }
+    }
+
+    /// Encodes a command: with postcard if that preserves it, and otherwise as JSON.
+    pub fn command(name: &'static str, fields: WriteFields<'_>) -> Result<Bytes, CodecError> {
+        Self::new(name).message(fields).map(|(payload, _)| payload)
+    }
+
+    /// Appends a command or reply to the fields written so far.
+    ///
+    /// A value that serializes but that neither encoding preserves is still usable within this
+    /// process. It yields a payload that never decodes, together with the error.
+    pub(super) fn message(
+        mut self,
+        fields: WriteFields<'_>,
+    ) -> Result<(Bytes, Option<CodecError>), CodecError> {
+        let start = self.out.output.as_slice().len();
+        self.mode = Mode::Message;
+        let error = match fields(&mut self).and_then(|()| self.check_unescaped(start)) {
+            Ok(()) => return Ok((self.out.output.into_bytes(), None)),
+            Err(error) => error,
+        };
+        let failure = self.failure.take();
+        if matches!(failure, Some(Failure::TooDeep)) {
+            return Err(error);
+        }
+        self.restart(start, Encoding::Json);
+        self.mode = Mode::Json;
+        let Err(error) = fields(&mut self) else { return Ok((self.out.output.into_bytes(), None)) };
+        if matches!(failure, Some(Failure::Unwritable(_))) {
+            return Err(error);
+        }
+        self.restart(start, Encoding::Unreadable);
+        self.out.output.extend(error.to_string().as_bytes());
+        Ok((self.out.output.into_bytes(), Some(error)))
+    }
+
+    fn restart(&mut self, start: usize, encoding: Encoding) {
+        self.out.output.truncate(start);
+        self.out.output.extend(&encoding.prefix());
+    }
+
+    pub fn field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
+    where
+        T: Serialize + DeserializeOwned + 'static,
+    {
+        let start = self.out.output.as_slice().len();
+        let written = match self.mode {
+            Mode::Json => self.text(json::to_text(value)),
+            Mode::Event | Mode::Message => write(&mut self.out, value),
+        };
+        let written = written.and_then(|()| match self.mode {
+            Mode::Message if !is_plain::<T>() => {
+                let read = binary::take::<T>(&self.out.output.as_slice()[start..]);
+                all_read(read.map(|(_, rest)| rest))
+            }
+            _ => Ok(()),
+        });
+        written.map_err(|failure| self.failed(field, failure))
+    }
+
+    /// Writes the name and version that precede a reply.
+    pub(super) fn tag(&mut self, version: u16) -> Result<(), CodecError> {
+        let written = (self.name, version).serialize(&mut self.out);
+        written.map_err(|error| self.failed("name", Failure::Unwritable(error.to_string())))
+    }
+
+    fn text(&mut self, text: Result<String, String>) -> Result<(), Failure> {
+        write(&mut self.out, &text.map_err(Failure::Unwritable)?)
+    }
+
+    #[cold]
+    fn failed(&mut self, field: &str, failure: Failure) -> CodecError {
+        let reason = format!("field `{field}`: {}", failure.reason());
+        self.failure = Some(failure);
+        CodecError::Encode { name: self.name.to_owned(), reason }
+    }
+
+    fn check_unescaped(&self, start: usize) -> Result<(), CodecError> {
+        if Encoding::of(&self.out.output.as_slice()[start..]).0 == Encoding::Postcard {
+            return Ok(());
+        }
+        let reason = "the payload starts with a reserved 18-byte marker".to_owned();
+        Err(CodecError::Encode { name: self.name.to_owned(), reason })
+    }
+
+    pub fn finish(self) -> Result<Bytes, CodecError> {
+        self.check_unescaped(0)?;
+        Ok(self.out.output.into_bytes())
+    }
+}
+
+fn all_read(rest: postcard::Result<&[u8]>) -> Result<(), Failure> {
+    match rest {
+        Ok([]) => Ok(()),
+        Ok(_) => Err(Failure::Unreadable("decoding would leave trailing bytes".to_owned())),
+        Err(TOO_DEEP) => Err(Failure::TooDeep),
+        Err(error) => Err(Failure::Unreadable(error.to_string())),
+    }
+}
+
+/// A decoder for the fields of one payload, which are read in call order.
+#[doc(hidden)]
+pub struct Decoder<'a> {
+    name: &'a str,
+    version: u16,
+    encoding: Encoding,
+    rest: &'a [u8],
+}
+
+impl<'a> Decoder<'a> {
+    #[must_use]
+    pub fn new(name: &'a str, version: u16, payload: &'a [u8]) -> Self {
+        let (encoding, rest) = Encoding::of(payload);
+        Self { name, version, encoding, rest }
+    }
+
+    pub fn field<T: DeserializeOwned>(&mut self, field: &'static str) -> Result<T, CodecError> {
+        let read = match self.encoding {
+            Encoding::Postcard => self.take(),
+            Encoding::Json => self
+                .take::<String>()
+                .and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())),
+            Encoding::Unreadable => Err(String::from_utf8_lossy(self.rest).into_owned()),
+        };
+        read.map_err(|reason| self.malformed(format!("field `{field}`: {reason}")))
+    }
+
+    fn take<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+        let (value, rest) = binary::take(self.rest).map_err(|error| binary::describe(&error))?;
+        self.rest = rest;
+        Ok(value)
+    }
+
+    /// Returns a decoder for the bytes that remain, which are a payload of their own.
+    pub(super) fn nested(self) -> Self {
+        Self::new(self.name, self.version, self.rest)
+    }
+
+    /// Checks that all bytes were consumed. Trailing bytes mean that the payload had different
+    /// fields.
+    pub fn finish(self) -> Result<(), CodecError> {
+        match self.rest.len() {
+            0 => Ok(()),
+            rest => Err(self.malformed(format!("{rest} trailing bytes after the last field"))),
+        }
+    }
+
+    fn malformed(&self, reason: String) -> CodecError {
+        CodecError::Malformed { name: self.name.to_owned(), version: self.version, reason }
+    }
+}
+
+/// Encodes a state for a snapshot. Fails if the state is nested too deeply,
+/// or if a part of it would be read back as another variant or field.
+pub(crate) fn write_state<S>(state: &S) -> Result<Bytes, String>
+where
+    S: Serialize + DeserializeOwned + 'static,
+{
+    let mut out = postcard::Serializer { output: Buffer::new() };
+    write(&mut out, state).map_err(|failure| failure.reason())?;
+    Ok(out.output.into_bytes())
+}
+
+/// Decodes a state written by [`write_state`], and returns it with the remaining bytes.
+pub(crate) fn read_state<S: DeserializeOwned>(bytes: &[u8]) -> Result<(S, &[u8]), String> {
+    binary::take(bytes).map_err(|error| binary::describe(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::ManuallyDrop;
+
+    use super::*;
+
+    /// A recursive type. The second field stops the compiler from turning the recursion into a
+    /// loop.
+    #[derive(Serialize, serde::Deserialize)]
+    struct Nest {
+        inner: Option<Box<Nest>>,
+        last: u8,
+    }
+
+    /// Cause: nesting depth was limited for payloads but not for states. Consequence: a state that
+    /// grew one level deeper with each event aborted the process when it was snapshotted, and then
+    /// the next owner's process. Fix: such a state is not snapshotted.
+    #[test]
+    fn deeply_nested_state_is_rejected() {
+        let mut nest = Nest { inner: None, last: 0 };
+        for _ in 0..1 << 17 {
+            nest = Nest { inner: Some(Box::new(nest)), last: 0 };
+        }
+        // Dropping the value would overflow the stack too.
+        let nest = ManuallyDrop::new(nest);
+        let written = write_state(&*nest).unwrap_err();
+        assert!(written.contains("nested too deeply"), "{written}");
+        let read = read_state::<Nest>(&vec![1; 1 << 20]).map(drop).unwrap_err();
+        assert!(read.contains("nested too deeply"), "{read}");
+        let flat = Nest { inner: None, last: 7 };
+        let bytes = write_state(&flat).unwrap();
+        assert_eq!(*bytes, [0, 7]);
+        assert_eq!(read_state::<Nest>(&bytes).unwrap().0.last, 7);
+    }
+}

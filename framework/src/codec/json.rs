@@ -1,0 +1,172 @@
+//! Storing a value as JSON, for types that need a self-describing format.
+//!
+//! Events and states are stored with postcard, which records no names or types. That rules out
+//! `serde_json::Value`, `rust_decimal::Decimal`, and types with serde's `flatten`, `untagged`,
+//! `tag` or `skip_serializing_if`. There are two ways to store them:
+//!
+//! - Wrap the type in [`Json`]. This works everywhere.
+//! - In a type that derives serde's traits, such as a state or a struct inside an event, put
+//!   `#[serde(with = "duractor::json")]` on the field.
+//!
+//! Commands and replies need neither.
+//!
+//! JSON identifies fields by name, and its contents are not part of the
+//! [stored shape](crate::Shape). Follow serde's own rules, such as `default` and `alias`, when you
+//! change such a type.
+//!
+//! # Examples
+//!
+//! ```
+//! use duractor::{Event, Json};
+//! use serde::{Deserialize, Serialize};
+//! use serde_json::{Value, json};
+//!
+//! #[derive(Event, Debug, PartialEq)]
+//! struct Noted {
+//!     details: Json<Value>,
+//! }
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Notebook {
+//!     #[serde(with = "duractor::json")]
+//!     latest: Value,
+//! }
+//!
+//! let noted = Noted { details: Json(json!({ "gift": true })) };
+//! assert_eq!(Noted::decode("Noted", 1, &noted.encode()?)?, [noted]);
+//! # Ok::<(), duractor::CodecError>(())
+//! ```
+
+use std::{
+    fmt, io,
+    marker::PhantomData,
+    mem::discriminant,
+    ops::{Deref, DerefMut},
+};
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, DeserializeOwned, Visitor},
+    ser,
+};
+
+use super::stack::{Stack, TOO_DEEP};
+
+/// The name of the newtype around the text, by which shapes recognize it.
+pub(super) const NEWTYPE: &str = "duractor::Json";
+
+/// A value that is stored as JSON. See the [module documentation](self).
+///
+/// In human-readable formats, the wrapper is transparent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Json<T>(pub T);
+
+impl<T> From<T> for Json<T> {
+    fn from(value: T) -> Self {
+        Self(value)
+    }
+}
+
+impl<T> Deref for Json<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> DerefMut for Json<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Serialize for Json<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serialize(&self.0, serializer)
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserialize(deserializer).map(Self)
+    }
+}
+
+/// Serializes a field marked with `#[serde(with = "duractor::json")]`.
+///
+/// # Errors
+///
+/// Fails if JSON cannot represent the value, such as NaN or a map whose keys are structs, or if an
+/// untagged enum would be read back as another variant.
+pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
+where
+    T: Serialize + DeserializeOwned,
+    S: Serializer,
+{
+    if serializer.is_human_readable() {
+        return value.serialize(serializer);
+    }
+    serializer.serialize_newtype_struct(NEWTYPE, &to_text(value).map_err(ser::Error::custom)?)
+}
+
+/// Deserializes a field marked with `#[serde(with = "duractor::json")]`.
+///
+/// # Errors
+///
+/// Fails if the stored JSON does not match the type.
+pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+where
+    T: DeserializeOwned,
+    D: Deserializer<'de>,
+{
+    if deserializer.is_human_readable() {
+        return T::deserialize(deserializer);
+    }
+    deserializer.deserialize_newtype_struct(NEWTYPE, Text(PhantomData))
+}
+
+struct Text<T>(PhantomData<T>);
+
+impl<'de, T: DeserializeOwned> Visitor<'de> for Text<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string of JSON")
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, text: D) -> Result<T, D::Error> {
+        serde_json::from_str(&String::deserialize(text)?).map_err(de::Error::custom)
+    }
+}
+
+/// Encodes a value as JSON, and checks that it can be read back.
+pub(super) fn to_text<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
+    let mut out = Output { bytes: Vec::new(), stack: Stack::here() };
+    serde_json::to_writer(&mut out, value).map_err(|error| error.to_string())?;
+    let text = String::from_utf8(out.bytes).map_err(|error| error.to_string())?;
+    match serde_json::from_str::<T>(&text) {
+        Ok(again) if discriminant(&again) == discriminant(value) => Ok(text),
+        Ok(_) => Err("its JSON would be read back as another variant".to_owned()),
+        Err(error) => Err(format!("its JSON cannot be read back: {error}")),
+    }
+}
+
+/// An output that limits stack usage.
+struct Output {
+    bytes: Vec<u8>,
+    stack: Stack,
+}
+
+impl io::Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.stack.is_exhausted() {
+            return Err(io::Error::other(TOO_DEEP));
+        }
+        self.bytes.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,14 @@
+//! Shapes: descriptions of encoded types, traced from their `Deserialize` implementations.
+
+pub(crate) mod compare;
+pub mod layout;
+mod model;
+mod probe;
+pub(crate) mod render;
+mod samples;
+#[cfg(test)]
+mod tests;
+mod trace;
+pub(super) mod verify;
+
+pub use self::model::Shape;

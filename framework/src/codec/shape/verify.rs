@@ -1,0 +1,386 @@
+//! The check that a value would be read back with the same variants and in the same fields.
+//!
+//! Postcard stores positions. Serde's `skip` and related attributes make a type write other
+//! positions than it reads. This module compares the names that a value writes with the type's
+//! shape, which holds the names that it reads.
+
+use std::{any::TypeId, fmt, sync::LazyLock};
+
+use dashmap::DashMap;
+use serde::{
+    Serialize, Serializer,
+    de::DeserializeOwned,
+    ser::{
+        self, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
+        SerializeTupleStruct, SerializeTupleVariant,
+    },
+};
+
+use super::{
+    model::{Member, Shape, Type},
+    probe::{Entry, entry},
+};
+use crate::codec::stack::{Stack, TOO_DEEP};
+
+/// The reason why a value would not be read back.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mismatch {
+    /// The value can be stored only as JSON.
+    #[error("{0}")]
+    NotSelfDescribing(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl ser::Error for Mismatch {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self::Other(message.to_string())
+    }
+}
+
+type Checked = Result<(), Mismatch>;
+
+/// Checks a value. `read_back` decodes it, and is called only if the names are inconclusive.
+/// `has_failed` means that the value could not be serialized, and that the cause is wanted.
+pub(crate) fn verify<T>(
+    value: &T,
+    has_failed: bool,
+    read_back: impl FnOnce() -> Option<T>,
+) -> Checked
+where
+    T: Serialize + DeserializeOwned + 'static,
+{
+    let Some(shape) = shape_to_check(TypeId::of::<T>(), entry::<T>) else { return Ok(()) };
+    let walk = |value: &T| {
+        let mut walk = Walk { shape, has_failed, stack: Stack::here(), foreign: Vec::new() };
+        walk.value(&shape.root, value).map(|()| walk.foreign)
+    };
+    // A variant that is unknown to the reader was either skipped, or renamed in one direction only.
+    let mut foreign = walk(value)?;
+    let Some(&first) = foreign.first() else { return Ok(()) };
+    let mut again = read_back().and_then(|value| walk(&value).ok()).unwrap_or_default();
+    foreign.sort_unstable();
+    again.sort_unstable();
+    if foreign == again {
+        return Ok(());
+    }
+    Err(Mismatch::Other(format!(
+        "variant `{first}` would not be read back, because it is skipped when deserializing"
+    )))
+}
+
+/// Returns the shape of a type, or `None` if no value of that type can fail the check.
+fn shape_to_check(id: TypeId, entry: Entry) -> Option<&'static Shape> {
+    static SHAPES: LazyLock<DashMap<TypeId, Option<&'static Shape>>> = LazyLock::new(DashMap::new);
+    if let Some(known) = SHAPES.get(&id) {
+        return *known;
+    }
+    let shape = Shape::traced(entry);
+    let is_risky = !shape.types.is_empty()
+        || shape.contains(|ty| matches!(ty, Type::Any | Type::Unknown | Type::Json));
+    // A program has a fixed number of types.
+    *SHAPES.entry(id).or_insert_with(|| is_risky.then(|| &*Box::leak(Box::new(shape))))
+}
+
+struct Walk {
+    shape: &'static Shape,
+    has_failed: bool,
+    stack: Stack,
+    /// The variants written whose names the type does not read.
+    foreign: Vec<&'static str>,
+}
+
+impl Walk {
+    fn value<T: Serialize + ?Sized>(&mut self, ty: &'static Type, value: &T) -> Checked {
+        match self.shape.resolve(ty) {
+            Type::Any => Err(not_self_describing(std::any::type_name::<T>())),
+            Type::Json if !self.has_failed => Ok(()),
+            _ if self.stack.is_exhausted() => Err(Mismatch::Other(TOO_DEEP.to_owned())),
+            ty => value.serialize(Value { walk: self, ty }),
+        }
+    }
+}
+
+#[cold]
+fn not_self_describing(ty: &str) -> Mismatch {
+    Mismatch::NotSelfDescribing(format!(
+        "`{}` needs a self-describing format",
+        ty.trim_start_matches('&')
+    ))
+}
+
+/// A serializer for a value that will be read as `ty`. Where the type writes another kind of value
+/// than it reads, the parts are treated as unknown.
+struct Value<'a> {
+    walk: &'a mut Walk,
+    ty: &'static Type,
+}
+
+impl<'a> Value<'a> {
+    /// Checks the name of a variant, and returns the serializer for its contents.
+    fn variant(self, name: &str, index: u32, variant: &'static str) -> Result<Self, Mismatch> {
+        let Self { walk, ty } = self;
+        let Type::Enum(variants) = ty else { return Ok(Self { walk, ty: &Type::Unknown }) };
+        let read = variants.get(index as usize);
+        match read {
+            Some(read) if read.is_named(variant) => {}
+            _ if variants.iter().any(|known| known.is_named(variant)) => {
+                let read = read.map_or("an error".to_owned(), |read| format!("`{}`", read.name));
+                return Err(Mismatch::Other(format!(
+                    "`{name}::{variant}` would be read back as {read}, because an earlier variant \
+                     is skipped; move the variants with `#[serde(skip)]` to the end of the enum"
+                )));
+            }
+            _ => walk.foreign.push(variant),
+        }
+        let ty = read.map_or(&Type::Unknown, |read| &read.ty);
+        Ok(Self { walk, ty })
+    }
+
+    fn parts(self, name: &'static str) -> Parts<'a> {
+        Parts { walk: self.walk, ty: self.ty, name, at: 0 }
+    }
+}
+
+macro_rules! primitives {
+    ($($serialize:ident $ty:ty,)*) => {$(
+        fn $serialize(self, _: $ty) -> Checked {
+            Ok(())
+        }
+    )*};
+}
+
+impl<'a> Serializer for Value<'a> {
+    type Ok = ();
+    type Error = Mismatch;
+    type SerializeSeq = Parts<'a>;
+    type SerializeTuple = Parts<'a>;
+    type SerializeTupleStruct = Parts<'a>;
+    type SerializeTupleVariant = Parts<'a>;
+    type SerializeMap = Parts<'a>;
+    type SerializeStruct = Parts<'a>;
+    type SerializeStructVariant = Parts<'a>;
+
+    primitives! {
+        serialize_bool bool, serialize_char char, serialize_str &str, serialize_bytes &[u8],
+        serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64,
+        serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
+        serialize_u128 u128, serialize_i128 i128, serialize_f32 f32, serialize_f64 f64,
+        serialize_unit_struct &'static str,
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn collect_str<T: fmt::Display + ?Sized>(self, _: &T) -> Checked {
+        Ok(())
+    }
+
+    fn serialize_unit(self) -> Checked {
+        Ok(())
+    }
+
+    fn serialize_none(self) -> Checked {
+        Ok(())
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Checked {
+        self.parts("").next(value)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Checked {
+        self.walk.value(self.ty, value)
+    }
+
+    fn serialize_unit_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+    ) -> Checked {
+        self.variant(name, index, variant).map(drop)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Checked {
+        self.variant(name, index, variant)?.serialize_newtype_struct(name, value)
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.parts(""))
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.parts("tuple"))
+    }
+
+    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.parts(name))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.variant(name, index, variant)?.parts(variant))
+    }
+
+    fn serialize_map(self, len: Option<usize>) -> Result<Parts<'a>, Mismatch> {
+        len.map(|_| self.parts("")).ok_or_else(|| not_self_describing("#[serde(flatten)]"))
+    }
+
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.parts(name))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Parts<'a>, Mismatch> {
+        Ok(self.variant(name, index, variant)?.parts(variant))
+    }
+}
+
+/// A serializer for the parts of a compound value.
+struct Parts<'a> {
+    walk: &'a mut Walk,
+    ty: &'static Type,
+    name: &'static str,
+    at: usize,
+}
+
+impl Parts<'_> {
+    fn next<T: Serialize + ?Sized>(&mut self, value: &T) -> Checked {
+        let ty = self.next_type();
+        self.walk.value(ty, value)
+    }
+
+    fn next_type(&mut self) -> &'static Type {
+        let at = self.at;
+        self.at += 1;
+        let ty = match self.ty {
+            Type::Option(item) | Type::Seq(item) => Some(&**item),
+            Type::Map(key, value) => Some(if at.is_multiple_of(2) { &**key } else { &**value }),
+            Type::Tuple(items) => items.get(at),
+            Type::Struct(fields) => fields.get(at).map(|field| &field.ty),
+            _ => None,
+        };
+        ty.unwrap_or(&Type::Unknown)
+    }
+
+    /// Checks that a field is written at the position from which it is read.
+    fn check_name(&self, name: &str) -> Checked {
+        let Type::Struct(fields) = self.ty else { return Ok(()) };
+        let is_it = |field: &Member| field.is_named(name);
+        match fields.get(self.at) {
+            Some(read) if !is_it(read) && fields.iter().any(is_it) => {
+                Err(self.shifted(&format!("field `{name}` would be read back as `{}`", read.name)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_count(&self) -> Checked {
+        let read = match self.ty {
+            Type::Tuple(items) => items.len(),
+            Type::Struct(fields) => fields.len(),
+            _ => self.at,
+        };
+        if read == self.at {
+            return Ok(());
+        }
+        Err(self.shifted(&format!("{} fields are written, but {read} are read", self.at)))
+    }
+
+    #[cold]
+    fn shifted(&self, problem: &str) -> Mismatch {
+        Mismatch::NotSelfDescribing(format!("in `{}`, {problem}", self.name))
+    }
+}
+
+macro_rules! sequences {
+    ($($trait:ident $serialize:ident,)*) => {$(
+        impl $trait for Parts<'_> {
+            type Ok = ();
+            type Error = Mismatch;
+
+            fn $serialize<T: Serialize + ?Sized>(&mut self, value: &T) -> Checked {
+                self.next(value)
+            }
+
+            fn end(self) -> Checked {
+                self.check_count()
+            }
+        }
+    )*};
+}
+
+sequences! {
+    SerializeSeq serialize_element,
+    SerializeTuple serialize_element,
+    SerializeTupleStruct serialize_field,
+    SerializeTupleVariant serialize_field,
+}
+
+macro_rules! structs {
+    ($($trait:ident)*) => {$(
+        impl $trait for Parts<'_> {
+            type Ok = ();
+            type Error = Mismatch;
+
+            fn serialize_field<T: Serialize + ?Sized>(
+                &mut self,
+                name: &'static str,
+                value: &T,
+            ) -> Checked {
+                self.check_name(name)?;
+                self.next(value)
+            }
+
+            fn skip_field(&mut self, name: &'static str) -> Checked {
+                Err(self.shifted(&format!(
+                    "`skip_serializing_if` omits field `{name}`, which shifts the later fields"
+                )))
+            }
+
+            fn end(self) -> Checked {
+                self.check_count()
+            }
+        }
+    )*};
+}
+
+structs!(SerializeStruct SerializeStructVariant);
+
+impl SerializeMap for Parts<'_> {
+    type Ok = ();
+    type Error = Mismatch;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Checked {
+        self.next(key)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Checked {
+        self.next(value)
+    }
+
+    fn end(self) -> Checked {
+        Ok(())
+    }
+}

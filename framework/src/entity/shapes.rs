@@ -1,0 +1,39 @@
+//! The shapes of an entity kind's events, state, commands and replies.
+
+use crate::{
+    codec::{
+        Shape,
+        catalog::{Declared, Role, Subject},
+        declare::{self, CommandLayout},
+        event::Event,
+        shape::layout::Layout,
+    },
+    entity::{
+        event_sourced::{CommandSet, EventSourced},
+        settings::EntitySettings,
+    },
+};
+
+/// Returns all shapes of a kind.
+pub(crate) fn of<E: EventSourced>(settings: &EntitySettings) -> Vec<Declared> {
+    let state_role = match (E::Event::is_whole_state(), settings.delete_events) {
+        (true, _) => Role::DurableState,
+        (false, true) => Role::PrimaryState,
+        (false, false) => Role::CachedState,
+    };
+    let state = (settings.state_version, Shape::of::<E::State>(), state_role);
+    collect(E::KIND, &E::Event::layouts(), state, &E::Commands::layouts())
+}
+
+fn collect(
+    kind: &str,
+    events: &[Layout],
+    (version, state, role): (u16, Shape, Role),
+    commands: &[CommandLayout],
+) -> Vec<Declared> {
+    let event_role = if role == Role::DurableState { role } else { Role::Payload };
+    let mut all = declare::events(kind, events, event_role);
+    all.push(declare::declared(kind, Subject::State { version }, state, role));
+    all.extend(commands.iter().flat_map(|command| command.declare(kind)));
+    all
+}

@@ -1,0 +1,54 @@
+//! Taking a snapshot of the state machine.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+
+use super::{Rules, StateMachine, image};
+use crate::entity::{erased::BoxState, erased_effect::panic_text};
+
+impl StateMachine {
+    /// Takes a snapshot, or logs why that is impossible.
+    pub(super) fn snapshot(&mut self, rules: &Rules) -> Option<Bytes> {
+        let state = self.store_state(rules)?;
+        self.image(rules, &state)
+    }
+
+    /// Encodes the state, and continues with the value that recovery will read from those bytes.
+    ///
+    /// Decoding also proves that the snapshot is usable. Older snapshots and events may be deleted
+    /// on the strength of it.
+    pub(super) fn store_state(&mut self, rules: &Rules) -> Option<Bytes> {
+        // After a failure, wait for the next interval instead of retrying with every event.
+        self.snapshot_at = self.seq();
+        let stored = catch_unwind(AssertUnwindSafe(|| self.round_trip(rules)));
+        match stored.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()))) {
+            Ok((bytes, state)) => {
+                self.state = state;
+                Some(bytes)
+            }
+            Err(reason) => self.skip_snapshot(&reason),
+        }
+    }
+
+    /// Encodes the state, and decodes it again.
+    pub(super) fn round_trip(&self, rules: &Rules) -> Result<(Bytes, BoxState), String> {
+        let bytes = self.state.encode()?;
+        let state = image::whole_state(rules.entity.decode_state(&bytes, true))?;
+        Ok((bytes, state))
+    }
+
+    /// Completes the snapshot of an encoded state.
+    pub(super) fn image(&mut self, rules: &Rules, state: &[u8]) -> Option<Bytes> {
+        self.snapshot_at = self.seq();
+        let generation = rules.generations.get(&rules.settings.state_version).copied();
+        let image = image::encode(generation, state, &self.window, &self.meta);
+        image.map_or_else(|reason| self.skip_snapshot(&reason), Some)
+    }
+
+    fn skip_snapshot(&self, reason: &str) -> Option<Bytes> {
+        let entity = &self.context.entity;
+        tracing::error!(%entity, reason, "snapshot skipped: the state would not be read back");
+        None
+    }
+}

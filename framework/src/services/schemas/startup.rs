@@ -1,0 +1,288 @@
+//! The check of a release's shapes when a node starts, and the recording of new ones.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duractor_journal::ShardId;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+
+use super::{
+    store::{self, Append, Read, SHARD},
+    usage,
+};
+use crate::{
+    codec::{
+        Shape,
+        catalog::{Catalog, Declared, Entry, Key, Role, SchemaConflict, Subject, Verdict},
+        declare::declared,
+    },
+    entity::{error::AskError, system_state::is_reserved},
+    runtime::{dispatch, error::NodeError, node_context::NodeContext},
+    support::task::{AbortOnDrop, deadline},
+};
+
+/// How long each step waits for other nodes. The node then starts, and continues in the background.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long each step waits on a node that needs no other.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The initial delay between attempts to record shapes. It doubles up to `RETRY_MAX`.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// The shapes of the running release.
+#[derive(Default)]
+pub(crate) struct Release {
+    pub(crate) shapes: Vec<Declared>,
+    /// The fingerprints of the shapes that the application declared to be equivalent.
+    pub(crate) accepted: BTreeSet<u64>,
+}
+
+/// A node's progress in recording its shapes.
+pub(crate) struct Recorder {
+    shared: Arc<NodeContext>,
+    release: Release,
+    /// The subjects whose shape may change in any way, because no data needs the old one.
+    unused: BTreeSet<Key>,
+    /// The catalog at startup, with this release's shapes added.
+    expected: Catalog,
+    /// Whether no shapes were recorded at startup.
+    is_first: bool,
+    is_recorded: bool,
+}
+
+/// The reason why an attempt to record shapes failed.
+enum Failure {
+    Conflict(NodeError),
+    Transient(AskError),
+}
+
+impl From<AskError> for Failure {
+    fn from(error: AskError) -> Self {
+        Self::Transient(error)
+    }
+}
+
+impl Recorder {
+    /// Compares the release with the recorded shapes. Must be called before any entity runs.
+    /// `is_alone` means that no other node has data or sends commands.
+    ///
+    /// If all shapes are recorded, as in an ordinary restart, this needs only the local replica.
+    pub(crate) async fn check(
+        shared: &Arc<NodeContext>,
+        release: Release,
+        is_alone: bool,
+    ) -> Result<Self, NodeError> {
+        let patience = if is_alone { LOCAL_TIMEOUT } else { PEER_TIMEOUT };
+        let read = || async {
+            let events = store::read(&*shared.journal).await.inspect_err(|error| {
+                tracing::error!(%error, "cannot read the recorded shapes; will retry");
+            });
+            store::catalog(&events.unwrap_or_default())
+        };
+        let mut catalog = read().await;
+        let is_recorded = |catalog: &Catalog| {
+            release.shapes.iter().all(|shape| matches!(catalog.judge(shape), Verdict::Recorded))
+        };
+        if !is_recorded(&catalog) && catch_up(shared, SHARD, patience).await {
+            catalog = read().await;
+        }
+        let mut recorder = Self {
+            shared: shared.clone(),
+            is_recorded: is_recorded(&catalog),
+            is_first: catalog.entries().next().is_none(),
+            release,
+            unused: BTreeSet::new(),
+            expected: catalog,
+        };
+        recorder.find_unused(is_alone).await;
+        for entry in recorder.missing(&recorder.expected)? {
+            recorder.expected.add(entry);
+        }
+        for Declared { key, shape, .. } in &recorder.release.shapes {
+            if !shape.is_complete() {
+                tracing::warn!(
+                    subject = %key, %shape,
+                    "changes to the parts marked `?` are not detected; use named fields instead of \
+                     a tuple there"
+                );
+            }
+        }
+        Ok(recorder)
+    }
+
+    /// Returns the recorded shapes together with those of this release.
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.expected
+    }
+
+    /// Finds the incompatible changes that are harmless, because nothing needs the old shape.
+    async fn find_unused(&mut self, is_alone: bool) {
+        for shape in &self.release.shapes {
+            // With other nodes, their replicas and the release that they run are unknown.
+            let is_knowable = is_alone || shape.role == Role::CachedState;
+            if !is_knowable || !matches!(self.expected.judge(shape), Verdict::Incompatible { .. }) {
+                continue;
+            }
+            let mut is_current = true;
+            for shard in usage::local_shards(&*self.shared.journal).filter(|_| is_alone) {
+                is_current &= catch_up(&self.shared, shard, LOCAL_TIMEOUT).await;
+            }
+            if is_current && !usage::is_stored(&self.shared, &shape.key).await {
+                let message = match shape.key.subject {
+                    Subject::State { .. } => "its snapshots will be rebuilt from events",
+                    _ => "no stored data has the old shape",
+                };
+                tracing::info!(subject = %shape.key, "a shape has changed; {message}");
+                self.unused.insert(shape.key.clone());
+            }
+        }
+    }
+
+    /// Returns the entries that the catalog lacks.
+    fn missing(&self, catalog: &Catalog) -> Result<Vec<Entry>, NodeError> {
+        let (mut entries, mut conflicts) = (Vec::new(), Vec::<SchemaConflict>::new());
+        for shape in &self.release.shapes {
+            let current = catalog.generation(&shape.key);
+            match catalog.judge(shape) {
+                Verdict::Recorded => {}
+                Verdict::Compatible => entries.push(shape.entry(current)),
+                _ if self.release.accepted.contains(&shape.fingerprint()) => {
+                    entries.push(shape.entry(current));
+                }
+                Verdict::Incompatible { generation, .. } if self.unused.contains(&shape.key) => {
+                    entries.push(shape.entry(generation));
+                }
+                Verdict::Incompatible { conflict, .. } => conflicts.push(conflict),
+            }
+        }
+        if conflicts.is_empty() { Ok(entries) } else { Err(NodeError::ChangedShapes { conflicts }) }
+    }
+
+    /// Records the missing shapes if this node leads shard 0. Call it before any entity runs.
+    pub(crate) async fn record_locally(&mut self, is_alone: bool) -> Result<(), NodeError> {
+        let patience = if is_alone { LOCAL_TIMEOUT } else { PEER_TIMEOUT };
+        match timeout(patience, self.record(false)).await {
+            Ok(Err(Failure::Conflict(error))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Finishes recording through the owner of shard 0, and looks for unregistered kinds. Waits
+    /// briefly, and returns the task that continues if that is not enough.
+    ///
+    /// The task stops the node if another release has recorded a conflicting shape in the meantime.
+    pub(crate) async fn finish(mut self) -> Result<AbortOnDrop, NodeError> {
+        let (sender, receiver) = oneshot::channel();
+        let task = AbortOnDrop::new(&tokio::spawn(async move {
+            let done = self.complete().await;
+            if let Err(Err(error)) = sender.send(done) {
+                self.shared.fail(&error.to_string());
+            }
+        }));
+        match timeout(PEER_TIMEOUT, receiver).await {
+            Ok(Ok(Err(error))) => Err(error),
+            _ => Ok(task),
+        }
+    }
+
+    async fn complete(&mut self) -> Result<(), NodeError> {
+        self.report_unregistered_kinds().await;
+        let mut pause = RETRY_MIN;
+        loop {
+            match self.record(true).await {
+                Ok(()) => return Ok(()),
+                Err(Failure::Conflict(error)) => return Err(error),
+                // The owner runs a release from before shapes were recorded.
+                Err(Failure::Transient(AskError::UnknownCommand { .. })) => pause = RETRY_MAX,
+                Err(Failure::Transient(error)) if pause == RETRY_MAX => {
+                    tracing::warn!(%error, "cannot record the shapes of this release; will retry");
+                }
+                Err(Failure::Transient(_)) => {}
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    async fn record(&mut self, via_owner: bool) -> Result<(), Failure> {
+        let shared = self.shared.clone();
+        let entity = store::entity(shared.journal.shards()).map_err(AskError::from)?;
+        while !self.is_recorded {
+            let tries = (true, deadline(RETRY_MAX));
+            // A stale read is harmless, because the append then fails.
+            let events: Vec<Bytes> = match via_owner && !shared.journal.has_replica(SHARD) {
+                true => dispatch::ask(&shared, &entity, &Read {}, tries).await?,
+                false => store::read(&*shared.journal).await?,
+            };
+            let entries = self.unrecorded(store::catalog(&events)).map_err(Failure::Conflict)?;
+            self.is_recorded = entries.is_empty();
+            if !self.is_recorded {
+                let append = Append::first_of(&entries, events.len(), shared.limits)?;
+                match via_owner {
+                    true => dispatch::ask(&shared, &entity, &append, tries).await?,
+                    false => append.execute(&*shared.journal, &shared.env).await?,
+                }
+                self.is_recorded = append.len() == entries.len();
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`missing`](Self::missing), and checks that snapshots belong to the generations that
+    /// this node assumed at startup.
+    fn unrecorded(&self, mut catalog: Catalog) -> Result<Vec<Entry>, NodeError> {
+        let entries = self.missing(&catalog)?;
+        entries.iter().for_each(|entry| catalog.add(entry.clone()));
+        let moved = self.release.shapes.iter().find(|Declared { key, .. }| {
+            matches!(key.subject, Subject::State { .. })
+                && catalog.generation(key) != self.expected.generation(key)
+        });
+        match moved {
+            Some(shape) => Err(NodeError::ShapesRaced { kind: shape.key.kind.clone() }),
+            None => Ok(entries),
+        }
+    }
+
+    /// Warns about kinds that have stored entities but are not registered.
+    ///
+    /// The catalog names every kind that was ever registered, so the journal is searched only if it
+    /// names one that is missing now, or if it was empty.
+    async fn report_unregistered_kinds(&mut self) {
+        let shapes = &self.release.shapes;
+        let is_missing =
+            |kind: &str| !is_reserved(kind) && !shapes.iter().any(|shape| shape.key.kind == kind);
+        let known = self.expected.entries().map(|entry| entry.key.kind.clone());
+        let suspects: BTreeSet<_> = known.filter(|kind| is_missing(kind)).collect();
+        if suspects.is_empty() && !self.is_first {
+            return;
+        }
+        let is_enough = |found: &BTreeSet<String>| !self.is_first && found.is_superset(&suspects);
+        let mut found =
+            usage::kinds(&*self.shared.journal, is_enough).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot search the journal for unregistered kinds");
+                BTreeSet::new()
+            });
+        found.retain(|kind| is_missing(kind));
+        for kind in found {
+            tracing::warn!(
+                kind,
+                "entities of this kind are stored, but the kind is not registered, so they cannot \
+                 be reached and their reminders and deliveries do not run; register it, or restore \
+                 its `KIND` if that was changed"
+            );
+            if !suspects.contains(&kind) {
+                let shape = declared(&kind, Subject::Kind, Shape::unknown(), Role::Payload);
+                self.release.shapes.push(shape);
+                self.is_recorded = false;
+            }
+        }
+    }
+}
+
+/// Waits until the local replica of a shard is up to date. Returns `false` if that fails.
+async fn catch_up(shared: &NodeContext, shard: ShardId, patience: Duration) -> bool {
+    matches!(timeout(patience, shared.journal.barrier(shard)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,197 @@
+//! Rendering of stored data as JSON, from the recorded shapes.
+
+use std::sync::LazyLock;
+
+use duractor_journal::{EventRecord, Journal, wait::Boxed};
+use duractor_snapshot::Snapshot;
+use serde_json::Value;
+
+use super::store;
+use crate::{
+    cluster::model::event::{ClusterEvent, STATE_KIND},
+    codec::{
+        Shape,
+        catalog::{Catalog, Key, Role, Subject},
+        declare,
+        event::Event,
+        shape::render::{RenderError, malformed},
+    },
+    entity::{
+        error::AskError,
+        settings::EntitySettings,
+        shapes,
+        state_machine::image,
+        system_state::{Reserved, is_reserved},
+        txn_coordinator::Coordinator,
+    },
+    runtime::wakeups::WakeupIndex,
+    services::{
+        coordination::{Barriers, Leases, Locks, Permits, Semaphores},
+        projection::Cursors,
+        schedule::Schedules,
+    },
+};
+
+/// The name that stands in for an entity kind in the shapes of events that any entity can have.
+const ANY_KIND: &str = "duractor.any";
+
+/// The shapes of the framework's own data, which are not recorded.
+static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
+    let kinds = [
+        shapes::of::<Barriers>,
+        shapes::of::<Coordinator>,
+        shapes::of::<Cursors>,
+        shapes::of::<Leases>,
+        shapes::of::<Permits<Locks>>,
+        shapes::of::<Permits<Semaphores>>,
+        shapes::of::<Schedules>,
+        shapes::of::<WakeupIndex>,
+    ];
+    let streams = [
+        (ANY_KIND, Reserved::layouts()),
+        (STATE_KIND, ClusterEvent::layouts()),
+        (store::KIND, store::Recorded::layouts()),
+    ];
+    let kinds = kinds.iter().flat_map(|of| of(&EntitySettings::default()));
+    let streams = streams.iter().flat_map(|(kind, it)| declare::events(kind, it, Role::Payload));
+    kinds.chain(streams).map(|shape| shape.entry(None)).collect()
+});
+
+/// The [shapes](Shape) that a cluster has recorded, with which stored data can be rendered as JSON
+/// without the application's code.
+///
+/// Get it from [`Node::stored_schemas`](crate::Node::stored_schemas), or [read](Self::read) it from
+/// a journal.
+///
+/// # Examples
+///
+/// ```
+/// use duractor::{EntityId, Journal, StoredSchemas};
+/// use duractor_journal::ReplayRange;
+/// use futures_util::TryStreamExt;
+///
+/// # async fn print(journal: &dyn Journal) -> Result<(), duractor::BoxError> {
+/// let schemas = StoredSchemas::read(journal).await?;
+/// let mut chunks = journal.replay(&EntityId::new("order", "17")?, ReplayRange::ALL);
+/// while let Some(records) = chunks.try_next().await? {
+///     for record in records {
+///         println!("{} {}", record.event.name, schemas.event_json(&record)?);
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct StoredSchemas(Catalog);
+
+impl StoredSchemas {
+    /// Reads the shapes from a journal that has a replica of shard 0.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Journal`] if the journal cannot be read.
+    pub async fn read(journal: &dyn Journal) -> Result<Self, AskError> {
+        Self::read_boxed(journal).await
+    }
+
+    #[inline(never)]
+    fn read_boxed(journal: &dyn Journal) -> Boxed<'_, Result<Self, AskError>> {
+        Boxed::new(async move { Ok(Self(store::catalog(&store::read(journal).await?))) })
+    }
+
+    /// Returns the names of the application's kinds, in order.
+    #[must_use]
+    pub fn kinds(&self) -> Vec<&str> {
+        let mut kinds: Vec<_> = self.0.entries().map(|entry| entry.key.kind.as_str()).collect();
+        kinds.dedup();
+        kinds.retain(|kind| !is_reserved(kind));
+        kinds
+    }
+
+    /// Returns the shape of an event version.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RenderError::NoShape`] if none is recorded.
+    pub fn event_shape(&self, kind: &str, name: &str, version: u16) -> Result<&Shape, RenderError> {
+        let subject = Subject::Event { name: name.to_owned(), version };
+        self.shape(kind, subject.clone())
+            .or_else(|error| self.shape(ANY_KIND, subject).or(Err(error)))
+    }
+
+    /// Renders an event's fields: as an object if they have names, and otherwise as an array.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RenderError`] if no shape is recorded or the payload does not match it.
+    pub fn event_json(&self, record: &EventRecord) -> Result<Value, RenderError> {
+        let event = &record.event;
+        let shape = self.event_shape(record.entity.kind(), &event.name, event.schema_version)?;
+        shape.fields_to_json(&event.payload)
+    }
+
+    /// Renders the fields of a command to an entity of `kind`, like [`event_json`](Self::event_json).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RenderError`] if no shape is recorded or the payload does not match it.
+    pub fn command_json(
+        &self,
+        kind: &str,
+        name: &str,
+        version: u16,
+        payload: &[u8],
+    ) -> Result<Value, RenderError> {
+        self.shape(kind, Subject::Command { name: name.to_owned(), version })?
+            .fields_to_json(payload)
+    }
+
+    /// Renders a reply from an entity of `kind`, as stored with a request id.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RenderError`] if no shape is recorded or the reply does not match it.
+    pub fn reply_json(&self, kind: &str, reply: &[u8]) -> Result<Value, RenderError> {
+        let ((name, version), reply): ((String, u16), _) =
+            postcard::take_from_bytes(reply).map_err(malformed)?;
+        self.shape(kind, Subject::Reply { name, version })?.reply_to_json(reply)
+    }
+
+    /// Renders the state in a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RenderError`] if no shape is recorded or the state does not match it.
+    pub fn state_json(&self, snapshot: &Snapshot) -> Result<Value, RenderError> {
+        let subject = Subject::State { version: snapshot.schema_version };
+        let key = Key { kind: snapshot.entity.kind().to_owned(), subject };
+        let (generation, image) = image::generation(&snapshot.state);
+        let mut history = self.catalog(&key).history(&key).iter();
+        let entry = history.rfind(|entry| entry.generation == generation);
+        let entry = entry.ok_or_else(|| RenderError::NoShape { subject: key.to_string() })?;
+        entry.shape.to_json(image::split(image).map_err(malformed)?.state)
+    }
+
+    fn catalog(&self, key: &Key) -> &Catalog {
+        if self.0.newest(key).is_none() && is_reserved(&key.kind) { &BUILT_IN } else { &self.0 }
+    }
+
+    fn shape(&self, kind: &str, subject: Subject) -> Result<&Shape, RenderError> {
+        let key = Key { kind: kind.to_owned(), subject };
+        let entry = self.catalog(&key).newest(&key);
+        entry
+            .map(|entry| &entry.shape)
+            .ok_or_else(|| RenderError::NoShape { subject: key.to_string() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shapes_of_the_frameworks_own_data_are_complete() {
+        let incomplete = BUILT_IN.entries().filter(|entry| !entry.shape.is_complete());
+        assert_eq!(incomplete.map(|it| format!("{}: {}", it.key, it.shape)).next(), None);
+        assert!(BUILT_IN.entries().count() > 50);
+    }
+}
