@@ -127,7 +127,7 @@ pub enum AskError {
     /// If it was used for the same command with a different reply type, for example before an
     /// upgrade, the command was executed but its reply cannot be decoded. Do not resend it: once
     /// the id is forgotten, the command would be executed again.
-    #[error("{}: {0}", match .0.is_same_command() {
+    #[error("{cause}: {0}", cause = match .0.is_same_command() {
         true => "the command was already executed with this request id, but its reply cannot be read",
         false => "the request id was already used for another command",
     })]

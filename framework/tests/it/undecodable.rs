@@ -29,15 +29,19 @@ struct Note {
 #[command(reply = String)]
 struct Read {}
 
-/// Sets a reminder whose command cannot be decoded.
+/// Sets a reminder whose command can be decoded only from JSON, or not at all.
 #[derive(Command)]
 #[command(reply = ())]
-struct Plan {}
+struct Plan {
+    readable: bool,
+}
 
 #[derive(Command)]
 #[command(reply = ())]
 struct Planned {
     what: Value,
+    /// JSON cannot hold NaN.
+    weight: f64,
 }
 
 struct Book;
@@ -75,15 +79,16 @@ impl Handle<Read> for Book {
 }
 
 impl Handle<Plan> for Book {
-    fn handle(&self, _: &Value, _: Plan, _: &Context) -> Effect<Self, ()> {
-        let planned = Planned { what: 1.into() };
+    fn handle(&self, _: &Value, plan: Plan, _: &Context) -> Effect<Self, ()> {
+        let planned =
+            Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
         Effect::nothing().remind_after("plan", Duration::from_secs(1), planned).no_reply()
     }
 }
 
 impl Handle<Planned> for Book {
-    fn handle(&self, _: &Value, Planned { what }: Planned, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Untyped { what }).no_reply()
+    fn handle(&self, _: &Value, Planned { what, .. }: Planned, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
     }
 }
 
@@ -101,11 +106,14 @@ async fn undecodable_values_are_not_stored() {
         book.ask(Note { what, typed: true }).await.unwrap();
     }
     // A reminder or a delivery would wait forever for a release that can decode it.
-    let rejected = book.ask(Plan {}).await.unwrap_err();
+    let rejected = book.ask(Plan { readable: false }).await.unwrap_err();
     assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
+    book.ask(Plan { readable: true }).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(book.pending_work().await.unwrap().reminders.len(), 0);
     node.kill().await;
 
     let node = world.builder().register(Book).start().await.unwrap();
-    assert_eq!(node.entity::<Book>("one").unwrap().ask(Read {}).await.unwrap(), "3");
+    assert_eq!(node.entity::<Book>("one").unwrap().ask(Read {}).await.unwrap(), "4");
     finish(node).await;
 }

@@ -1,7 +1,7 @@
 //! Shapes: descriptions of encoded types, traced from their `Deserialize` implementations.
 
 pub(crate) mod compare;
-pub mod layout;
+pub(crate) mod layout;
 mod model;
 mod probe;
 pub(crate) mod render;

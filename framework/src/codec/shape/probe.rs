@@ -56,7 +56,7 @@ pub(super) struct Found {
 
 /// The state of one attempt.
 #[derive(Default)]
-pub struct Attempt {
+pub(super) struct Attempt {
     pub(super) choices: Choices,
     pub(super) found: Option<Found>,
     /// Identifies the field or variant that the last step selected. Aliases have the same number.
@@ -87,7 +87,7 @@ pub(super) fn entry<T: DeserializeOwned>(probe: Probe<'_>) {
 
 /// The error that ends an attempt.
 #[derive(Debug)]
-pub struct Stop;
+pub(super) struct Stop;
 
 impl fmt::Display for Stop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,7 +103,7 @@ impl de::Error for Stop {
     }
 }
 
-pub struct Probe<'a> {
+pub(super) struct Probe<'a> {
     attempt: &'a mut Attempt,
     /// The remaining path, or `None` to build any value.
     path: Option<&'a [Step]>,

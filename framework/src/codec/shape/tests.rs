@@ -237,6 +237,8 @@ impl Generator {
             Type::Option(inner) | Type::Seq(inner) | Type::Map(_, inner) if deeper => {
                 self.change(inner);
             }
+            Type::U16 if deeper => *ty = Type::U64,
+            Type::I32 if deeper => *ty = Type::I64,
             Type::Option(inner) => *ty = Type::Seq(inner.clone()),
             Type::Tuple(items) if deeper => self.change(&mut items[0]),
             Type::Struct(members) | Type::Enum(members) => {

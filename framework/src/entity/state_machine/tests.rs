@@ -396,7 +396,7 @@ fn snapshot_decodes_completely_or_not_at_all() {
         reply: Bytes::from_static(b"reply"),
     };
     window.insert(replied.clone(), &settings);
-    let image = image::encode(&300u64, &window, &SystemState::default()).unwrap();
+    let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
     assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&replied]));
     for cut in 0..image.len() {
@@ -416,7 +416,7 @@ fn snapshot_encoding_is_stable() {
     let mut window = DedupWindow::default();
     let (id, reply) = (RequestId::new("r").unwrap(), Bytes::from_static(&[9]));
     window.insert(CompletedRequest { id, seq: Seq(5), at: Timestamp(7), reply }, &settings);
-    let image = image::encode(&300u64, &window, &SystemState::default()).unwrap();
+    let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }
 

@@ -3,11 +3,7 @@
 //! Called from [`persisting`](super::persisting). Tasks started here count as the entity's work, so
 //! the entity is not passivated and node shutdown waits for them.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    time::Duration,
-};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{Seq, Term};

@@ -89,10 +89,11 @@ impl Recorder {
         if !is_recorded(&catalog) && catch_up(shared, SHARD, patience).await {
             catalog = read().await;
         }
+        let (is_recorded, is_first) = (is_recorded(&catalog), catalog.entries().count() == 0);
         let mut recorder = Self {
             shared: shared.clone(),
-            is_recorded: is_recorded(&catalog),
-            is_first: catalog.entries().next().is_none(),
+            is_recorded,
+            is_first,
             release,
             unused: BTreeSet::new(),
             expected: catalog,

@@ -1,5 +1,7 @@
 //! Commands and replies: between nodes, between releases, and in storage.
 
+#![allow(unreachable_pub, reason = "the types of a public command must be public")]
+
 use std::collections::BTreeMap;
 
 use duractor::{AskError, CommitStatus};
@@ -14,7 +16,7 @@ use crate::common::{World, request};
 macro_rules! paying {
     ($name:ident, $field:ty => $reply:ty, $convert:expr) => {
         #[allow(unused, unreachable_pub, reason = "each test uses a part")]
-        pub mod $name {
+        pub(crate) mod $name {
             use duractor::prelude::*;
 
             use super::*;
@@ -72,7 +74,7 @@ macro_rules! paying {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) enum Role {
+pub enum Role {
     #[default]
     Guest,
     #[serde(skip)]
@@ -83,7 +85,7 @@ pub(super) enum Role {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Open {
+pub struct Open {
     #[serde(flatten)]
     rest: BTreeMap<String, Value>,
 }
