@@ -170,26 +170,17 @@ impl StoreLocation {
                 }
                 Err(error) => return Err(self.io("opening", &error)),
             };
-            let paged = || {
-                // Nothing is written to a file until it is known to be intact.
-                let paged = PagedFile::new(file.clone()).map_err(|e| self.io("opening", &e))?;
-                paged.hold();
-                Ok(Arc::new(paged))
-            };
-            let (probed, paged) = (paged()?, paged()?);
-            let probe = if verify && !made { self.probe(&probed) } else { Ok(()) };
-            let opened = probe.and_then(|()| {
-                paged.inherit(&probed);
-                self.open_tables(&paged)
-            });
-            let reason = match opened {
+            let paged = Arc::new(PagedFile::new(file).map_err(|e| self.io("opening", &e))?);
+            // Nothing is written to a file until it is known to be intact.
+            paged.hold();
+            let reason = match self.open_tables(&paged, verify && !made) {
                 Ok((db, had_snapshots)) => {
                     return self.opened(OpenFile { db: Some(db), paged, had_snapshots, lost });
                 }
                 Err(Fault::Newer(version)) => return Err(self.newer(version)),
                 Err(Fault::Damaged(reason)) => reason,
             };
-            if paged.read_errors() + probed.read_errors() > 0 && read_retries < MAX_READ_RETRIES {
+            if paged.read_errors() > 0 && read_retries < MAX_READ_RETRIES {
                 // An unreadable page may still be intact, so retry before repairing anything.
                 read_retries += 1;
                 continue;
@@ -208,21 +199,16 @@ impl StoreLocation {
         }
     }
 
-    fn probe(&self, paged: &Arc<PagedFile>) -> Result<(), Fault> {
+    /// Opens the database and returns whether it contains snapshots. If `verify` is true, redb
+    /// checks every page in use against its checksum before it follows the page's contents.
+    fn open_tables(&self, paged: &Arc<PagedFile>, verify: bool) -> Result<(Database, bool), Fault> {
         // redb would initialize an empty file as a new database.
-        if redb::StorageBackend::len(&**paged)? == 0 {
-            return Err(Fault::Damaged("the file is empty".into()));
-        }
-        salvage::probe(paged, self.cache_bytes)
-    }
-
-    fn open_tables(&self, paged: &Arc<PagedFile>) -> Result<(Database, bool), Fault> {
         if redb::StorageBackend::len(&**paged)? == 0 {
             return Err(Fault::Damaged("the file is empty".into()));
         }
         let db = catch_panic(|| {
             let mut builder = Database::builder();
-            builder.set_cache_size(self.cache_bytes);
+            builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(verify);
             Ok(builder.create_with_backend(SharedPagedFile(paged.clone()))?)
         })?;
         match catch_panic(|| tables::check(&db)) {

@@ -12,7 +12,7 @@
 //! | `epoch` | the writes between two syncs |
 //! | `paged_file` | redb's storage backend on the disk trait, which absorbs disk failures |
 //! | `tables` | the operations inside redb: save, delete and lookup |
-//! | `salvage` | verifying a file before redb uses it, and reading and discarding a damaged one |
+//! | `salvage` | reading and discarding a damaged file |
 //! | `file` | creating, opening and locking the file, and setting it aside if it is damaged |
 //! | `worker` | the single writer: group commit of all queued operations, and failure handling |
 //! | [`store`] | [`RedbSnapshots`], the implementation in one redb file |
@@ -39,9 +39,10 @@
 //! continues with an older snapshot or with all events.
 //!
 //! A damaged file is never written to. redb trusts its pages, and acting on a corrupted one can
-//! abort the process in a way that cannot be caught. All pages are therefore verified when the file
-//! is opened ([`SnapshotOptions::verify_on_open`]), and from then on a page that changes
-//! unexpectedly counts as unreadable.
+//! abort the process in a way that cannot be caught. The store therefore runs redb's integrity
+//! check when it opens the file ([`SnapshotOptions::verify_on_open`]), and from then on a page that
+//! changes unexpectedly counts as unreadable. Every change is followed by an empty commit before it
+//! is acknowledged, so redb never undoes one when it discards a damaged last commit.
 //!
 //! If damage is found, the values on intact pages are copied to a new file that replaces the
 //! damaged one, which is renamed to `….damaged-N` and kept unchanged. The number of salvaged

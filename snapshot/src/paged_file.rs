@@ -30,6 +30,7 @@ use std::{
 };
 
 use duractor_journal::disk::DiskFile;
+use redb::{BackendError, StorageBackend};
 
 use crate::epoch::Epoch;
 
@@ -64,18 +65,12 @@ pub(crate) struct PagedFile {
     held: AtomicBool,
     /// Once set, every operation fails.
     rejected: AtomicBool,
-    /// If set, the header is presented as if a crash had interrupted the last commit.
-    distrusted: AtomicBool,
     /// Checksums of the file's blocks, or [`UNKNOWN`] for blocks not seen yet.
     sums: Mutex<Vec<u32>>,
 }
 
 const BLOCK: usize = 4096;
 const UNKNOWN: u32 = 0;
-/// Offset of the byte in redb's header that holds the flags below.
-const FLAGS_AT: usize = 9;
-const RECOVERY_REQUIRED: u8 = 2;
-const TWO_PHASE_COMMIT: u8 = 4;
 
 fn sum(block: &[u8]) -> u32 {
     match crc32c::crc32c(block) {
@@ -96,7 +91,6 @@ impl PagedFile {
             strict: AtomicBool::new(true),
             held: AtomicBool::new(false),
             rejected: AtomicBool::new(false),
-            distrusted: AtomicBool::new(false),
             sums: Mutex::default(),
         })
     }
@@ -115,25 +109,6 @@ impl PagedFile {
     /// Makes every later operation fail, so that nothing more is written.
     pub(crate) fn reject(&self) {
         self.rejected.store(true, Ordering::Release);
-    }
-
-    /// Makes redb verify the last commit when it opens the file, and roll back to the previous one
-    /// if verification fails, as after a crash.
-    pub(crate) fn distrust_last_commit(&self) {
-        self.distrusted.store(true, Ordering::Release);
-    }
-
-    /// Returns whether the header marks the last commit as a two-phase commit.
-    pub(crate) fn two_phase(&self) -> io::Result<bool> {
-        let mut flags = [0; FLAGS_AT + 1];
-        redb::StorageBackend::read(self, 0, &mut flags)?;
-        Ok(flags[FLAGS_AT] & TWO_PHASE_COMMIT != 0)
-    }
-
-    /// Takes over the block checksums from `other`, which wraps the same file and has written
-    /// nothing.
-    pub(crate) fn inherit(&self, other: &PagedFile) {
-        *self.sums() = std::mem::take(&mut *other.sums());
     }
 
     fn check_rejected(&self) -> io::Result<()> {
@@ -216,8 +191,6 @@ impl PagedFile {
                 return Err(error);
             }
             out.fill(0);
-        } else if offset == 0 && out.len() > FLAGS_AT && self.distrusted.load(Ordering::Acquire) {
-            out[FLAGS_AT] = out[FLAGS_AT] & !TWO_PHASE_COMMIT | RECOVERY_REQUIRED;
         }
         Ok(())
     }
@@ -290,12 +263,12 @@ fn whole_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8]
     bytes[skipped..].chunks_exact(BLOCK).enumerate().map(move |(n, block)| (first + n, block))
 }
 
-impl redb::StorageBackend for PagedFile {
-    fn len(&self) -> io::Result<u64> {
+impl StorageBackend for PagedFile {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.pending().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         // Hold the lock across the file read, so that no epoch is flushed and dropped in between.
         let pending = self.pending();
         self.check_rejected()?;
@@ -305,7 +278,7 @@ impl redb::StorageBackend for PagedFile {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check_rejected()?;
         let mut pending = self.pending_mut();
         pending.len = len;
@@ -313,7 +286,7 @@ impl redb::StorageBackend for PagedFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check_rejected()?;
         let mut pending = self.pending_mut();
         pending.len = pending.len.max(offset.saturating_add(data.len() as u64));
@@ -321,7 +294,7 @@ impl redb::StorageBackend for PagedFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check_rejected()?;
         let mut pending = self.pending_mut();
         if !pending.open.is_empty() {
@@ -345,24 +318,24 @@ impl fmt::Debug for PagedFile {
 #[derive(Debug, Clone)]
 pub(crate) struct SharedPagedFile(pub(crate) Arc<PagedFile>);
 
-impl redb::StorageBackend for SharedPagedFile {
-    fn len(&self) -> io::Result<u64> {
+impl StorageBackend for SharedPagedFile {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.write(offset, data)
     }
 }
@@ -370,8 +343,6 @@ impl redb::StorageBackend for SharedPagedFile {
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
-
-    use redb::StorageBackend;
 
     use super::*;
 

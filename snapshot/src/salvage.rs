@@ -1,55 +1,26 @@
-//! Verifying, reading and closing a possibly damaged file without modifying it.
+//! Reading and closing a damaged file without modifying it.
 //!
-//! redb acts on pages that it has not verified. A flipped bit in a free-list page makes it panic in
-//! a commit, and again in a destructor while that panic unwinds, which aborts the process and
-//! cannot be caught. The commit that a database makes when it is dropped is affected too. A flipped
-//! bit in a page number makes it allocate gigabytes, which also aborts the process.
+//! redb verifies pages only when it opens a file, and afterwards acts on whatever it reads. A
+//! damaged page can then make it panic in a commit, and again in a destructor while that panic
+//! unwinds, which aborts the process. The commit that a database makes when it is dropped is
+//! affected too.
 //!
-//! A file is therefore verified before redb uses it ([`probe`]), values are read from a damaged
-//! file without redb ([`values`]), and a damaged database is closed without a commit
-//! ([`close_without_commit`]).
+//! Values are therefore read from a damaged file without redb ([`values`]), and a damaged database
+//! is closed without a commit ([`close_without_commit`]).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible};
 
 use duractor_journal::disk::DiskFile;
 use redb::{Database, DatabaseError, StorageError};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{
-    paged_file::{PagedFile, SharedPagedFile},
-    tables::{Fault, catch_panic},
-    value,
-};
-
-/// Verifies the checksums of all pages that redb's trees refer to, including its internal lists,
-/// without modifying the file.
-///
-/// This runs redb's crash repair, which verifies each page before following its contents. Opening a
-/// cleanly closed file would not.
-pub(crate) fn probe(paged: &Arc<PagedFile>, cache_bytes: usize) -> Result<(), Fault> {
-    // If the last commit was single-phase, a crash can explain pages that fail verification, and
-    // redb rolls back to the previous commit. Otherwise they indicate damage.
-    let torn = !paged.two_phase()?;
-    paged.distrust_last_commit();
-    let db = catch_panic(|| {
-        let mut builder = Database::builder();
-        builder.set_cache_size(cache_bytes).set_repair_callback(move |session| {
-            // The repair reaches this stage only if the last commit fails verification.
-            if !torn && session.progress() > 0.2 && session.progress() < 0.5 {
-                session.abort();
-            }
-        });
-        Ok(builder.create_with_backend(SharedPagedFile(paged.clone()))?)
-    })?;
-    close_without_commit(db, paged);
-    Ok(())
-}
+use crate::{paged_file::PagedFile, tables::catch_panic, value};
 
 /// Drops a database without the commit that dropping normally makes.
 pub(crate) fn close_without_commit(mut db: Database, paged: &PagedFile) {
     paged.reject();
     // redb does not commit after a storage failure. The integrity check triggers such a failure,
-    // because it starts with a sync before it reads any page.
+    // because it accesses the file before it uses any page.
     let mut saw_failure = false;
     let _ = catch_panic(|| {
         let result = db.check_integrity();
@@ -72,7 +43,10 @@ pub(crate) fn close_without_commit(mut db: Database, paged: &PagedFile) {
 /// A key and its value.
 pub(crate) type Row = (Vec<u8>, Vec<u8>);
 
+/// The sizes of a page and a region. They are the same in every store, so the header's copies,
+/// which have no checksum, are not used.
 const PAGE: u64 = 4096;
+const REGION: u64 = 4 << 30;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
@@ -83,20 +57,10 @@ pub(crate) fn values<E>(
     file: &dyn DiskFile,
     mut seen: impl FnMut(Row) -> Result<(), E>,
 ) -> Result<u64, E> {
-    // Use only the last commit. The previous one would bring back values that were since deleted or
-    // replaced.
-    let Some((mut walk, slot)) = Walk::begin(file) else { return Ok(0) };
-    let mut tables = Vec::new();
-    let Some(root) = child(&slot, 8, 16) else { return Ok(0) };
-    let found: Result<(), E> = walk.tree(root, &mut |key, stored| {
-        if key == b"snapshots" {
-            tables.push(stored.to_vec());
-        }
-        Ok(())
-    });
-    found?;
+    let Ok(len) = file.len() else { return Ok(0) };
+    let mut walk = Walk { file, len, visited: BTreeSet::new() };
     // Layout: type (u8), length (u64), whether there is a root (u8), root page.
-    let Some(table) = tables.first() else { return Ok(0) };
+    let Some(table) = &walk.table() else { return Ok(0) };
     let (Some(len), Some(root)) = (number(table, 1), child(table, 10, 18)) else { return Ok(0) };
     if table.get(9) == Some(&0) {
         return Ok(0);
@@ -120,25 +84,29 @@ pub(crate) fn values<E>(
 struct Walk<'a> {
     file: &'a dyn DiskFile,
     len: u64,
-    region_header_pages: u64,
-    region_pages: u64,
     visited: BTreeSet<u64>,
 }
 
-impl<'a> Walk<'a> {
-    /// Starts a traversal, and also returns the header slot of the last commit.
-    fn begin(file: &'a dyn DiskFile) -> Option<(Self, Vec<u8>)> {
-        let len = file.len().ok()?;
+impl Walk<'_> {
+    /// Returns the definition of the snapshot table in the last commit or, if that is unreadable,
+    /// in the previous one, which holds every acknowledged change too.
+    fn table(&mut self) -> Option<Vec<u8>> {
         let mut header = [0; 320];
-        if file.read_at(0, &mut header).ok()? < header.len() {
+        if self.file.read_at(0, &mut header).ok()? < header.len() {
             return None;
         }
-        let region_header_pages = number(&header, 16)? & u64::from(u32::MAX);
-        let region_pages = region_header_pages + (number(&header, 16)? >> 32);
-        let slot = if header[9] & 1 == 0 { &header[64..192] } else { &header[192..] };
-        let slot = slot.to_vec();
-        let visited = BTreeSet::new();
-        Some((Self { file, len, region_header_pages, region_pages, visited }, slot))
+        let slots = if header[9] & 1 == 0 { [64, 192] } else { [192, 64] };
+        slots.into_iter().find_map(|slot| {
+            let mut table = None;
+            self.visited.clear();
+            let Ok(()) = self.tree(child(&header, slot + 8, slot + 16)?, &mut |key, stored| {
+                if key == b"snapshots" {
+                    table = Some(stored.to_vec());
+                }
+                Ok::<(), Infallible>(())
+            });
+            table
+        })
     }
 
     /// Reads a page. Its number encodes the index (20 bits), region (20 bits) and order (highest 5
@@ -147,11 +115,8 @@ impl<'a> Walk<'a> {
         let order = page >> 59;
         let size = PAGE << order;
         let index = page & (0xf_ffff >> order);
-        let region = (page >> 20 & 0xf_ffff).checked_mul(self.region_pages * PAGE)?;
-        let at = (PAGE + self.region_header_pages * PAGE)
-            .checked_add(region)?
-            .checked_add(index * size)?;
-        if at.checked_add(size)? > self.len || !self.visited.insert(at) {
+        let at = PAGE + (page >> 20 & 0xf_ffff) * REGION + index * size;
+        if at + size > self.len || !self.visited.insert(at) {
             return None;
         }
         let mut bytes = vec![0; size as usize];

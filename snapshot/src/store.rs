@@ -1,7 +1,7 @@
 //! [`RedbSnapshots`], a snapshot store backed by a single redb file.
 //!
 //! ```text
-//! save, delete ─▶ queue ─▶ one worker ─▶ one transaction for all queued calls ─▶ one fsync ─▶ replies
+//! save, delete ─▶ queue ─▶ one worker ─▶ one transaction for all queued calls ─▶ two fsyncs ─▶ replies
 //! load ─────────────────▶ one range scan of the table
 //! ```
 //! If the file fits in the cache, loads run on the calling thread. They take a few microseconds,
@@ -54,7 +54,7 @@ impl RedbSnapshots {
     /// Opens the store at `path`, creating the file and its directory if necessary.
     ///
     /// Reads and verifies every page unless [`verify_on_open`](SnapshotOptions::verify_on_open) is
-    /// disabled. After a crash, redb makes another such pass.
+    /// disabled and the store was closed cleanly.
     ///
     /// # Errors
     ///

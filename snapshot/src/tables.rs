@@ -1,9 +1,9 @@
 //! The store's redb operations: lookups, and transactions of saves and deletes.
 //!
-//! redb verifies its pages only when it repairs a file after a crash. While the file is open, a
-//! damaged page can therefore surface as an error, a panic, out-of-order keys or missing keys. This
-//! module trusts neither ordering nor counts: a snapshot exists only if its value verifies under
-//! its key, and the number of entries scanned is bounded.
+//! redb verifies its pages only when it opens a file. While the file is open, a damaged page can
+//! therefore surface as an error, a panic, out-of-order keys or missing keys. This module trusts
+//! neither ordering nor counts: a snapshot exists only if its value verifies under its key, and the
+//! number of entries scanned is bounded.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -205,6 +205,9 @@ pub(crate) fn apply(db: &Database, changes: &[Change]) -> Result<(Vec<ChangeResu
         }
     }
     txn.commit()?;
+    // After a crash, redb cannot tell a damaged last commit from a torn one, and silently returns
+    // to the previous commit. An empty commit makes sure that this undoes nothing acknowledged.
+    db.begin_write()?.commit()?;
     Ok((done, damaged))
 }
 

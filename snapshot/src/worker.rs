@@ -32,7 +32,7 @@ pub struct SnapshotOptions {
     pub max_queued_bytes: usize,
     /// How to handle a damaged file. Defaults to setting it aside.
     pub on_damage: OnDamage,
-    /// Whether to read and verify every page when opening the file, which takes one to a few
+    /// Whether to run redb's integrity check when opening the file, which takes one to a few
     /// seconds per GB. If disabled, a bit flip in redb's internal lists can terminate the process,
     /// and do so again after every restart. Defaults to `true`.
     pub verify_on_open: bool,

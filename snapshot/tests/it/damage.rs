@@ -120,6 +120,9 @@ async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>
         let store = store.unwrap_or_else(|error| panic!("{what}: open failed: {error}"));
         if while_open {
             disk.change(&path(), |bytes| damage(bytes, how, &mut random));
+        } else if disk.names() == ["snapshots.redb"] {
+            let found = store.load(&id("0"), Criteria::ALL).await;
+            assert_eq!(found, Ok(Some(snap("0", 15))), "{what}: the last save was silently lost");
         }
         check(&store, keys, &what).await;
         let key = random.below(keys).to_string();

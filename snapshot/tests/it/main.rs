@@ -5,4 +5,5 @@ mod contract;
 mod damage;
 mod disk_faults;
 mod golden;
+mod integrity;
 mod support;

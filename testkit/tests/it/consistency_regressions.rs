@@ -11,7 +11,7 @@ use duractor_journal::{
 use duractor_snapshot::{
     Criteria, RedbSnapshots, Retention, Snapshot, SnapshotError, SnapshotOptions, SnapshotStore,
 };
-use duractor_testkit::{Fault, Keep, Op, Rule, SimEnv, consistency::flips, run_sim};
+use duractor_testkit::{Fault, Keep, Op, Rule, SimEnv, run_sim};
 
 fn id() -> EntityId {
     EntityId::new("order", "1").unwrap()
@@ -153,14 +153,4 @@ fn failed_read_during_open_loses_nothing() {
             assert_eq!(found, Some(snapshot(5)), "read {n}");
         });
     }
-}
-
-/// Cause: a bit flipped in redb's free lists, from which redb allocates pages when it commits, and
-/// dropping a database commits. Consequence: a second panic during unwinding aborted the process,
-/// again after every restart. Fix: pages are verified before redb writes, and the valid contents of
-/// a damaged file are copied without modifying it.
-#[test]
-fn corrupted_free_list_does_not_abort_process() {
-    let report = flips::run(2577, None, false);
-    assert!(report.violation.is_none());
 }
