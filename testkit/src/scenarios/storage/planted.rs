@@ -7,7 +7,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
 };
 
@@ -123,9 +123,10 @@ struct Wrapped {
 }
 
 impl Wrapped {
-    fn file(&self, file: Arc<dyn DiskFile>, made: bool) -> Arc<dyn DiskFile> {
-        let (late, making) = (AtomicBool::new(false), AtomicBool::new(made));
-        Arc::new(WrappedFile { file, bug: self.bug, late, making })
+    fn file(&self, path: &Path, file: Arc<dyn DiskFile>, made: bool) -> Arc<dyn DiskFile> {
+        let (late, making) = (AtomicU32::new(0), AtomicBool::new(made));
+        let syncs_per_ack = if path.extension().is_some_and(|e| e == "redb") { 2 } else { 1 };
+        Arc::new(WrappedFile { file, bug: self.bug, late, syncs_per_ack, making })
     }
 }
 
@@ -139,11 +140,11 @@ impl Disk for Wrapped {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.create(path).map(|file| self.file(file, true))
+        self.disk.create(path).map(|file| self.file(path, file, true))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.open(path).map(|file| self.file(file, false))
+        self.disk.open(path).map(|file| self.file(path, file, false))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -166,8 +167,10 @@ impl Disk for Wrapped {
 struct WrappedFile {
     file: Arc<dyn DiskFile>,
     bug: Planted,
-    /// Whether a sync was reported but not yet performed.
-    late: AtomicBool,
+    /// Number of syncs that were reported but not yet performed.
+    late: AtomicU32,
+    /// Number of syncs that precede an acknowledgement. The snapshot store makes two.
+    syncs_per_ack: u32,
     /// Whether the file was just created. Its first sync is part of its creation.
     making: AtomicBool,
 }
@@ -186,7 +189,8 @@ impl DiskFile for WrappedFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         match self.bug {
-            Planted::AckBeforeFsync if self.late.swap(false, Ordering::Relaxed) => {
+            Planted::AckBeforeFsync if self.late.load(Ordering::Relaxed) >= self.syncs_per_ack => {
+                self.late.store(0, Ordering::Relaxed);
                 self.file.sync_data()?;
             }
             Planted::NoRewrite if self.already_contains(offset, data) => return Ok(()),
@@ -197,7 +201,7 @@ impl DiskFile for WrappedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         if self.bug == Planted::AckBeforeFsync && !self.making.swap(false, Ordering::Relaxed) {
-            self.late.store(true, Ordering::Relaxed);
+            self.late.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
         self.file.sync_data()
