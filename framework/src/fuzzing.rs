@@ -10,7 +10,10 @@ use std::{fmt::Debug, time::Duration};
 use crate::{
     Event,
     cluster::model::event::ClusterEvent,
-    codec::command::{Command, decode_reply, encode_reply},
+    codec::{
+        command::{Command, decode_reply, encode_reply},
+        shape::compare::Renames,
+    },
     entity::{
         settings::EntitySettings,
         state_machine::image,
@@ -113,4 +116,12 @@ pub fn entity_image(data: &[u8]) {
     if let Ok(bytes) = read(data) {
         assert_eq!(read(&bytes), Ok(bytes));
     }
+}
+
+/// Fuzzes recorded shapes and the rendering of values. A line of JSON precedes the value.
+pub fn stored_shape(data: &[u8]) {
+    let Some(end) = data.iter().position(|byte| *byte == b'\n') else { return };
+    let Ok(shape) = serde_json::from_slice::<crate::Shape>(&data[..end]) else { return };
+    drop((shape.to_string(), shape.to_json(&data[end + 1..])));
+    assert_eq!(shape.reads(&shape, Renames::Rejected), Ok(()));
 }

@@ -82,7 +82,7 @@ impl Handle<Plan> for Book {
     fn handle(&self, _: &Value, plan: Plan, _: &Context) -> Effect<Self, ()> {
         let planned =
             Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
-        Effect::nothing().remind_after("plan", Duration::from_secs(1), planned).no_reply()
+        Effect::nothing().remind_after("plan", Duration::ZERO, planned).no_reply()
     }
 }
 

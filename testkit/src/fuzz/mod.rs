@@ -20,7 +20,7 @@ pub use self::{
 };
 pub use framework::{
     cluster_message, entity_image, framework_event, leader_message, link_certificate,
-    link_handshake, link_records, routed_command, snapshot_message, transaction_step,
+    link_handshake, link_records, routed_command, snapshot_message, stored_shape, transaction_step,
 };
 pub use journal::{group_message, log_payload};
 pub use snapshot::snapshot_value;
@@ -49,6 +49,7 @@ pub const TARGETS: [Target; 18] = [
     Target { name: "checkpoint", read: checkpoint, room_bytes: LOG },
     Target { name: "cluster_message", read: cluster_message, room_bytes: SMALL },
     Target { name: "configuration", read: configuration, room_bytes: SERDE },
+    Target { name: "stored_shape", read: stored_shape, room_bytes: 64 << 20 },
     Target { name: "entity_image", read: entity_image, room_bytes: SERDE },
     Target { name: "framework_event", read: framework_event, room_bytes: SERDE },
     Target { name: "group_message", read: group_message, room_bytes: SMALL },
