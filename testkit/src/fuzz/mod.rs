@@ -45,11 +45,10 @@ const SERDE: usize = SMALL + (1 << 20);
 const LOG: usize = 16 << 20;
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 19] = [
     Target { name: "checkpoint", read: checkpoint, room_bytes: LOG },
     Target { name: "cluster_message", read: cluster_message, room_bytes: SMALL },
     Target { name: "configuration", read: configuration, room_bytes: SERDE },
-    Target { name: "stored_shape", read: stored_shape, room_bytes: 64 << 20 },
     Target { name: "entity_image", read: entity_image, room_bytes: SERDE },
     Target { name: "framework_event", read: framework_event, room_bytes: SERDE },
     Target { name: "group_message", read: group_message, room_bytes: SMALL },
@@ -64,5 +63,6 @@ pub const TARGETS: [Target; 18] = [
     Target { name: "snapshot_message", read: snapshot_message, room_bytes: SERDE },
     Target { name: "snapshot_value", read: snapshot_value, room_bytes: SMALL },
     Target { name: "stored_event", read: stored_event, room_bytes: SERDE },
+    Target { name: "stored_shape", read: stored_shape, room_bytes: LOG },
     Target { name: "transaction_step", read: transaction_step, room_bytes: SERDE },
 ];

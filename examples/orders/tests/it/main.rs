@@ -11,3 +11,4 @@ mod error;
 mod http;
 mod invoices;
 mod operator;
+mod schemas;

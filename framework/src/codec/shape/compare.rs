@@ -85,7 +85,7 @@ fn is_empty(ty: &Type) -> bool {
     match ty {
         Type::Tuple(items) => items.is_empty(),
         Type::Struct(fields) => fields.is_empty(),
-        ty => *ty == Type::Unit,
+        ty => matches!(ty, Type::Unit | Type::Empty),
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct Definition {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Type {
     Unit,
+    /// The contents of a unit variant.
+    Empty,
     Bool,
     U8,
     U16,
@@ -213,7 +215,7 @@ impl Text<'_> {
     /// Formats what follows the name of a type or variant.
     fn body(&mut self, ty: &Type) {
         match ty {
-            Type::Unit => {}
+            Type::Empty => {}
             Type::Struct(_) | Type::Enum(_) => self.list(" ", [ty], "", Self::ty),
             Type::Tuple(_) => self.ty(ty),
             _ => self.list("(", [ty], ")", Self::ty),

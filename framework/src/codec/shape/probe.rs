@@ -444,7 +444,7 @@ impl<'de> VariantAccess<'de> for Probe<'_> {
     type Error = Stop;
 
     fn unit_variant(self) -> Result<(), Stop> {
-        self.leaf(Type::Unit, &[()])
+        self.leaf(Type::Empty, &[()])
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Stop> {

@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
                 let index: u32 = self.take()?;
                 let variant = variants.get(index as usize);
                 let variant = variant.ok_or_else(|| malformed(format!("no variant {index}")))?;
-                if variant.ty == Type::Unit {
+                if variant.ty == Type::Empty {
                     return Ok(variant.name.clone().into());
                 }
                 Ok(Map::from_iter([(variant.name.clone(), self.value(&variant.ty)?)]).into())

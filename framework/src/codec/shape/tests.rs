@@ -70,7 +70,7 @@ fn recursive_and_generic_types_are_traced() {
     assert_eq!(Shape::of::<Tree>().to_json(b"\x01\x07\x01\x08\0"), Ok(json!([[7, [[8, []]]]])));
     assert_eq!(
         text::<Result<Result<u8, ()>, Result<i8, ()>>>(),
-        "Result { Ok(Result { Ok(u8), Err }), Err(Result { Ok(i8), Err }) }"
+        "Result { Ok(Result { Ok(u8), Err(()) }), Err(Result { Ok(i8), Err(()) }) }"
     );
 }
 
@@ -174,6 +174,7 @@ fn rendering_handles_what_json_lacks_and_hostile_bytes() {
     fn render<T: Serialize + DeserializeOwned>(value: T) -> Value {
         Shape::of::<T>().to_json(&postcard::to_stdvec(&value).unwrap()).unwrap()
     }
+    assert_eq!(render(Ok::<(), u8>(())), json!({ "Ok": null }));
     assert_eq!(render((f64::NAN, u128::MAX)), json!(["NaN", u128::MAX.to_string()]));
     assert_eq!(render(BTreeMap::from([((1_u8, 2_u8), 3_u8)])), json!([[[1, 2], 3]]));
 

@@ -177,7 +177,7 @@ mod tests {
         let entry = Entry { key, generation: Some(7), shape: Shape::of::<Line>() };
         let json = concat!(
             r#"{"kind":"order","subject":{"state":{"version":2}},"generation":7,"shape":{"root":"#,
-            r#"{"ref":0},"types":[{"name":"Line","type":{"enum":[{"name":"Gift","type":"unit"},"#,
+            r#"{"ref":0},"types":[{"name":"Line","type":{"enum":[{"name":"Gift","type":"empty"},"#,
             r#"{"name":"Item","aliases":["Old"],"type":{"struct":[{"name":"parts","type":"#,
             r#"{"seq":{"tuple":["u8",{"option":{"ref":0}}]}}}]}}]}}]}}"#,
         );

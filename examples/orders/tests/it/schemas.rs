@@ -1,0 +1,12 @@
+//! Checks the service's types against the shapes in `schemas.jsonl`.
+
+use duractor::SchemaFile;
+use orders::{
+    account::Accounts, checkout::Checkouts, depot::Depots, domain::Orders, outbox::Outbox,
+};
+
+#[test]
+fn stored_data_stays_readable() {
+    let file = SchemaFile::new("schemas.jsonl").register(&Orders).register(&Checkouts);
+    file.register(&Accounts).register(&Depots).register(&Outbox).check().unwrap();
+}
