@@ -1,7 +1,8 @@
 //! Messages between nodes on [`Channel::Cluster`](duractor_journal::transport::Channel).
 //!
 //! A frame is one byte with the protocol version, followed by a message in JSON. Messages are few
-//! and small, and JSON lets a release add fields that older releases ignore.
+//! and small, and JSON lets a release add fields that older releases ignore. The names of
+//! variants and fields are part of the protocol; `released_messages.jsonl` pins them.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use crate::cluster::{
     },
 };
 
-/// The protocol version.
+/// The newest frame version. Every version from 1 up to this one is read.
 pub(crate) const VERSION: u8 = 1;
 
 /// A cluster protocol message.
@@ -44,10 +45,12 @@ pub(crate) enum Message {
         times: Option<Times>,
     },
     /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
+    #[serde(rename = "refused")]
     Rejected {
         /// The id of the sender's cluster.
         cluster_id: u64,
         /// The reason, with the remedy.
+        #[serde(rename = "refusal")]
         rejection: RejectReason,
     },
     /// A request.
@@ -58,6 +61,7 @@ pub(crate) enum Message {
         request: Request,
     },
     /// A response.
+    #[serde(rename = "answer")]
     Response {
         /// The id of the request.
         id: u64,
@@ -140,6 +144,7 @@ pub(crate) enum Request {
         reason: String,
     },
     /// Asks whether a member still belongs to the cluster.
+    #[serde(rename = "standing")]
     MembershipStatus {
         /// The member to look up.
         member: Member,
@@ -316,6 +321,7 @@ pub(crate) enum Reply {
         members: Vec<(Member, String)>,
     },
     /// The response to `MembershipStatus`.
+    #[serde(rename = "standing")]
     MembershipStatus {
         /// Whether the member has not been removed.
         present: bool,
@@ -323,6 +329,7 @@ pub(crate) enum Reply {
     /// The response to `Probe`.
     Probed {
         /// Whether the probed member responded.
+        #[serde(rename = "answers")]
         responds: bool,
     },
     /// The response to `RebalancePlan`.
@@ -338,8 +345,10 @@ pub(crate) enum Reply {
     /// The response to all other requests: the operation has completed or started.
     Done,
     /// The request was rejected.
+    #[serde(rename = "refused")]
     Rejected {
         /// The reason.
+        #[serde(rename = "refusal")]
         rejection: RejectReason,
     },
 }
@@ -358,10 +367,12 @@ pub(crate) fn encode(message: &Message) -> Bytes {
 /// Decodes a frame into a message.
 pub(crate) fn decode(frame: &[u8]) -> Result<Message, String> {
     match frame.split_first() {
-        Some((&VERSION, json)) => read(json).map_err(|error| error.to_string()),
+        Some((version, json)) if (1..=VERSION).contains(version) => {
+            read(json).map_err(|error| error.to_string())
+        }
         Some((version, _)) => Err(format!(
-            "the peer uses cluster protocol version {version}, but this node uses version \
-             {VERSION}"
+            "the peer uses cluster protocol version {version}, but this node supports \
+             versions 1 to {VERSION}"
         )),
         None => Err("empty frame".into()),
     }
@@ -389,7 +400,36 @@ pub(crate) fn any_bytes(data: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
+
+    /// Returns whether `new` has everything that `old` has. Releases ignore additional fields.
+    fn extends(new: &Value, old: &Value) -> bool {
+        match (new, old) {
+            (Value::Object(new), Value::Object(old)) => {
+                old.iter().all(|(name, old)| new.get(name).is_some_and(|new| extends(new, old)))
+            }
+            (Value::Array(new), Value::Array(old)) => {
+                new.len() == old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
+            }
+            _ => new == old,
+        }
+    }
+
+    /// Cause: renaming variants and fields in Rust also renamed them in JSON. Consequence: nodes of
+    /// different releases could not read each other's responses. Fix: the names are pinned.
+    #[test]
+    fn released_messages_are_read_and_written_unchanged() {
+        for line in include_str!("released_messages.jsonl").lines() {
+            let message = decode(&[b"\x01", line.as_bytes()].concat());
+            let frame = encode(&message.unwrap_or_else(|error| panic!("{line}: {error}")));
+            assert_eq!(frame[0], 1);
+            let written: Value = serde_json::from_slice(&frame[1..]).unwrap();
+            let released = serde_json::from_str(line).unwrap();
+            assert!(extends(&written, &released), "{line} became {written}");
+        }
+    }
 
     #[test]
     fn messages_round_trip() {
