@@ -6,7 +6,14 @@
 //! traits, which `clippy.toml` enforces. Monotonic time comes from Tokio's clock, which a
 //! simulation pauses.
 
-use std::{future::Future, sync::Arc, time::SystemTime};
+#[cfg(target_os = "linux")]
+mod suspend;
+
+use std::{
+    future::Future,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -20,6 +27,16 @@ use crate::{
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current time in milliseconds since the Unix epoch.
     fn now(&self) -> Timestamp;
+
+    /// Returns how long the machine has been suspended in total, since an arbitrary fixed moment.
+    /// The result never decreases, and changes only if the machine was suspended.
+    ///
+    /// The monotonic clock stops during a suspend, so leases check this as well. The production
+    /// clock reports how far `CLOCK_BOOTTIME` has moved ahead of `CLOCK_MONOTONIC`. The default
+    /// is zero, so a clock that wraps another must forward this method.
+    fn suspended(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// A source of randomness.
@@ -57,7 +74,7 @@ impl Env {
     #[must_use]
     pub fn production() -> Self {
         Self {
-            clock: Arc::new(SystemClock),
+            clock: Arc::new(SystemClock::default()),
             entropy: Arc::new(SystemEntropy),
             disk: Arc::new(StdDisk),
             offload: Arc::new(Threads),
@@ -81,12 +98,21 @@ impl Env {
     }
 }
 
-struct SystemClock;
+#[derive(Default)]
+struct SystemClock {
+    #[cfg(target_os = "linux")]
+    suspends: suspend::SuspendMeter,
+}
 
 impl Clock for SystemClock {
     #[allow(clippy::disallowed_methods, reason = "this is the production `Clock`")]
     fn now(&self) -> Timestamp {
         SystemTime::now().into()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn suspended(&self) -> Duration {
+        self.suspends.total()
     }
 }
 

@@ -1,10 +1,12 @@
 //! The context shared by all entities of a node: its journal, snapshot store, limits and status.
 
 use std::{
+    future::poll_fn,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
+    task::Poll,
     time::Duration,
 };
 
@@ -390,10 +392,30 @@ impl NodeContext {
         self.status.failed.get().is_some()
     }
 
-    /// Waits until work under this epoch must stop, because another node may run it.
+    /// Ends a shard's epoch if the machine has been suspended during it, and claims the shard
+    /// again. Another node may have taken over, which the journal reports only at its next
+    /// heartbeat.
+    pub(crate) fn end_epoch_after_suspend(&self, hold: &ShardOwnership) {
+        if let Some(epoch) = hold.epoch()
+            && hold.was_suspended(self.env.clock.suspended())
+            && let Ok(Some(term)) = hold.fenced(epoch)
+        {
+            let shard = hold.shard();
+            tracing::warn!(shard = shard.0, "the machine was suspended; claiming the shard again");
+            self.notify_watcher(OwnershipMessage::Fenced { shard, term, epoch });
+        }
+    }
+
+    /// Waits until work under this epoch must stop, because another node may run it. Every poll
+    /// checks for a suspend, so work that is polled after this future takes no step after one.
     pub(crate) async fn lost(&self, hold: &ShardOwnership, epoch: Term) {
+        let check_suspend = poll_fn(|_| {
+            self.end_epoch_after_suspend(hold);
+            Poll::<()>::Pending
+        });
         tokio::select! {
             biased;
+            () = check_suspend => {}
             () = hold.lost(epoch) => {}
             () = until(&self.closed, || self.has_failed().then_some(())) => {}
         }

@@ -85,7 +85,7 @@ impl OwnershipWatcher {
     /// Claims a shard that this node leads at startup, so that the shard is ready when startup
     /// returns.
     async fn claim_now(&mut self, shard: ShardId, term: Term) -> Result<(), JournalError> {
-        match timeout(STARTUP_TIMEOUT, self.shared.journal.claim(shard)).await {
+        match timeout(STARTUP_TIMEOUT, send_claim(&self.shared, shard)).await {
             Ok(Ok(epoch)) => {
                 if let Some(hold) = self.hold(shard) {
                     hold.claimed(term, epoch);
@@ -276,13 +276,20 @@ impl OwnershipWatcher {
     }
 }
 
+async fn send_claim(shared: &NodeContext, shard: ShardId) -> Result<Term, JournalError> {
+    if let Some(shard) = shared.shard(shard) {
+        shard.hold.begin_claim(shared.env.clock.suspended());
+    }
+    shared.journal.claim(shard).await
+}
+
 async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
     let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
     let mut pause = RETRY_MIN;
     #[cfg(feature = "planted")]
     planted_early(hold, term);
     loop {
-        match shared.journal.claim(shard).await {
+        match send_claim(shared, shard).await {
             Ok(epoch) => {
                 #[cfg(feature = "planted")]
                 planted_correct_epoch(hold, term, epoch);

@@ -293,7 +293,9 @@ impl Singleton {
 
 /// Returns this node's ownership state for a shard, or `None` before the node has started.
 fn hold(shared: &NodeContext, shard: ShardId) -> Option<&ShardOwnership> {
-    shared.shard(shard).map(|shard| &shard.hold)
+    let hold = &shared.shard(shard)?.hold;
+    shared.end_epoch_after_suspend(hold);
+    Some(hold)
 }
 
 /// Spawns tasks that run a singleton's instances whenever this node owns their shards, until the
@@ -391,36 +393,29 @@ async fn run_once(
     if !hold.is_held(epoch) {
         return Ended::Lost;
     }
+    let node = shared.clone();
     let mut task = tokio::spawn(async move {
         let _guards = (counted, guard, running);
-        let ran = AssertUnwindSafe(async move { run(singleton).await }).catch_unwind().await;
-        match ran {
-            Ok(Ok(())) => Ended::Done,
-            Ok(Err(error)) => Ended::Failed(error.to_string()),
-            Err(panic) => Ended::Failed(panic_text(panic.as_ref())),
+        let Some(Shard { hold, .. }) = node.shard(singleton.shard) else { return Ended::Lost };
+        let work = AssertUnwindSafe(async move { run(singleton).await }).catch_unwind();
+        tokio::select! {
+            biased;
+            // The work ends at its next `await`. The shard's next owner starts it again afterwards.
+            () = node.lost(hold, epoch), if !ignores_loss => Ended::Lost,
+            ran = work => match ran {
+                Ok(Ok(())) => Ended::Done,
+                Ok(Err(error)) => Ended::Failed(error.to_string()),
+                Err(panic) => Ended::Failed(panic_text(panic.as_ref())),
+            },
         }
     });
     let _abort_on_drop = AbortOnDrop::new(&task);
     tokio::select! {
         biased;
-        () = shared.lost(hold, epoch), if !ignores_loss => {
-            task.abort();
-            // The task ends at its next `await`. The shard's next owner starts it again afterwards.
-            let _ = task.await;
-            Ended::Lost
-        }
         ended = &mut task => ended.unwrap_or_else(|error| Ended::Failed(error.to_string())),
-        // The task had time to finish, and gets the rest of the shutdown timeout, but must not
-        // overlap with the next owner's run.
+        // The task had time to finish, and gets the rest of the shutdown timeout.
         () = shared.closing() => {
-            tokio::select! {
-                biased;
-                () = shared.lost(hold, epoch), if !ignores_loss => {
-                    task.abort();
-                    let _ = task.await;
-                }
-                _ = &mut task => {}
-            }
+            let _ = task.await;
             Ended::Closing
         }
     }

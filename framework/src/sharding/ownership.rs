@@ -33,6 +33,7 @@ use std::{
             Ordering::{AcqRel, Acquire, SeqCst},
         },
     },
+    time::Duration,
 };
 
 use duractor_journal::{JournalError, Member, ShardId, Term};
@@ -48,6 +49,8 @@ pub(crate) struct ShardOwnership {
     epoch: AtomicU64,
     /// Incarnations up to this epoch no longer wait for the outcome of their writes.
     overdue: AtomicU64,
+    /// The machine's total suspended time when the latest claim was sent, in nanoseconds.
+    suspended_at_claim: AtomicU64,
     inner: Mutex<Inner>,
     /// The number of running activities that started while this node owned the shard or was about
     /// to.
@@ -126,6 +129,7 @@ impl ShardOwnership {
             shard,
             epoch: AtomicU64::new(0),
             overdue: AtomicU64::new(0),
+            suspended_at_claim: AtomicU64::new(0),
             inner: Mutex::new(inner),
             activities: AtomicUsize::new(0),
             changed: Notify::new(),
@@ -293,6 +297,17 @@ impl ShardOwnership {
         self.lock().state == OwnershipState::Claiming { term }
     }
 
+    /// Records the machine's total suspended time before a claim is sent.
+    pub(crate) fn begin_claim(&self, suspended: Duration) {
+        self.suspended_at_claim.store(suspended.as_nanos() as u64, SeqCst);
+    }
+
+    /// Returns whether the machine has been suspended since the latest claim was sent, given its
+    /// total suspended time.
+    pub(crate) fn was_suspended(&self, suspended: Duration) -> bool {
+        suspended.as_nanos() as u64 > self.suspended_at_claim.load(SeqCst)
+    }
+
     /// Records a successful claim. Returns `false` if the shard is no longer being claimed under
     /// `term`.
     pub(crate) fn claimed(&self, term: Term, epoch: Term) -> bool {
@@ -316,7 +331,7 @@ impl ShardOwnership {
         self.change(self.lock(), OwnershipState::Leaving { to }, 0)
     }
 
-    /// Records that the journal has a newer epoch.
+    /// Records that the journal has a newer epoch, or may have one.
     ///
     /// On the first such report, returns the term under which to claim the shard again. Returns
     /// `Err` if ownership never changes, which means that another writer must have taken over the

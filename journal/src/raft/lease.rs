@@ -8,6 +8,9 @@
 //! request that was sent later and may still be in flight. A read could then rely on a promise that
 //! was never made. This lease credits each response only to its own request.
 //!
+//! The monotonic clock stops while the machine is suspended, but the other replicas' promises run
+//! out. Acknowledgements of requests that were sent before a suspend therefore grant no lease.
+//!
 //! # Cached reads
 //!
 //! A read that has validated the lease caches the time of the quorum's acknowledgement. Later reads
@@ -24,7 +27,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -36,6 +39,7 @@ use tokio::{
 };
 
 use super::{status::Timing, types::RaftMembership};
+use crate::env::Clock;
 
 /// The acknowledgements that a replica has received as leader, and the lease derived from them.
 pub(crate) struct Lease {
@@ -44,6 +48,27 @@ pub(crate) struct Lease {
     acks: Mutex<Acks>,
     acked: Notify,
     cached: Mutex<CachedLease>,
+    suspends: Option<Mutex<Suspends>>,
+}
+
+/// A detector of the machine's suspends.
+struct Suspends {
+    clock: Arc<dyn Clock>,
+    /// The last value of [`Clock::suspended`].
+    total: Duration,
+    /// When the last suspend was noticed.
+    noticed: Option<Instant>,
+}
+
+impl Suspends {
+    /// Returns whether the machine may have been suspended at or after `at`.
+    fn any_since(&mut self, at: Instant) -> bool {
+        let total = self.clock.suspended();
+        if total != self.total {
+            (self.total, self.noticed) = (total, Some(Instant::now()));
+        }
+        self.noticed >= Some(at)
+    }
 }
 
 /// The lease state cached by reads.
@@ -67,7 +92,19 @@ impl Lease {
     pub(crate) fn new(me: u64, timing: Timing) -> Self {
         let length = lease_period(timing.election_max_ms);
         let (acks, cached) = (Mutex::default(), Mutex::default());
-        Self { me, length, acks, acked: Notify::new(), cached }
+        Self { me, length, acks, acked: Notify::new(), cached, suspends: None }
+    }
+
+    /// Makes the lease end whenever `clock` reports a suspend.
+    pub(crate) fn ending_on_suspend(self, clock: Arc<dyn Clock>) -> Self {
+        let suspends = Suspends { total: clock.suspended(), clock, noticed: None };
+        Self { suspends: Some(Mutex::new(suspends)), ..self }
+    }
+
+    fn was_suspended_since(&self, at: Instant) -> bool {
+        self.suspends.as_ref().is_some_and(|suspends| {
+            suspends.lock().unwrap_or_else(PoisonError::into_inner).any_since(at)
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Acks> {
@@ -112,7 +149,8 @@ impl Lease {
     /// Returns how much longer no other leader can be elected, given that every other member keeps
     /// its promise for at least `others_ms`.
     pub(crate) fn remaining(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> Duration {
-        let end = seen_by_quorum.map(|at| at + self.length.min(lease_period(others_ms)));
+        let seen = seen_by_quorum.filter(|at| !self.was_suspended_since(*at));
+        let end = seen.map(|at| at + self.length.min(lease_period(others_ms)));
         end.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 

@@ -112,7 +112,7 @@ impl Replica {
         let shard = log.shard();
         let timeout = Duration::from_millis(timing.election_max_ms * 2);
         let me = peers.me().to_u64();
-        let lease = Arc::new(Lease::new(me, timing));
+        let lease = Arc::new(Lease::new(me, timing).ending_on_suspend(log.env().clock.clone()));
         let lagging = Arc::new(LaggingFollowers::default());
         let votes = Arc::new(Votes::default());
         let network = Network {

@@ -155,7 +155,7 @@ impl<F: Flavor> PermitHandle<F> {
                 Ok(Acquired::NoLease) => {
                     // A renewal sent at this same instant would count as new, so none is sent until
                     // the clock advances.
-                    if since == Some(Instant::now()) {
+                    if since == Some(inner.now()) {
                         sleep(RETRY_DELAY).await;
                     }
                     since = Some(inner.force(self.shard));
@@ -310,6 +310,7 @@ impl Guard {
     /// This is a local check against the monotonic clock. It counts from when the last acknowledged
     /// renewal was sent, so it becomes false before the shard's owner grants anything to another
     /// session. This assumes that the clocks run at about the same rate, with a margin of 10%.
+    /// Time during which the machine was suspended counts too.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.left().is_some()
@@ -321,7 +322,7 @@ impl Guard {
     pub fn left(&self) -> Option<Duration> {
         let TicketGuard { session, shard, ticket, .. } = &self.wanted;
         let until = session.held_until(*shard, ticket.era)?;
-        Some(until.saturating_duration_since(Instant::now()))
+        Some(session.time_until(until))
     }
 
     /// Waits until the lock or permits may have been lost, that is, until

@@ -2,21 +2,25 @@
 //!
 //! A session renews its leases in the background, three times per lease duration, with one message
 //! for each shard in which it holds or waits for something. The renewal tasks end with the session.
+//!
+//! All instants in this module are on the [lease clock](Inner::now), and not valid for timers.
 
 use std::{
     collections::BTreeMap,
+    future::poll_fn,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    task::Poll,
     time::Duration,
 };
 
-use duractor_journal::{CommitStatus, EntityId, ShardId};
+use duractor_journal::{CommitStatus, EntityId, ShardId, env::Clock};
 use tokio::{
     runtime::Handle,
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep},
 };
 
 use super::{
@@ -38,6 +42,9 @@ use crate::{
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between failed attempts.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
+/// The longest sleep of a renewal task. Timers stop during a suspend, so this bounds how long it
+/// takes to notice one.
+const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A coordination session on this node. Everything that it holds is lost when it ends or its
 /// process dies.
@@ -64,6 +71,7 @@ pub(crate) struct Inner {
     /// acquired them.
     pub(super) runtime: Handle,
     kinds: Weak<Kinds>,
+    clock: Arc<dyn Clock>,
     state: Mutex<State>,
     /// Notified when a lease may have been gained or lost, for tasks that wait for a lease.
     changed: Notify,
@@ -94,6 +102,7 @@ impl Session {
             shared: Arc::downgrade(shared),
             runtime: shared.runtime.clone(),
             kinds: Arc::downgrade(kinds),
+            clock: shared.env.clock.clone(),
             state: Mutex::new(State { next: 1, sides: BTreeMap::new() }),
             changed: Notify::new(),
             loss: Notify::new(),
@@ -114,7 +123,7 @@ impl Session {
         self.inner.close();
         let used: Vec<_> = {
             let mut state = self.inner.lock();
-            let now = Instant::now();
+            let now = self.inner.now();
             let used = state.sides.iter_mut().filter_map(|(shard, side)| {
                 side.check_expiry(now);
                 side.is_used().then(|| (*shard, side.end()))
@@ -136,6 +145,17 @@ impl Session {
 }
 
 impl Inner {
+    /// Returns the time on the lease clock. Unlike the monotonic clock, it keeps running while the
+    /// machine is suspended, as the clock of the shard's owner does.
+    pub(super) fn now(&self) -> Instant {
+        Instant::now() + self.clock.suspended()
+    }
+
+    /// Returns the time that remains until an instant on the lease clock.
+    pub(super) fn time_until(&self, at: Instant) -> Duration {
+        at.saturating_duration_since(self.now())
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -225,7 +245,7 @@ impl Inner {
         until(&self.changed, || {
             let mut state = self.lock();
             let Some(side) = state.sides.get_mut(&shard) else { return Some(Ok(false)) };
-            let lease = side.until(Instant::now(), era);
+            let lease = side.until(self.now(), era);
             if side.era() != era || self.ended.load(Relaxed) {
                 return Some(Ok(false));
             }
@@ -240,7 +260,7 @@ impl Inner {
 
     /// Forces an immediate renewal because the shard's owner has no lease for this session.
     pub(super) fn force(&self, shard: ShardId) -> Instant {
-        let now = Instant::now();
+        let now = self.now();
         if let Some(side) = self.lock().sides.get_mut(&shard) {
             side.force(now);
             side.wake();
@@ -266,7 +286,7 @@ impl Inner {
         let shard = entity.shard(shared.journal.shards());
         let mut state = self.lock();
         let side = state.sides.get_mut(&shard);
-        side.is_some_and(|side| side.wants(Instant::now(), ticket.era, ticket.number))
+        side.is_some_and(|side| side.wants(self.now(), ticket.era, ticket.number))
     }
 
     /// Returns the instant until which permits acquired in this era are certainly held.
@@ -280,7 +300,7 @@ impl Inner {
     /// Returns the instant until which this era's lease is certainly valid, even if the session is
     /// closed.
     pub(super) fn leased_until(&self, shard: ShardId, era: u32) -> Option<Instant> {
-        self.lock().sides.get_mut(&shard)?.until(Instant::now(), era)
+        self.lock().sides.get_mut(&shard)?.until(self.now(), era)
     }
 
     /// Waits until nothing is held in this era any more.
@@ -288,11 +308,19 @@ impl Inner {
         loop {
             let mut loss = std::pin::pin!(self.loss.notified());
             loss.as_mut().enable();
+            let suspended = self.clock.suspended();
             let Some(until) = self.held_until(shard, era) else { return };
+            // Checked on every poll, so that work in the same `select!` takes no step after a
+            // suspend that outlasted the lease.
+            let resumed = poll_fn(|_| match self.clock.suspended() == suspended {
+                true => Poll::Pending,
+                false => Poll::Ready(()),
+            });
             tokio::select! {
                 biased;
                 () = loss => {}
-                () = sleep_until(until) => {}
+                () = resumed => {}
+                () = sleep(self.time_until(until)) => {}
             }
         }
     }
@@ -300,7 +328,7 @@ impl Inner {
     /// Returns whether the session holds and waits for nothing, and all dropped tickets have been
     /// released.
     pub(super) fn is_idle(&self) -> bool {
-        let now = Instant::now();
+        let now = self.now();
         self.lock().sides.values_mut().all(|side| {
             side.check_expiry(now);
             side.is_idle()
@@ -320,7 +348,7 @@ impl Inner {
     /// Returns `None` if there is nothing to renew; the next acquisition then restarts the renewal
     /// task.
     fn due(&self, shard: ShardId) -> Option<Result<Renew, Instant>> {
-        let now = Instant::now();
+        let now = self.now();
         let mut state = self.lock();
         let next = state.next;
         let side = state.sides.get_mut(&shard)?;
@@ -348,13 +376,13 @@ impl Inner {
     }
 
     async fn renew(&self, shard: ShardId, renew: Renew) -> Result<(), CoordinationError> {
-        let (era, sent) = (renew.era, Instant::now());
+        let (era, sent) = (renew.era, self.now());
         let timeout = ATTEMPT_TIMEOUT.min(self.ttl / 4);
         match self.leases(shard)?.ask(renew).timeout(timeout).await? {
             LeaseStatus::Renewed => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
                     side.rejected = false;
-                    side.renewed(Instant::now(), era, sent);
+                    side.renewed(self.now(), era, sent);
                 }
             }
             LeaseStatus::Over => {
@@ -374,11 +402,18 @@ impl Inner {
 
 /// Renews a session's lease in a shard for as long as the session has tickets there.
 async fn renewal_loop(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) {
+    let mut suspended = Duration::ZERO;
     loop {
         let Some(inner) = session.upgrade() else { return };
-        let at = match inner.due(shard) {
+        let due = inner.due(shard);
+        let total = inner.clock.suspended();
+        if std::mem::replace(&mut suspended, total) != total {
+            // The timers of the tasks that wait for a loss are now late.
+            inner.loss.notify_waiters();
+        }
+        let pause = match due {
             None => return,
-            Some(Err(at)) => at,
+            Some(Err(at)) => inner.time_until(at).min(SUSPEND_CHECK_INTERVAL),
             Some(Ok(renew)) => match inner.renew(shard, renew).await {
                 Ok(()) => continue,
                 Err(CoordinationError::Ask(
@@ -399,7 +434,7 @@ async fn renewal_loop(session: Weak<Inner>, shard: ShardId, woken: Arc<Notify>) 
         tokio::select! {
             biased;
             () = woken.notified() => {}
-            () = sleep_until(at) => {}
+            () = sleep(pause) => {}
         }
     }
 }
@@ -428,6 +463,7 @@ mod tests {
             shared: Weak::new(),
             runtime: Handle::current(),
             kinds: Weak::new(),
+            clock: duractor_journal::Env::production().clock,
             state: Mutex::new(State { next: 1, sides: BTreeMap::new() }),
             changed: Notify::new(),
             loss: Notify::new(),

@@ -42,7 +42,7 @@ impl Inner {
         let mut state = self.lock();
         let number = state.next;
         let side = state.sides.entry(shard).or_insert_with(|| SessionLease::new(self.ttl));
-        side.check_expiry(Instant::now());
+        side.check_expiry(self.now());
         let era = side.want(number, entity, since_ms)?;
         self.ensure_renewal_task(shard, side);
         state.next += 1;
@@ -62,7 +62,7 @@ impl TicketGuard {
         let mut state = self.session.lock();
         let side = state.sides.get_mut(&self.shard);
         let Ticket { era, number, .. } = self.ticket;
-        side.is_some_and(|side| side.mark_held(Instant::now(), era, number))
+        side.is_some_and(|side| side.mark_held(self.session.now(), era, number))
     }
 
     #[cfg(feature = "planted")]

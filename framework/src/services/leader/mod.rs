@@ -252,7 +252,9 @@ impl<F: Future> LeaderWork<F> {
 
 impl Inner {
     fn hold(&self) -> Option<&ShardOwnership> {
-        self.shared.shard(SYSTEM_SHARD).map(|shard| &shard.hold)
+        let hold = &self.shared.shard(SYSTEM_SHARD)?.hold;
+        self.shared.end_epoch_after_suspend(hold);
+        Some(hold)
     }
 
     fn token(&self) -> Option<Term> {
