@@ -249,6 +249,9 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns the protocol version of the session with `peer`.
     ///
+    /// Both sides report the same version. It is valid by the time that [`Event::Up`] is delivered,
+    /// and does not change during the session. A receiver may call this while it handles an event.
+    ///
     /// The default is [`ProtocolVersion::V1`], which every release understands. The result is
     /// unspecified if there is no session.
     fn version(&self, peer: Member) -> ProtocolVersion {

@@ -21,7 +21,7 @@ use super::{
     model::error::ClusterError,
     protocol::{
         connect::Connect,
-        discovery::{self, Dialled, Discovery, find_all},
+        discovery::{self, Dialled, Discovery, Finder},
         peer_filter::PeerFilter,
         wire::{Message, decode},
     },
@@ -244,10 +244,14 @@ async fn find(
 ) {
     let (mut pause, longest) = (config.discovery.retry_min_ms, config.discovery.retry_max_ms);
     let mut dialled = Dialled::default();
+    let mut finder = Finder::new(&discoveries);
     loop {
-        let (found, errors) = find_all(&discoveries).await;
+        let (found, errors) = finder.find().await;
         let Some(connection) = connection.upgrade() else { return };
-        connection.lock().problem = errors.first().map(ToString::to_string);
+        let is_resolving = |address: &String| connection.connect.is_resolving(address);
+        let is_waiting = finder.is_waiting() || found.iter().any(is_resolving);
+        let slow = is_waiting.then(|| "a name lookup has not finished".to_owned());
+        connection.lock().problem = errors.first().map(ToString::to_string).or(slow);
         let is_unreachable =
             |address: &str| errors.is_empty() && connection.connect.unreached(address).is_some();
         let is_member = |address: &str| connection.members().values().any(|known| known == address);

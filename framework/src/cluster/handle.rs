@@ -33,7 +33,7 @@ use super::{
     planner::balance::Rules,
     protocol::{
         connect::Connect,
-        discovery::{Dialled, Discovery, find_all},
+        discovery::{Dialled, Discovery, Finder},
         groups::Groups,
         wire::{Reply, Request},
     },
@@ -549,8 +549,9 @@ async fn find(
 ) {
     let discovery = &shared.config.discovery;
     let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
+    let mut finder = Finder::new(&sources);
     loop {
-        let (mut found, errors) = find_all(&sources).await;
+        let (mut found, errors) = finder.find().await;
         let problem = errors.first().map(ToString::to_string);
         shared.problem("discovery", problem);
         let own = [shared.address.as_str(), shared.config.net.listen.as_str()];

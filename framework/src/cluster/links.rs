@@ -1,7 +1,6 @@
 //! The TCP implementation of a cluster node's links.
 
 use std::{
-    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -16,7 +15,10 @@ use super::{
 };
 use crate::{
     config::Config,
-    net::link::{LinkConfig, Links, Security, TlsFiles},
+    net::{
+        host::{Host, system_resolver},
+        link::{LinkConfig, Links, Security, TlsFiles},
+    },
 };
 
 /// A certificate is reported as a problem if it expires within this many days.
@@ -29,6 +31,8 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) struct TcpConnector {
     config: Config,
     env: Env,
+    /// The listen address, which may be a host name.
+    listen: tokio::sync::Mutex<Host>,
     now: Mutex<Option<Arc<Links>>>,
 }
 
@@ -45,7 +49,8 @@ pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>,
         }),
         (false, _) => {
             let (config, env) = (config.clone(), env.clone());
-            Ok(Arc::new(TcpConnector { config, env, now: Mutex::default() }))
+            let listen = Host::new(&config.net.listen, system_resolver()).into();
+            Ok(Arc::new(TcpConnector { config, env, listen, now: Mutex::default() }))
         }
     }
 }
@@ -63,7 +68,10 @@ impl TcpConnector {
 
     async fn start(&self, me: Member) -> Result<Arc<dyn Transport>, ClusterError> {
         let links_error = |reason: String| ClusterError::Links { reason };
-        let listen = resolve(&self.config.net.listen).await.map_err(links_error)?;
+        let found = self.listen.lock().await.addresses().await;
+        let name = &self.config.net.listen;
+        let listen =
+            found.map_err(|error| links_error(format!("net.listen = {name}: {error}")))?[0];
         let security = if self.config.net.insecure {
             Security::Insecure
         } else {
@@ -82,13 +90,6 @@ impl TcpConnector {
         *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(links.clone());
         Ok(links)
     }
-}
-
-/// Resolves the listen address, which may be a host name.
-async fn resolve(listen: &str) -> Result<SocketAddr, String> {
-    let found = tokio::net::lookup_host(listen).await;
-    let first = found.map_err(|error| format!("net.listen = {listen}: {error}"))?.next();
-    first.ok_or_else(|| format!("net.listen = {listen}: the name has no address"))
 }
 
 impl Connect for TcpConnector {
@@ -118,6 +119,10 @@ impl Connect for TcpConnector {
 
     fn unreached(&self, address: &str) -> Option<String> {
         self.now()?.unreached(address)
+    }
+
+    fn is_resolving(&self, address: &str) -> bool {
+        self.now().is_some_and(|links| links.is_resolving(address))
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
     planner::balance::Rules,
     protocol::{
         connect::{Connect, FileJournalOpener, OpenGroups},
-        discovery::{self, Discovery},
+        discovery::{self, Discovered, Discovery, Finder},
         groups::Groups,
         join::Joiner,
         peer_filter::PeerFilter,
@@ -92,7 +92,7 @@ impl ClusterComponents {
         }
         self.expect_empty().await?;
         let (mut joiner, _) = self.joiner(BTreeSet::new()).await?;
-        let no_cluster = joiner.expect_no_cluster().await;
+        let no_cluster = joiner.expect_no_cluster(&*self.connect).await;
         drop(joiner);
         self.connect.disconnect().await;
         no_cluster?;
@@ -113,9 +113,12 @@ impl ClusterComponents {
             return Ok(identity);
         }
         self.expect_empty().await?;
-        let (found, errors) = discovery::find_all(&self.discovery).await;
         let addresses = [self.config.advertised(), self.config.net.listen.as_str()];
-        if errors.is_empty() && found.iter().all(|one| addresses.contains(&one.as_str())) {
+        let is_alone = |(found, errors): Discovered| {
+            errors.is_empty() && found.iter().all(|one| addresses.contains(&one.as_str()))
+        };
+        let mut finder = Finder::new(&self.discovery);
+        if is_alone(finder.find().await) && is_alone(finder.finish().await) {
             return Err(ClusterError::NotFormed { dir: self.config.node.data_dir.clone() });
         }
         let identity = self.join(BTreeSet::new()).await?;
@@ -139,7 +142,7 @@ impl ClusterComponents {
         let transport = self.connect.connect(me).await?;
         let address = self.address();
         let deps = (&self.config, &self.env);
-        let joiner = Joiner::new(deps, address.clone(), transport, self.discovery.clone(), extra);
+        let joiner = Joiner::new(deps, address.clone(), transport, &self.discovery, extra);
         Ok((joiner, address))
     }
 

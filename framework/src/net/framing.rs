@@ -74,13 +74,15 @@ pub(crate) fn pack(
     frame.map(Bytes::from).map_err(|error| error.to_string())
 }
 
-/// Checks a frame's version, and returns its message type and encoded fields.
+/// Returns a frame's message type and encoded fields. Accepts every frame version from 1 up to
+/// `version`, the newest of the caller's protocol.
 pub(crate) fn open(version: u8, frame: &[u8]) -> Result<(u8, &[u8]), String> {
     let (&[theirs, message_type], fields) =
         frame.split_first_chunk().ok_or_else(|| "the frame is too short".to_owned())?;
-    if theirs != version {
+    if !(1..=version).contains(&theirs) {
         return Err(format!(
-            "the frame has protocol version {theirs}, but this node supports version {version}"
+            "the frame has protocol version {theirs}, but this node supports versions 1 to \
+             {version}"
         ));
     }
     Ok((message_type, fields))
@@ -104,5 +106,11 @@ mod tests {
         let long = "é".repeat(MAX_TEXT);
         assert_eq!(short(&long).len(), MAX_TEXT);
         assert!(short("x".to_owned() + &long).len() < MAX_TEXT);
+    }
+
+    #[test]
+    fn older_frame_versions_stay_readable() {
+        let accepted = |theirs| open(2, &[theirs, 7, 42]) == Ok((7, &[42][..]));
+        assert_eq!([0, 1, 2, 3].map(accepted), [false, true, true, false]);
     }
 }

@@ -5,7 +5,7 @@ use std::{ops::Deref, sync::Arc};
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Priority, Receiver, SendError},
+    transport::{Channel, Priority, ProtocolVersion, Receiver, SendError},
 };
 
 /// This node.
@@ -27,6 +27,10 @@ pub(crate) trait MockTransport: Send + Sync + 'static {
 
     fn peers(&self) -> Vec<Member> {
         vec![PEER]
+    }
+
+    fn version(&self) -> ProtocolVersion {
+        ProtocolVersion::CURRENT
     }
 }
 
@@ -76,5 +80,9 @@ impl<T: MockTransport> Transport for Wire<T> {
 
     fn peers(&self) -> Vec<Member> {
         self.mock.peers()
+    }
+
+    fn version(&self, _: Member) -> ProtocolVersion {
+        self.mock.version()
     }
 }

@@ -8,7 +8,7 @@ use duractor::cluster::{
     connect::Connect,
     discovery::{Discovery, DiscoveryError, Fixed},
 };
-use duractor_journal::{EntityId, Member, NodeId, ShardId};
+use duractor_journal::{EntityId, Member, NodeId, ShardId, Transport};
 use futures_util::future::BoxFuture;
 
 use crate::cluster_world::{self, Place, Wire, address, balanced, wipe};
@@ -86,6 +86,44 @@ async fn slow_discovery_does_not_hide_existing_cluster() {
     let cluster = place.bootstrap().await;
     let parts = ClusterComponents { discovery: vec![Arc::new(Slow)], ..place.parts(2) };
     let Err(error) = Cluster::bootstrap_with(parts).await else { panic!("formed") };
+    assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
+    cluster.shutdown().await;
+}
+
+/// Links whose first name lookups finish at the given time.
+struct SlowLookups(Arc<dyn Connect>, tokio::time::Instant);
+
+impl Connect for SlowLookups {
+    fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
+        self.0.connect(me)
+    }
+
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        self.0.disconnect()
+    }
+
+    fn is_resolving(&self, _: &str) -> bool {
+        tokio::time::Instant::now() < self.1
+    }
+}
+
+/// Cause: the timeout for detecting an existing cluster ran while the seeds' host names were looked
+/// up. Consequence: with one dead name server, a second cluster was formed. Fix: the timeout starts
+/// after those lookups.
+#[tokio::test(start_paused = true)]
+async fn slow_seed_lookup_does_not_hide_existing_cluster() {
+    let place = Place::new(1);
+    let cluster = place.bootstrap().await;
+    place.network.cut(cluster.me(), Member::new(2, u32::MAX));
+    let (mut parts, resolved) =
+        (place.parts(2), tokio::time::Instant::now() + Duration::from_secs(10));
+    parts.connect = Arc::new(SlowLookups(parts.connect, resolved));
+    let later = async {
+        tokio::time::sleep_until(resolved).await;
+        place.network.restore_links();
+    };
+    let (formed, ()) = tokio::join!(Cluster::bootstrap_with(parts), later);
+    let Err(error) = formed else { panic!("formed") };
     assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
     cluster.shutdown().await;
 }

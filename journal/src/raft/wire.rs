@@ -27,8 +27,7 @@ use crate::{
     transport::Priority,
 };
 
-/// The protocol version. Nodes with other versions are rejected when a link is established; this
-/// check catches any that get past that.
+/// The newest frame version. Every version from 1 up to this one is read.
 pub(crate) const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 12;
 /// The `id` of an unsolicited response. Calls and streams never use it.
@@ -78,7 +77,7 @@ pub(crate) fn parse(frame: Bytes) -> Result<(Header, Bytes), Malformed> {
     if frame.len() < HEADER_BYTES {
         return Err(Malformed::Frame);
     }
-    if frame[0] != VERSION {
+    if !(1..=VERSION).contains(&frame[0]) {
         return Err(Malformed::Version(frame[0]));
     }
     let kind = [Kind::Append, Kind::Appended, Kind::Call, Kind::Response]

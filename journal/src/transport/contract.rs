@@ -94,6 +94,7 @@ macro_rules! transport_contract {
             forgetting_gives_up_the_link
             both_reach_each_other_over_one_session
             a_peer_is_reached_when_it_comes
+            version_is_agreed_before_up
         );
     };
     ($provider:expr) => {

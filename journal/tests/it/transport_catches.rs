@@ -15,7 +15,7 @@ use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
     transport::{
-        Channel, Event, Priority, Receiver, SendError,
+        Channel, Event, Priority, ProtocolVersion, Receiver, SendError,
         contract::{self, Provider, guard},
         memory::MemoryNetwork,
     },
@@ -41,6 +41,8 @@ enum Bug {
     OldSessionNumber,
     NewReceiverNotNotified,
     ForgetsNothing,
+    VersionKnownLate,
+    VersionsDiffer,
 }
 
 struct Nodes(MemoryNetwork, Bug);
@@ -53,6 +55,7 @@ impl Provider for Nodes {
             bug: self.1,
             held_back: Mutex::default(),
             listened: AtomicBool::new(false),
+            version_asked: AtomicBool::new(false),
         })
     }
 
@@ -75,6 +78,7 @@ struct Broken {
     bug: Bug,
     held_back: Mutex<Option<Bytes>>,
     listened: AtomicBool,
+    version_asked: AtomicBool,
 }
 
 impl Transport for Broken {
@@ -153,6 +157,14 @@ impl Transport for Broken {
 
     fn peers(&self) -> Vec<Member> {
         self.inner.peers()
+    }
+
+    fn version(&self, peer: Member) -> ProtocolVersion {
+        match self.bug {
+            Bug::VersionKnownLate if !self.version_asked.swap(true, SeqCst) => ProtocolVersion::V1,
+            Bug::VersionsDiffer if self.me() < peer => ProtocolVersion::V1,
+            _ => self.inner.version(peer),
+        }
     }
 }
 
@@ -242,4 +254,6 @@ catches! {
     sessions_with_the_same_number: OldSessionNumber by a_restarted_peer_gets_a_new_session;
     not_notifying_a_new_receiver: NewReceiverNotNotified by new_receiver_learns_of_connected_peers;
     an_address_that_is_not_forgotten: ForgetsNothing by forgetting_gives_up_the_link;
+    a_version_that_is_known_late: VersionKnownLate by version_is_agreed_before_up;
+    versions_that_differ: VersionsDiffer by version_is_agreed_before_up;
 }

@@ -26,6 +26,7 @@ use crate::{
 
 const FILE: &str = "identity";
 const LOG_ID: &str = "log-id";
+/// The newest format. Every format from 1 up to this one is read.
 const FORMAT: u32 = 1;
 
 /// A node's progress toward membership.
@@ -196,9 +197,9 @@ fn parse(bytes: &[u8]) -> Result<Identity, String> {
         format: u32,
     }
     let Format { format } = serde_json::from_str(line).map_err(|error| error.to_string())?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(format!(
-            "the file has format {format}, but this release reads format {FORMAT}"
+            "the file has format {format}, but this release reads formats 1 to {FORMAT}"
         ));
     }
     serde_json::from_str(line).map_err(|error| error.to_string())
@@ -318,5 +319,38 @@ mod tests {
         assert_eq!(first(), None);
         std::fs::write(dir.path().join("log/META"), "x").expect("writes");
         assert_eq!(first(), Some("log/META".into()));
+    }
+
+    /// Later releases read these files, and so do earlier ones after a downgrade.
+    #[test]
+    fn files_match_golden_bytes() {
+        let golden = concat!(
+            r#"{"format":1,"cluster_id":7,"cluster":"shop","node":2,"incarnation":3,"shards":12,"#,
+            r#""stage":"member","peers":[[{"node":1,"incarnation":1},"a:1"]]}"#,
+            "\ncrc32c 5f989b0e\n",
+        );
+        let identity = Identity {
+            format: FORMAT,
+            cluster_id: 7,
+            cluster: "shop".into(),
+            node: 2,
+            incarnation: 3,
+            shards: 12,
+            stage: Stage::Member,
+            peers: vec![(Member::new(1, 1), "a:1".into())],
+        };
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let stored = |name| std::fs::read_to_string(dir.path().join(name)).expect("reads");
+        identity.write(&StdDisk, dir.path()).expect("writes");
+        assert_eq!(stored("identity"), golden);
+        assert_eq!(parse(golden.as_bytes()), Ok(identity));
+
+        write_log_id(&StdDisk, dir.path(), 300).expect("writes");
+        assert_eq!(stored("log-id"), "300\ncrc32c 6b01bea5\n");
+        assert_eq!(read_log_id(&StdDisk, dir.path()).expect("reads"), Some(300));
+
+        let stages = [Stage::Forming, Stage::Member, Stage::Forcing, Stage::Forced];
+        let names = serde_json::to_string(&stages).expect("encodes");
+        assert_eq!(names, r#"["forming","member","forcing","forced"]"#);
     }
 }

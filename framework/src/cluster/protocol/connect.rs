@@ -40,6 +40,13 @@ pub trait Connect: Send + Sync + 'static {
         let _ = address;
         None
     }
+
+    /// Returns whether an address is waiting for the first lookup of its host name. See
+    /// [`Links::is_resolving`](crate::net::link::Links::is_resolving).
+    fn is_resolving(&self, address: &str) -> bool {
+        let _ = address;
+        false
+    }
 }
 
 /// A factory that opens a node's journal over its transport.

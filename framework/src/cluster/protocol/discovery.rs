@@ -3,10 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use duractor_journal::Transport;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::peer_filter::PeerFilter;
-use crate::config::Config;
+use crate::{
+    config::Config,
+    net::lookup::{Lookup, limited},
+};
 
 /// An error from a discovery source. The lookup is retried later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,11 +67,11 @@ impl Discovery for Dns {
         Box::pin(async move {
             let found = match name.rsplit_once(':') {
                 Some((host, port)) => {
-                    let ips = resolver.addresses(host.to_owned()).await;
+                    let ips = limited(resolver.addresses(host.to_owned())).await;
                     ips.map(|ips| ips.iter().map(|ip| join(ip, port)).collect())
                 }
                 None => {
-                    let targets = resolver.services(name.clone()).await;
+                    let targets = limited(resolver.services(name.clone())).await;
                     let text = |(host, port): &(String, u16)| join(host, &port.to_string());
                     targets.map(|targets| targets.iter().map(text).collect())
                 }
@@ -93,12 +96,17 @@ mod hickory {
 
     use super::Resolve;
 
+    /// The number of name servers that `resolv.conf` can list.
+    const MAX_NAME_SERVERS: usize = 3;
+
     /// A resolver that uses the operating system's DNS configuration. It does not cache: every call
     /// is a new lookup.
     pub struct SystemResolver;
 
     fn resolver() -> Result<TokioResolver, String> {
-        let builder = Resolver::builder_tokio().map_err(|error| error.to_string())?;
+        let mut builder = Resolver::builder_tokio().map_err(|error| error.to_string())?;
+        // By default, two servers are queried at a time, and two dead ones use up the time limit.
+        builder.options_mut().num_concurrent_reqs = MAX_NAME_SERVERS;
         builder.build().map_err(|error| error.to_string())
     }
 
@@ -142,18 +150,39 @@ pub fn configured(config: &Config) -> Vec<Arc<dyn Discovery>> {
     vec![seeds]
 }
 
-/// Queries all sources. A failing source does not affect the others.
-pub(crate) async fn find_all(
-    sources: &[Arc<dyn Discovery>],
-) -> (BTreeSet<String>, Vec<DiscoveryError>) {
-    let (mut found, mut errors) = (BTreeSet::new(), Vec::new());
-    for source in sources {
-        match source.find().await {
-            Ok(addresses) => found.extend(addresses),
-            Err(error) => errors.push(error),
-        }
+/// The addresses that discovery has found, and the errors of the sources that are failing.
+pub(crate) type Discovered = (BTreeSet<String>, Vec<DiscoveryError>);
+
+/// A node's discovery sources and their last known addresses. A slow or failing source keeps its
+/// addresses, and does not affect the others.
+pub(crate) struct Finder(Vec<Lookup<Vec<String>, DiscoveryError>>);
+
+impl Finder {
+    pub(crate) fn new(sources: &[Arc<dyn Discovery>]) -> Self {
+        Self(sources.iter().cloned().map(|source| Lookup::new(move || source.find())).collect())
     }
-    (found, errors)
+
+    /// Queries all sources. The result of a slow one is left for a later call.
+    pub(crate) async fn find(&mut self) -> Discovered {
+        join_all(self.0.iter_mut().map(Lookup::refresh)).await;
+        self.known()
+    }
+
+    /// Waits for the sources that were too slow for the last [`find`](Self::find).
+    pub(crate) async fn finish(&mut self) -> Discovered {
+        join_all(self.0.iter_mut().filter(|source| source.is_running()).map(Lookup::finish)).await;
+        self.known()
+    }
+
+    /// Returns whether a source was too slow for the last [`find`](Self::find).
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.0.iter().any(Lookup::is_running)
+    }
+
+    fn known(&self) -> Discovered {
+        let found = self.0.iter().filter_map(Lookup::last).flatten().cloned().collect();
+        (found, self.0.iter().filter_map(Lookup::error).cloned().collect())
+    }
 }
 
 /// The discovered addresses that are being dialled.
@@ -194,7 +223,9 @@ impl Dialled {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::{sync::Mutex, time::Duration};
+
+    use tokio::time::{Instant, sleep};
 
     use super::*;
     use crate::net::mock_transport::{MockTransport, Wire};
@@ -265,7 +296,44 @@ mod tests {
             Arc::new(Dns::new("other.test:7", Arc::new(Names))),
             Arc::new(Fixed(vec!["a:1".into(), "b:2".into()])),
         ];
-        let (found, errors) = find_all(&sources).await;
+        let (found, errors) = Finder::new(&sources).find().await;
         assert_eq!((found.len(), errors.len()), (2, 1));
+    }
+
+    /// A resolver whose lookups take 10 s. Only the first one succeeds.
+    struct Failing(Mutex<Option<Vec<String>>>);
+
+    impl Resolve for Failing {
+        fn addresses(&self, _: String) -> BoxFuture<'static, Result<Vec<String>, String>> {
+            let found = self.0.lock().unwrap().take();
+            Box::pin(async {
+                sleep(Duration::from_secs(10)).await;
+                found.ok_or_else(|| "no server responds".to_owned())
+            })
+        }
+
+        fn services(&self, _: String) -> BoxFuture<'static, Result<Vec<(String, u16)>, String>> {
+            unreachable!("the name has a port")
+        }
+    }
+
+    /// Cause: sources were queried in turn, and each was awaited. Consequence: a dead name server
+    /// kept a node or client from dialing its seeds. Fix: a slow source continues in the
+    /// background.
+    #[tokio::test(start_paused = true)]
+    async fn slow_source_delays_no_other_and_keeps_its_addresses() {
+        let resolver = Arc::new(Failing(Mutex::new(Some(vec!["127.0.0.2".into()]))));
+        let sources: [Arc<dyn Discovery>; 2] =
+            [Arc::new(Dns::new("nodes.test:7", resolver)), Arc::new(Fixed(vec!["a:1".into()]))];
+        let (mut finder, began) = (Finder::new(&sources), Instant::now());
+        assert_eq!(finder.find().await, (["a:1".to_owned()].into(), vec![]));
+        assert!(finder.is_waiting() && began.elapsed() < Duration::from_secs(1));
+
+        let both = BTreeSet::from(["a:1".to_owned(), "127.0.0.2:7".to_owned()]);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(finder.find().await, (both.clone(), vec![]));
+        assert_eq!(finder.find().await, (both.clone(), vec![]), "the next lookup is running");
+        let (found, errors) = finder.finish().await;
+        assert_eq!((found, errors.len()), (both, 1));
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     connect::Connect,
-    discovery::{Discovery, find_all},
+    discovery::{Discovered, Discovery, Finder},
     rpc::RpcClient,
     wire::{Message, Reply, Request, decode},
 };
@@ -44,7 +44,7 @@ pub(crate) struct Joiner {
     address: String,
     transport: Arc<dyn Transport>,
     calls: Arc<RpcClient>,
-    sources: Vec<Arc<dyn Discovery>>,
+    finder: Finder,
     extra: BTreeSet<String>,
     reached: BTreeSet<String>,
 }
@@ -72,19 +72,18 @@ impl Joiner {
         (config, env): (&Config, &Env),
         address: String,
         transport: Arc<dyn Transport>,
-        sources: Vec<Arc<dyn Discovery>>,
+        sources: &[Arc<dyn Discovery>],
         extra: BTreeSet<String>,
     ) -> Self {
         let calls = Arc::new(RpcClient::new(transport.clone(), env.entropy.next_u64()));
         transport.listen(Channel::Cluster, Arc::new(ResponseReceiver(Arc::downgrade(&calls))));
         let (config, env) = (config.clone(), env.clone());
-        let reached = BTreeSet::new();
-        Self { config, env, address, transport, calls, sources, extra, reached }
+        let (finder, reached) = (Finder::new(sources), BTreeSet::new());
+        Self { config, env, address, transport, calls, finder, extra, reached }
     }
 
-    /// Runs discovery, dials any new addresses, and returns the number of addresses found.
-    async fn discover(&mut self) -> usize {
-        let (mut found, errors) = find_all(&self.sources).await;
+    /// Dials the discovered addresses that are new, and returns the number of addresses found.
+    fn dial(&mut self, (mut found, errors): Discovered) -> usize {
         for error in errors {
             tracing::warn!(%error, "node discovery failed");
         }
@@ -107,14 +106,23 @@ impl Joiner {
 
     /// Fails if a node that can be reached within a short time belongs to a cluster. Unreachable
     /// nodes are ignored.
-    pub(crate) async fn expect_no_cluster(&mut self) -> Result<(), ClusterError> {
-        if self.discover().await == 0 {
+    pub(crate) async fn expect_no_cluster(
+        &mut self,
+        connect: &dyn Connect,
+    ) -> Result<(), ClusterError> {
+        self.finder.find().await;
+        let discovered = self.finder.finish().await;
+        if self.dial(discovered) == 0 {
             return Ok(());
         }
-        // Start the deadline only now, because DNS lookups can take longer.
-        let until = Instant::now() + Duration::from_millis(2 * self.config.timing.peer_timeout_ms);
+        let wait = Duration::from_millis(2 * self.config.timing.peer_timeout_ms);
+        let mut until = Instant::now() + wait;
         let (mut asked, mut responses) = (BTreeSet::new(), FuturesUnordered::new());
         while Instant::now() < until || !responses.is_empty() {
+            // The wait begins after the name lookups, which can take much longer.
+            if self.reached.iter().any(|address| connect.is_resolving(address)) {
+                until = Instant::now() + POLL_INTERVAL + wait;
+            }
             for peer in self.members().filter(|peer| asked.insert(*peer)) {
                 let calls = self.calls.clone();
                 responses.push(async move {
@@ -147,7 +155,8 @@ impl Joiner {
         let (mut last, mut logged) = (String::new(), BTreeSet::new());
         while began.elapsed() < Duration::from_millis(limit_ms) {
             if Instant::now() >= discover_at {
-                self.discover().await;
+                let discovered = self.finder.find().await;
+                self.dial(discovered);
                 let jitter = self.env.entropy.next_u64() % (pause / 2 + 1);
                 discover_at = Instant::now() + Duration::from_millis(pause + jitter);
                 pause = (pause * 2).min(longest);
@@ -188,7 +197,10 @@ impl Joiner {
     /// Explains why joining failed when no member has responded.
     fn no_response_reason(&self, connect: &dyn Connect) -> String {
         let what = if self.transport.peers().is_empty() {
-            let reason = |at: &String| Some(format!("; {at}: {}", connect.unreached(at)?));
+            let reason = |at: &String| match connect.is_resolving(at) {
+                true => Some(format!("; {at}: the name lookup has not finished")),
+                false => Some(format!("; {at}: {}", connect.unreached(at)?)),
+            };
             let reason: String = self.reached.iter().filter_map(reason).collect();
             format!("no other node can be reached{reason}")
         } else {

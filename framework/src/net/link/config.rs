@@ -61,7 +61,8 @@ pub struct LinkConfig {
     /// The time limit for a peer to authenticate on a connection, and for a link to establish all
     /// of its connections. Defaults to 2,000.
     pub handshake_ms: u64,
-    /// The time limit for establishing a TCP connection. Defaults to 1,000.
+    /// The time limit for establishing a TCP connection, not counting the lookup of a host name.
+    /// Defaults to 1,000.
     pub connect_ms: u64,
     /// The initial delay before redialing, which doubles with each attempt. Defaults to 10.
     pub backoff_min_ms: u64,

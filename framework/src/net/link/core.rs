@@ -1,7 +1,7 @@
 //! State shared by all of a node's links: the link table, and the choice between duplicate links.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
@@ -24,6 +24,7 @@ use super::{
     tls::Tls,
     wire::{Purpose, SenderIdentity, Token},
 };
+use crate::net::host::Resolver;
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.
@@ -39,6 +40,8 @@ struct Table {
     by_token: HashMap<Token, Arc<Link>>,
     lost: BTreeMap<NodeId, Vec<Token>>,
     dials: BTreeMap<String, AbortHandle>,
+    /// The dialed addresses whose first lookup has not finished.
+    resolving: BTreeSet<String>,
 }
 
 impl Table {
@@ -56,6 +59,7 @@ fn client_name(met: &PeerInfo) -> &str {
 pub(crate) struct LinkContext {
     pub(crate) config: LinkConfig,
     pub(crate) tls: Option<Tls>,
+    pub(crate) resolver: Resolver,
     /// A random id generated at process start, which distinguishes a restarted node from one that
     /// redials.
     pub(crate) boot: u64,
@@ -69,11 +73,12 @@ pub(crate) struct LinkContext {
 }
 
 impl LinkContext {
-    pub(crate) fn new(config: LinkConfig, tls: Option<Tls>) -> Arc<Self> {
+    pub(crate) fn new(config: LinkConfig, tls: Option<Tls>, resolver: Resolver) -> Arc<Self> {
         let boot = config.env.entropy.next_u64();
         Arc::new(Self {
             config,
             tls,
+            resolver,
             boot,
             book: RejectionLog::default(),
             hub: EventHub::default(),
@@ -221,11 +226,22 @@ impl LinkContext {
         }
         let task = start();
         table.dials.insert(address.to_owned(), task);
+        table.resolving.insert(address.to_owned());
         true
+    }
+
+    /// Returns whether the first lookup of a dialed address is still in progress.
+    pub(crate) fn is_resolving(&self, address: &str) -> bool {
+        self.table().resolving.contains(address)
+    }
+
+    pub(crate) fn end_resolving(&self, address: &str) {
+        self.table().resolving.remove(address);
     }
 
     /// Aborts the task that maintains a link to an address.
     pub(crate) fn drop_dial(&self, address: &str) -> bool {
+        self.end_resolving(address);
         let task = self.table().dials.remove(address);
         task.inspect(AbortHandle::abort).is_some()
     }
@@ -309,18 +325,21 @@ fn replaces_existing(me: NodeId, existing: &ExistingLink, new: &PeerInfo, dialle
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use duractor_journal::transport::{Channel, Priority};
+    use duractor_journal::transport::{Channel, Event, Priority, ProtocolVersion, Receiver};
     use ractor_cluster::ClusterBidiStream;
     use tokio::{
-        io::{AsyncReadExt, copy, join, repeat, sink},
-        time::{Duration, Instant},
+        io::{AsyncReadExt, AsyncWriteExt, copy, duplex, join, repeat, sink},
+        sync::mpsc,
+        time::{Duration, Instant, timeout},
     };
 
     use super::*;
     use crate::net::link::{
         config::Security,
         connection::Wire,
+        lane,
         peer::Phase,
+        receivers::Receivers,
         stream::{CLIENT_BYTES, SessionStream},
         wire::{Head, Kind},
     };
@@ -330,6 +349,7 @@ mod tests {
             peer: Member::new(peer, 1),
             boot,
             gateway: 0,
+            version: ProtocolVersion::CURRENT,
             purpose: Purpose::Session,
             token: [0; 16],
             cookie: String::new(),
@@ -426,5 +446,39 @@ mod tests {
             while send(channel).is_ok() {}
         }
         assert_eq!(send(Channel::Snapshots), Ok(()));
+    }
+
+    struct Forward(mpsc::UnboundedSender<Event>);
+
+    impl Receiver for Forward {
+        fn event(&self, event: Event) {
+            self.0.send(event).unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unknown_records_and_channels_are_skipped() {
+        let (sender, mut events) = mpsc::unbounded_channel();
+        let receivers = Arc::new(Receivers::default());
+        receivers.set(Channel::Journal, Arc::new(Forward(sender)));
+        let link = Link::new(&met(2, 7, vec![]), 1, false, &config(), receivers);
+        *link.phase() = Phase::Up;
+        // An unknown kind, a frame for an unknown channel, and a frame for the journal.
+        let records =
+            |kind| [[99, 1, 1, 0, 0, 0, 7], [kind, 99, 1, 0, 0, 0, 8], [kind, 1, 1, 0, 0, 0, 9]];
+
+        link.control_frame(records(1).concat().into());
+        let (near, mut far) = duplex(1 << 10);
+        lane::start(&link, Priority::Data, Box::new(near));
+        far.write_all(&records(2).concat()).await.unwrap();
+
+        for _ in 0..2 {
+            let event = timeout(Duration::from_secs(1), events.recv()).await.unwrap();
+            assert!(
+                matches!(&event, Some(Event::Frame { frame, .. }) if frame[..] == [9]),
+                "{event:?}"
+            );
+        }
+        assert_eq!(link.close_reason(), None);
     }
 }

@@ -23,6 +23,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
+use crate::net::host::Host;
 
 /// The reason why a dial failed.
 enum DialError {
@@ -50,21 +51,26 @@ impl From<Rejection> for DialError {
 /// the link that it dialed.
 pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
     let mut backoff = Backoff::new(&core);
-    // The member last seen at this address.
-    let mut last_peer: Option<Member> = None;
+    let mut host = Host::new(&address, core.resolver.clone());
+    let mut last_peer: Option<SeenPeer> = None;
     let mut failures = 0_u64;
     let mut dialled_self = false;
     loop {
-        if let Some(link) = last_peer.and_then(|peer| core.link(peer)) {
-            link.ended().await;
+        if let Some(link) = last_peer.and_then(|seen| core.link(seen.peer)) {
+            follow(&link, &mut host, &mut last_peer).await;
             failures = 0;
             backoff = Backoff::new(&core);
         } else {
-            let dialled = session(&core, &address, &mut last_peer).await;
+            let found = host.addresses().await;
+            core.end_resolving(&address);
+            let dialled = match found {
+                Ok(found) => session(&core, &found, &mut last_peer).await,
+                Err(error) => Err(DialError::Unreachable(error)),
+            };
             core.book.dialled(&address, dialled.as_ref().err().map(ToString::to_string));
             match dialled {
                 Ok(dialled) => {
-                    dialled.0.ended().await;
+                    follow(&dialled.0, &mut host, &mut last_peer).await;
                     failures = 0;
                     backoff = Backoff::new(&core);
                 }
@@ -102,6 +108,24 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
     }
 }
 
+/// The member last seen at a dialed address, and the socket address at which it responded.
+#[derive(Clone, Copy)]
+struct SeenPeer {
+    peer: Member,
+    at: SocketAddr,
+}
+
+/// Waits until a link ends, or until its peer turns out to have been found at an outdated address
+/// of the host. That peer is then forgotten, so that the host is dialed again.
+async fn follow(link: &Link, host: &mut Host, last_peer: &mut Option<SeenPeer>) {
+    let Some(SeenPeer { at, .. }) = *last_peer else { return link.ended().await };
+    tokio::select! {
+        biased;
+        () = link.ended() => {}
+        () = host.moved_from(at) => *last_peer = None,
+    }
+}
+
 /// A guard that closes a dialed link when the dialer stops.
 struct Dialled(Arc<Link>);
 
@@ -114,10 +138,10 @@ impl Drop for Dialled {
 /// Dials a session and its lanes.
 async fn session(
     core: &Arc<LinkContext>,
-    address: &str,
-    last_peer: &mut Option<Member>,
+    addresses: &[SocketAddr],
+    last_peer: &mut Option<SeenPeer>,
 ) -> Result<Dialled, DialError> {
-    let (stream, resolved) = connect(core, address).await.map_err(DialError::Unreachable)?;
+    let (stream, resolved) = connect(core, addresses).await.map_err(DialError::Unreachable)?;
     let limit = Duration::from_millis(core.config.handshake_ms);
     let timed_out = |_| {
         Rejection::new(
@@ -128,7 +152,8 @@ async fn session(
     let guard = SetupGuard::new(core);
     let seen = Mutex::new(*last_peer);
     let decide = |met: &PeerInfo| {
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(met.peer);
+        *seen.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(SeenPeer { peer: met.peer, at: resolved });
         let (link, lost) = core.begin_dialled(met)?;
         guard.set(&link);
         Ok((link, lost))
@@ -182,12 +207,15 @@ async fn join(
     Ok(())
 }
 
-async fn connect(core: &LinkContext, address: &str) -> Result<(TcpStream, SocketAddr), String> {
+/// Connects to the first address that accepts.
+async fn connect(
+    core: &LinkContext,
+    addresses: &[SocketAddr],
+) -> Result<(TcpStream, SocketAddr), String> {
     let limit = Duration::from_millis(core.config.connect_ms);
     let timed_out = |_| format!("no response within {} ms", limit.as_millis());
-    let found = timeout(limit, tokio::net::lookup_host(address)).await.map_err(timed_out)?;
-    let mut last = "the host name resolves to no address".to_owned();
-    for resolved in found.map_err(|error| error.to_string())? {
+    let mut last = String::new();
+    for &resolved in addresses {
         if !core.may_dial(resolved.ip()) {
             last = "insecure links can dial only loopback addresses".to_owned();
             continue;
@@ -218,5 +246,62 @@ impl<'c> Backoff<'c> {
         let least = most / 2;
         let drawn = self.core.config.env.entropy.next_u64() % (most - least + 1);
         Duration::from_millis(least + drawn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::Transport;
+    use futures_util::StreamExt;
+    use tokio::sync::{Mutex, mpsc};
+
+    use super::*;
+    use crate::net::{
+        host::Resolver,
+        link::{LinkConfig, Links, Membership, MembershipEvents, Security},
+    };
+
+    const NAME: &str = "peer.test:1";
+
+    /// Starts a node. Each of its lookups waits for an address from the returned channel.
+    async fn start(node: u32) -> (Arc<Links>, mpsc::UnboundedSender<SocketAddr>) {
+        let (sender, results) = mpsc::unbounded_channel();
+        let results = Arc::new(Mutex::new(results));
+        let resolver: Resolver = Arc::new(move |_| {
+            let results = results.clone();
+            Box::pin(async move { Ok(Vec::from_iter(results.lock().await.recv().await)) })
+        });
+        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let mut config = LinkConfig::new(Member::new(node, 1), "shop", listen, Security::Insecure);
+        (config.heartbeat_ms, config.silence_ms) = (20_000, 60_000);
+        (Links::start_inner(config, resolver).await.unwrap(), sender)
+    }
+
+    async fn expect(events: &mut MembershipEvents, wanted: Membership) {
+        let seen = async { while events.next().await.unwrap() != wanted {} };
+        assert!(timeout(Duration::from_secs(30), seen).await.is_ok(), "no {wanted:?}");
+    }
+
+    /// Cause: every dial began with a lookup. Consequence: a broken link stayed down for as long as
+    /// the name server did. Fix: the last known address is dialed meanwhile.
+    #[tokio::test]
+    async fn link_returns_without_name_server_and_follows_a_moved_name() {
+        let ((one, names), (two, _), (three, _)) = (start(1).await, start(2).await, start(3).await);
+        let mut events = one.membership();
+        one.reach(NAME);
+        assert!(one.is_resolving(NAME));
+        names.send(two.address()).unwrap();
+        expect(&mut events, Membership::PeerUp { peer: two.me() }).await;
+        assert!(!one.is_resolving(NAME));
+
+        one.core.link(two.me()).unwrap().close("broken by the test");
+        expect(&mut events, Membership::PeerBack { peer: two.me() }).await;
+
+        // The lookup finally finishes, and the remembered address turns out to be another node's.
+        names.send(three.address()).unwrap();
+        expect(&mut events, Membership::PeerUp { peer: three.me() }).await;
+        for links in [one, two, three] {
+            links.shutdown().await;
+        }
     }
 }

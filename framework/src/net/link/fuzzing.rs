@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use duractor_journal::{
     Member, NodeId,
     env::Entropy,
-    transport::{Channel, Event, Receiver},
+    transport::{Channel, Event, ProtocolVersion, Receiver},
 };
 use futures_util::FutureExt;
 use rustls::pki_types::CertificateDer;
@@ -125,6 +125,7 @@ fn link(receivers: Arc<Receivers>) -> Arc<Link> {
         peer: Member::new(2, 1),
         boot: 0,
         gateway: 0,
+        version: ProtocolVersion::CURRENT,
         purpose: Purpose::Session,
         token: [0; 16],
         cookie: String::new(),

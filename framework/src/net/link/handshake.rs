@@ -5,7 +5,7 @@
 //! a member identity, which must match the node in its certificate. Each side also echoes a fresh
 //! nonce from the other, so a recorded handshake cannot be replayed, even on insecure links.
 
-use duractor_journal::{Member, env::Entropy};
+use duractor_journal::{Member, env::Entropy, transport::ProtocolVersion};
 
 use super::{
     connection::{Secured, Wire},
@@ -23,6 +23,8 @@ pub(crate) struct PeerInfo {
     pub(crate) peer: Member,
     pub(crate) boot: u64,
     pub(crate) gateway: u64,
+    /// The highest protocol version that both sides support.
+    pub(crate) version: ProtocolVersion,
     pub(crate) purpose: Purpose,
     /// The session's id, if this connection starts a session.
     pub(crate) token: Token,
@@ -92,7 +94,7 @@ async fn accept_on<T>(
     // Check the certificate before reading anything from the peer.
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
-    let hello: Hello = read_message(wire).await?;
+    let (hello, version): (Hello, _) = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &hello.speaker, me)?;
     if !hello.own_data {
         return Err(Rejection::new(
@@ -102,14 +104,14 @@ async fn accept_on<T>(
     }
     let mine = nonce(entropy);
     send_message(wire, &Response { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
-    let confirm: Confirm = read_message(wire).await?;
+    let (confirm, _): (Confirm, _) = read_message(wire).await?;
     if confirm.echo != mine {
         return Err(Rejection::new(
             ConnectionRejectReason::Replay,
             format!("by {}", hello.speaker.member),
         ));
     }
-    let mut met = peer_info(&hello, &hello.speaker, hello.nonce, mine);
+    let mut met = peer_info(&hello, &hello.speaker, version, mine);
     met.lost = confirm.lost;
     met.name = secured.certified.as_ref().map(Certified::uri);
     let decided = decide(&met)?;
@@ -126,7 +128,7 @@ async fn dial_on<T>(
     check_certificate(secured.certified.as_ref(), secured.insecure, me)?;
     let wire = &mut secured.wire;
     send_message(wire, hello).await?;
-    let response: Response = read_message(wire).await?;
+    let (response, version): (Response, _) = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &response.speaker, me)?;
     if is_client(response.speaker.member) {
         return Err(Rejection::new(ConnectionRejectReason::Role, "the dialed peer is a client"));
@@ -137,10 +139,10 @@ async fn dial_on<T>(
             format!("by {}", response.speaker.member),
         ));
     }
-    let met = peer_info(hello, &response.speaker, hello.nonce, response.nonce);
+    let met = peer_info(hello, &response.speaker, version, response.nonce);
     let (decided, lost) = decide(&met)?;
     send_message(wire, &Confirm { echo: response.nonce, lost }).await?;
-    let welcome: Welcome = read_message(wire).await?;
+    let (welcome, _): (Welcome, _) = read_message(wire).await?;
     if welcome.echo != hello.nonce {
         return Err(Rejection::new(
             ConnectionRejectReason::Replay,
@@ -150,7 +152,13 @@ async fn dial_on<T>(
     Ok((met, decided))
 }
 
-fn peer_info(hello: &Hello, peer: &SenderIdentity, diallers: Nonce, acceptors: Nonce) -> PeerInfo {
+fn peer_info(
+    hello: &Hello,
+    peer: &SenderIdentity,
+    version: ProtocolVersion,
+    acceptors: Nonce,
+) -> PeerInfo {
+    let diallers = hello.nonce;
     let token = u128::from_le_bytes(diallers) ^ u128::from_le_bytes(acceptors);
     let cookie =
         format!("{:032x}{:032x}", u128::from_le_bytes(diallers), u128::from_le_bytes(acceptors));
@@ -158,6 +166,7 @@ fn peer_info(hello: &Hello, peer: &SenderIdentity, diallers: Nonce, acceptors: N
         peer: peer.member,
         boot: peer.boot,
         gateway: peer.gateway,
+        version,
         purpose: hello.purpose,
         token: token.to_le_bytes(),
         cookie,
@@ -285,5 +294,41 @@ mod tests {
             met.err().map(|rejection| rejection.reason),
             Some(ConnectionRejectReason::Protocol)
         );
+    }
+
+    /// An entropy source that makes every nonce `[1; 16]`.
+    struct Ones;
+
+    impl Entropy for Ones {
+        fn next_u64(&self) -> u64 {
+            0x0101_0101_0101_0101
+        }
+    }
+
+    /// Returns a connection on which a peer that supports versions 1 to `highest` has sent these
+    /// kinds and bodies.
+    fn scripted(highest: u8, messages: [(u8, &[&[u8]]); 2]) -> Secured {
+        let input = messages.map(|(kind, body)| {
+            let body = body.concat();
+            [&b"DURALINK"[..], &[kind, 1, 0, highest, 0, body.len() as u8, 0], &body].concat()
+        });
+        let wire = Box::new(join(Cursor::new(input.concat()), sink()));
+        Secured { wire, certified: None, insecure: true }
+    }
+
+    #[tokio::test]
+    async fn both_sides_keep_highest_common_version() {
+        let (me, peer) = (speaker(Member::new(1, 1)), b"\x04shop\x02\x01\x07\x03");
+        for (highest, agreed) in [(1, ProtocolVersion::V1), (2, ProtocolVersion::V2)] {
+            let dialer =
+                scripted(highest, [(1, &[peer, &[9; 16], &[0, 1]]), (3, &[&[1; 16], &[0]])]);
+            let accepted = accept(dialer, &me, &Ones, &|_: &PeerInfo| Ok(())).await;
+            assert_eq!(accepted.ok().map(|(_, met, ())| met.version), Some(agreed));
+
+            let acceptor = scripted(highest, [(2, &[peer, &[9; 16], &[1; 16]]), (4, &[&[1; 16]])]);
+            let decide = |_: &PeerInfo| Ok(((), Vec::new()));
+            let dialed = dial(acceptor, &me, Purpose::Session, &Ones, &decide).await;
+            assert_eq!(dialed.ok().map(|(_, met, ())| met.version), Some(agreed));
+        }
     }
 }

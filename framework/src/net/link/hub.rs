@@ -83,7 +83,8 @@ impl EventHub {
         *phase = Phase::Up;
         link.set_announced(true);
         let (peer, session) = (link.peer, link.number);
-        tracing::info!(%peer, session, dialled = link.dialled, "a link is up");
+        let (dialled, version) = (link.dialled, link.version.0);
+        tracing::info!(%peer, session, dialled, version, "a link is up");
         self.receivers.broadcast(|| Event::Up { peer, session });
         link.drain_early();
         drop(phase);

@@ -109,6 +109,9 @@ async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::
     let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
     loop {
         while let Some((head, frame)) = next_record(&mut buffer, link.max_frame_bytes)? {
+            if matches!(head.kind, Kind::Unknown(_)) {
+                continue;
+            }
             if head.kind != Kind::Frame(class) {
                 return Err(io::ErrorKind::InvalidData.into());
             }

@@ -74,7 +74,7 @@ use std::{net::SocketAddr, sync::Arc};
 use bytes::Bytes;
 use duractor_journal::{
     Member, Timestamp, Transport,
-    transport::{Channel, Priority, Receiver, SendError},
+    transport::{Channel, Priority, ProtocolVersion, Receiver, SendError},
     wait::Boxed,
 };
 use ractor::{Actor, ActorCell};
@@ -120,6 +120,7 @@ pub use tls::{TlsError, TlsFiles};
 pub use rejection::{Refusal, Refusals};
 
 use self::{core::LinkContext, gateway::Gateway};
+use super::host::{Resolver, system_resolver};
 
 /// A node's links to other nodes: the [`Transport`] of a real cluster.
 ///
@@ -151,10 +152,10 @@ impl Links {
 
     #[inline(never)]
     fn start_boxed(config: LinkConfig) -> Boxed<'static, Result<Arc<Self>, LinkError>> {
-        Boxed::new(Self::start_inner(config))
+        Boxed::new(Self::start_inner(config, system_resolver()))
     }
 
-    async fn start_inner(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
+    async fn start_inner(config: LinkConfig, resolver: Resolver) -> Result<Arc<Self>, LinkError> {
         config.check()?;
         let tls = match &config.security {
             Security::Insecure => None,
@@ -164,7 +165,7 @@ impl Links {
             true => None,
             false => Some(listen_at(config.listen).await?),
         };
-        let core = LinkContext::new(config, tls);
+        let core = LinkContext::new(config, tls, resolver);
         let weak = Arc::downgrade(&core);
         let overseer =
             supervisor::spawn_root_supervisor(weak.clone()).await.map_err(actor_error)?;
@@ -210,6 +211,13 @@ impl Links {
     #[must_use]
     pub fn unreached(&self, address: &str) -> Option<String> {
         self.core.book.unreached(address)
+    }
+
+    /// Returns whether an address has not been dialed yet because the first lookup of its host name
+    /// is still in progress.
+    #[must_use]
+    pub fn is_resolving(&self, address: &str) -> bool {
+        self.core.is_resolving(address)
     }
 
     /// Returns the earliest expiry time of the certificates in this node's certificate file, or
@@ -325,6 +333,10 @@ impl Transport for Links {
         let links = self.core.links();
         let up = links.iter().filter(|link| link.is_up() && !is_client(link.peer));
         up.map(|link| link.peer).collect()
+    }
+
+    fn version(&self, peer: Member) -> ProtocolVersion {
+        self.core.link(peer).map_or(ProtocolVersion::V1, |link| link.version)
     }
 
     fn phi(&self, peer: Member) -> Option<f64> {

@@ -11,7 +11,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use duractor_journal::{
     Member,
-    transport::{Channel, Event, Priority, SendError},
+    transport::{Channel, Event, Priority, ProtocolVersion, SendError},
 };
 use ractor::{ActorCell, ActorRef};
 use tokio::{sync::Notify, task::AbortHandle};
@@ -74,6 +74,8 @@ pub(crate) struct Link {
     pub(crate) boot: u64,
     /// The actor id of the peer's gateway within its process.
     pub(crate) gateway: u64,
+    /// The protocol version agreed in the handshake.
+    pub(crate) version: ProtocolVersion,
     pub(crate) token: Token,
     pub(crate) cookie: String,
     /// This node's number for the session.
@@ -118,6 +120,7 @@ impl Link {
             peer: met.peer,
             boot: met.boot,
             gateway: met.gateway,
+            version: met.version,
             token: met.token,
             cookie: met.cookie.clone(),
             number,
@@ -361,6 +364,7 @@ impl Link {
                 true
             }
             Kind::Credit => self.take_credit(&bytes),
+            Kind::Unknown(_) => true,
             // Clients do not need Control frames, and theirs would delay those of members.
             Kind::Frame(Priority::Control) if is_client(self.peer) => false,
             Kind::Frame(Priority::Control) => {

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! The dialer sends `Hello`, receives `Response`, sends `Confirm` and receives `Welcome`. Either
-//! side may send `Refuse` instead, which ends the handshake.
+//! side may send `Refuse` instead, which ends the handshake. The session uses the highest version
+//! in both sides' ranges.
 //!
 //! Records follow, either individually or batched into a control frame of the session:
 //!
@@ -22,8 +23,13 @@
 //! │  u8  │   u8    │  u32   │         │
 //! └──────┴─────────┴────────┴─────────┘
 //! ```
+//!
+//! Records of a later release's kinds, and frames for unknown channels, are skipped.
 
-use duractor_journal::{Member, transport::Priority};
+use duractor_journal::{
+    Member,
+    transport::{Priority, ProtocolVersion},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -42,7 +48,8 @@ pub(crate) struct Versions {
 }
 
 /// The protocol versions that this node supports.
-pub(crate) const SUPPORTED_VERSIONS: Versions = Versions { lowest: 1, highest: 1 };
+pub(crate) const SUPPORTED_VERSIONS: Versions =
+    Versions { lowest: ProtocolVersion::V1.0, highest: ProtocolVersion::CURRENT.0 };
 
 impl Versions {
     /// Returns the highest version that both sides support.
@@ -199,10 +206,11 @@ pub(crate) async fn send_rejection<S: AsyncWrite + Unpin>(stream: &mut S, reject
     }
 }
 
-/// Receives a handshake message. Reads nothing beyond it, and does not read an oversized body.
+/// Receives a handshake message, and returns it with the highest version that both sides support.
+/// Reads nothing beyond the message, and does not read an oversized body.
 pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
     stream: &mut S,
-) -> Result<M, Rejection> {
+) -> Result<(M, ProtocolVersion), Rejection> {
     let mut prefix = [0; PREFIX];
     // Check the magic first, so that other protocols are rejected without waiting for a full
     // header.
@@ -226,20 +234,20 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
         let reason = reason.map_or(ConnectionRejectReason::Other, |(_, reason)| *reason);
         return Err(Rejection::by_peer(reason, message.detail.escape_debug()));
     }
-    if SUPPORTED_VERSIONS.common(theirs).is_none() {
+    let Some(version) = SUPPORTED_VERSIONS.common(theirs) else {
         let detail = format!(
             "the peer supports versions {} to {}, and this node {} to {}",
             theirs.lowest, theirs.highest, SUPPORTED_VERSIONS.lowest, SUPPORTED_VERSIONS.highest
         );
         return Err(Rejection::new(ConnectionRejectReason::Version, detail));
-    }
+    };
     if kind != M::KIND {
         return Err(Rejection::new(
             ConnectionRejectReason::Protocol,
             format!("unexpected handshake message of kind {kind}"),
         ));
     }
-    decode(&body[..length])
+    Ok((decode(&body[..length])?, ProtocolVersion(version)))
 }
 
 fn decode<M: Message>(bytes: &[u8]) -> Result<M, Rejection> {
@@ -283,6 +291,8 @@ pub(crate) enum Kind {
     Credit,
     /// A heartbeat.
     Beat,
+    /// A kind that a later release added. The record is skipped, and uses no credit.
+    Unknown(u8),
 }
 
 impl Kind {
@@ -294,10 +304,14 @@ impl Kind {
             // Code 4 is retired. It denoted a fragment of a Data frame sent through the session.
             Self::Credit => 5,
             Self::Beat => 6,
+            Self::Unknown(number) => number,
         }
     }
 
     fn of(number: u8) -> Option<Self> {
+        if number > Self::Beat.number() {
+            return Some(Self::Unknown(number));
+        }
         [
             Self::Frame(Priority::Control),
             Self::Frame(Priority::Data),
@@ -334,6 +348,8 @@ impl Head {
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::Debug;
+
     use super::*;
 
     fn hello() -> Hello {
@@ -342,21 +358,62 @@ mod tests {
         Hello { speaker, nonce: [9; 16], purpose: Purpose::Session, own_data: true }
     }
 
+    /// Checks that a message is sent with this kind and body, and is read from peers that support
+    /// version 1, versions 1 to 2, or later ones too.
+    async fn check_golden<M: Message + PartialEq + Debug>(message: M, kind: u8, body: &[&[u8]]) {
+        let body = body.concat();
+        let golden = |highest| {
+            [&b"DURALINK"[..], &[kind, 1, 0, highest, 0, body.len() as u8, 0], &body].concat()
+        };
+        let mut sent = Vec::new();
+        send_message(&mut sent, &message).await.ok().unwrap();
+        assert_eq!(sent, golden(2), "{message:?}");
+        for (highest, agreed) in [(1, 1), (2, 2), (9, 2)] {
+            let read = read_message::<_, M>(&mut golden(highest).as_slice()).await.ok().unwrap();
+            assert_eq!((&read.0, read.1), (&message, ProtocolVersion(agreed)));
+        }
+    }
+
+    /// Nodes of different releases exchange these messages, so the bodies must never change.
     #[tokio::test]
-    async fn handshake_message_round_trips() {
-        let mut bytes = Vec::new();
-        send_message(&mut bytes, &hello()).await.ok().unwrap();
-        let received: Hello = read_message(&mut bytes.as_slice()).await.ok().unwrap();
-        assert_eq!(received, hello());
+    async fn handshake_matches_golden_bytes() {
+        let sender = b"\x04shop\x02\x01\x07\x03";
+        check_golden(hello(), 1, &[sender, &[9; 16], &[0, 1]]).await;
+        for (purpose, tag) in [(Purpose::Data([5; 16]), 1), (Purpose::Bulk([5; 16]), 2)] {
+            let lane = Hello { purpose, ..hello() };
+            check_golden(lane, 1, &[sender, &[9; 16], &[tag], &[5; 16], &[1]]).await;
+        }
+        let response = Response { speaker: hello().speaker, nonce: [8; 16], echo: [9; 16] };
+        check_golden(response, 2, &[sender, &[8; 16], &[9; 16]]).await;
+        let confirm = Confirm { echo: [8; 16], lost: vec![[5; 16]] };
+        check_golden(confirm, 3, &[&[8; 16], &[1], &[5; 16]]).await;
+        check_golden(Welcome { echo: [9; 16] }, 4, &[&[9; 16]]).await;
+
+        let mut sent = Vec::new();
+        send_rejection(&mut sent, &Rejection::new(ConnectionRejectReason::Cluster, "no")).await;
+        assert_eq!(sent, b"DURALINK\x05\x01\x00\x02\x00\x04\x00\x09\x02no");
+    }
+
+    #[test]
+    fn record_headers_match_golden_bytes() {
+        for (kind, number) in [
+            (Kind::Frame(Priority::Control), 1),
+            (Kind::Frame(Priority::Data), 2),
+            (Kind::Frame(Priority::Bulk), 3),
+            (Kind::Credit, 5),
+            (Kind::Beat, 6),
+        ] {
+            assert_eq!(Head { kind, channel: 4, length: 300 }.encode(), [number, 4, 44, 1, 0, 0]);
+        }
     }
 
     #[tokio::test]
     async fn version_mismatch_is_distinguished_from_garbage() {
-        let later = Versions { lowest: 2, highest: 9 };
+        let later = Versions { lowest: 8, highest: 9 };
         let bytes = encode(&hello(), later).ok().unwrap();
         let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
         assert_eq!(rejection.reason, ConnectionRejectReason::Version);
-        assert!(rejection.detail.contains("2 to 9"), "{}", rejection.detail);
+        assert!(rejection.detail.contains("8 to 9"), "{}", rejection.detail);
 
         let rejection = read_message::<_, Hello>(&mut &[0_u8; 64][..]).await.unwrap_err();
         assert_eq!(rejection.reason, ConnectionRejectReason::Protocol);
@@ -398,7 +455,7 @@ mod tests {
             let head = Head { kind, channel: 4, length: 70_000 };
             assert_eq!(Head::decode(&head.encode()), Some(head));
         }
-        assert_eq!(Head::decode(&[9, 0, 0, 0, 0, 0]), None);
+        assert_eq!(Head::decode(&[0, 0, 0, 0, 0, 0]), None);
         assert_eq!(Head::decode(&[1, 0]), None);
     }
 }

@@ -189,6 +189,31 @@ mod tests {
         assert!(Frame::decode(b"\x01\x09").is_err());
     }
 
+    #[test]
+    fn error_detail_encodings_are_stable() {
+        let (name, reason) = (|| "n".to_owned(), || "r".to_owned());
+        let details: [(ErrorDetail, &[u8]); 8] = [
+            (ErrorDetail::NotLeader { leader: None }, b"\x00\x00"),
+            (ErrorDetail::LeadershipLost, b"\x01"),
+            (ErrorDetail::UnknownHandler(name()), b"\x02\x01n"),
+            (ErrorDetail::Failed { name: name(), reason: reason() }, b"\x03\x01n\x01r"),
+            (ErrorDetail::Busy(300), b"\x04\xac\x02"),
+            (ErrorDetail::Timeout, b"\x05"),
+            (
+                ErrorDetail::UnknownVersion { name: name(), version: 2, newest: 1 },
+                b"\x06\x01n\x02\x01",
+            ),
+            (
+                ErrorDetail::Malformed { name: name(), version: 2, reason: reason() },
+                b"\x07\x01n\x02\x01r",
+            ),
+        ];
+        for (detail, bytes) in details {
+            assert_eq!(postcard::to_stdvec(&detail).unwrap(), bytes, "{detail:?}");
+            assert_eq!(unpack(bytes), Ok(detail));
+        }
+    }
+
     /// Cause: when a leader of an older release could not decode a command, the error was reported
     /// as if the leader were unreachable. Consequence: the call was retried until the caller's
     /// timeout. Fix: the codec error is transmitted.

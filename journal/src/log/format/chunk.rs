@@ -25,6 +25,7 @@ use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
 };
 
+/// The newest chunk version. Every version from 1 up to this one is read.
 const VERSION: u8 = 1;
 const BATCH: u8 = 1;
 const ENTITY: u8 = 2;
@@ -172,7 +173,7 @@ impl<'a> Chunk<'a> {
             return Err(damaged("the checksum does not match"));
         }
         let mut reader = Reader::new(&bytes[4..]);
-        if reader.byte() != Some(VERSION) {
+        if !reader.byte().is_some_and(|version| (1..=VERSION).contains(&version)) {
             return Err(damaged("the version is unknown"));
         }
         Self::head(reader).ok_or_else(|| damaged("the header is malformed"))
@@ -221,4 +222,67 @@ impl<'a> Chunk<'a> {
 /// Returns a corruption error for a chunk.
 pub(crate) fn damaged(what: &str) -> JournalError {
     JournalError::corrupt("a checkpoint chunk", 0, what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::format::frame::Kind;
+
+    const PAYLOAD: &[u8] = b"\x05order\x01b\x01\x01\xe8\x07\x00\x06placed\x01\x00\x05other";
+
+    fn order(key: &str) -> EntityId {
+        EntityId::new("order", key).unwrap()
+    }
+
+    /// Nodes of different releases exchange chunks, so the bytes must never change.
+    #[test]
+    fn chunk_matches_golden_bytes() {
+        let head = b"\x21\xa0\x18\x64\x01\x04\xac\x02\x03\x02\x09\x02\x05order\x01a";
+        let (batch, entity) = (b"\x01\x02\x80\x80\x0c\x1c", b"\x02\x05order\x01b\x01\x00");
+        let golden = [&head[..], batch, PAYLOAD, entity, b"\x03"].concat();
+        let cut = Cut { shard: ShardId(4), at: LogId { term: 3, index: 300 }, epoch: Term(2) };
+        let (from, at) = (ImageCursor::Entity(order("a")), Position::new(3, 0));
+
+        let mut builder = ChunkBuilder::new(&cut, &from);
+        let header = Header {
+            len: 0,
+            flush: 0,
+            kind: Kind::Batch,
+            shard: cut.shard,
+            position: at,
+            term: Term(2),
+        };
+        builder.batch(&header, PAYLOAD);
+        builder.entity(&order("b"), Seq(1), Seq(0));
+        builder.end();
+        assert_eq!(builder.finish(), golden);
+
+        let mut chunk = Chunk::read(&golden).unwrap();
+        assert_eq!((chunk.cut, &chunk.from), (cut, &from));
+        let Ok(Some(Record::Batch { epoch, position, head, payload })) = chunk.next() else {
+            panic!("expected a batch");
+        };
+        assert_eq!((epoch, position, head.entity, payload), (Term(2), at, order("b"), PAYLOAD));
+        let Ok(Some(Record::Entity { entity, last_seq, deleted_to })) = chunk.next() else {
+            panic!("expected an entity");
+        };
+        assert_eq!((entity, last_seq, deleted_to), (order("b"), Seq(1), Seq(0)));
+        assert!(matches!(chunk.next(), Ok(Some(Record::End))));
+        assert!(matches!(chunk.next(), Ok(None)));
+    }
+
+    #[test]
+    fn cursors_match_golden_bytes() {
+        let cursors: [(ImageCursor, &[u8]); 4] = [
+            (ImageCursor::Start, b"\x00"),
+            (ImageCursor::Batch(order("a"), Seq(300)), b"\x01\x05order\x01a\xac\x02"),
+            (ImageCursor::Entity(order("a")), b"\x02\x05order\x01a"),
+            (ImageCursor::End, b"\x03"),
+        ];
+        for (cursor, golden) in cursors {
+            assert_eq!(cursor.encode(), golden);
+            assert_eq!(ImageCursor::decode(golden), Some(cursor));
+        }
+    }
 }

@@ -34,8 +34,10 @@ pub(crate) const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
 /// Bytes written to a new file between fsyncs. This is limited because a concurrent group commit
 /// waits for everything that was submitted to the disk before it.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
-/// The format version of all files.
+/// The format version in which files are written.
 pub(crate) const FORMAT_VERSION: u32 = 2;
+/// The first released format version. It and all later ones are read.
+const OLDEST_VERSION: u32 = 2;
 const MAGIC: &[u8; 8] = b"DURALOG\n";
 
 /// The type of a log file.
@@ -93,11 +95,12 @@ impl FileHeader {
         if &bytes[..8] != MAGIC || u32_at(60) != bound_crc(0, 0, &bytes[..60]) {
             return Err(corrupt("the file's header failed verification"));
         }
-        if u32_at(8) != FORMAT_VERSION {
+        if !(OLDEST_VERSION..=FORMAT_VERSION).contains(&u32_at(8)) {
             return Err(JournalError::Incompatible {
                 path: path.to_owned(),
                 reason: format!(
-                    "it has format version {}, but this program reads version {FORMAT_VERSION}",
+                    "it has format version {}, but this program reads versions {OLDEST_VERSION} \
+                     to {FORMAT_VERSION}",
                     u32_at(8)
                 ),
             });

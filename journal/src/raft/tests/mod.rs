@@ -2,6 +2,8 @@
 //! membership.
 
 mod cases;
+mod golden;
+mod suspend;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

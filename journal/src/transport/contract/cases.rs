@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    super::{Channel, Event, Member, Priority, SendError},
+    super::{Channel, Event, Member, Priority, ProtocolVersion, SendError},
     Provider,
-    kit::{Node, Recorder, frames_of, number_of, numbered, pair},
+    kit::{Node, Recorder, VersionAtUp, frames_of, number_of, numbered, pair},
 };
 
 const CLASSES: [Priority; 3] = [Priority::Control, Priority::Data, Priority::Bulk];
@@ -331,3 +331,15 @@ pub async fn a_peer_is_reached_when_it_comes(provider: &impl Provider) {
 // Former names.
 #[doc(hidden)]
 pub use self::new_receiver_learns_of_connected_peers as a_new_receiver_is_told_who_is_up;
+
+/// Both sides report the same supported protocol version, from the `Up` event on.
+pub async fn version_is_agreed_before_up(provider: &impl Provider) {
+    let (one, two) = (provider.start(1).await, provider.start(2).await);
+    let (at_one, at_two) = (VersionAtUp::listen(&one), VersionAtUp::listen(&two));
+    one.reach(&provider.address(2));
+    let version = at_one.get().await;
+    assert!((ProtocolVersion::V1..=ProtocolVersion::CURRENT).contains(&version), "{version:?}");
+    assert_eq!(at_two.get().await, version, "the two sides disagree");
+    let later = [one.version(two.me()), two.version(one.me())];
+    assert_eq!(later, [version; 2], "the version changed during the session");
+}

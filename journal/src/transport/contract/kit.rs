@@ -1,7 +1,7 @@
 //! Helpers for the contract test cases.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{
-    super::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
+    super::{Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport},
     Provider,
 };
 use crate::wait::until;
@@ -63,6 +63,36 @@ impl Recorder {
             (frames.len() >= count).then_some(frames)
         })
         .await
+    }
+}
+
+/// A receiver that asks for the protocol version while it handles the first `Up` event.
+pub(super) struct VersionAtUp {
+    transport: Weak<dyn Transport>,
+    version: OnceLock<ProtocolVersion>,
+    known: Notify,
+}
+
+impl Receiver for VersionAtUp {
+    fn event(&self, event: Event) {
+        if let (Event::Up { peer, .. }, Some(transport)) = (event, self.transport.upgrade()) {
+            self.version.get_or_init(|| transport.version(peer));
+            self.known.notify_waiters();
+        }
+    }
+}
+
+impl VersionAtUp {
+    pub(super) fn listen(transport: &Arc<dyn Transport>) -> Arc<Self> {
+        let (version, known) = (OnceLock::new(), Notify::new());
+        let receiver = Arc::new(Self { transport: Arc::downgrade(transport), version, known });
+        transport.listen(Channel::Journal, receiver.clone());
+        receiver
+    }
+
+    /// Waits for the `Up` event and returns the version.
+    pub(super) async fn get(&self) -> ProtocolVersion {
+        until(&self.known, || self.version.get().copied()).await
     }
 }
 
