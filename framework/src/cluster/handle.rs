@@ -359,7 +359,8 @@ impl Cluster {
     }
 
     /// Removes a node whose disk or machine is permanently lost, and returns once no group depends
-    /// on it. With `force`, also removes a node that is up.
+    /// on it. With `force`, also removes a node that is up. Succeeds if the node was already
+    /// removed.
     ///
     /// To bring a node back with an empty disk, just start it: it replaces its previous
     /// incarnation.
@@ -377,16 +378,11 @@ impl Cluster {
         force: bool,
         reason: &str,
     ) -> Result<(), ClusterError> {
-        let known = self.state();
-        let member = known.newest(node).ok_or(RejectReason::UnknownNode { node })?;
+        let member = self.state().newest(node).ok_or(RejectReason::UnknownNode { node })?;
         let request = Request::Remove { node, force, reason: reason.to_owned() };
         match self.ask_leader("removing a node", request).await {
-            // The removal completed in the meantime.
-            Err(ClusterError::Refused(RejectReason::UnknownNode { .. }))
-                if known.phase_of(member) == Some(Phase::Removing) =>
-            {
-                return Ok(());
-            }
+            // The node was a member, so an earlier call or attempt has removed it.
+            Err(ClusterError::Refused(RejectReason::UnknownNode { .. })) => return Ok(()),
             other => other?,
         };
         self.wait_removed("removing a node", member).await

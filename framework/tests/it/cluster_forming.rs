@@ -307,6 +307,10 @@ async fn dead_node_can_be_removed_but_live_node_cannot() {
     place.settled(3).await;
     assert!(place.world.groups().iter().all(|group| !group.voters.contains(&member)));
     place.until("the removal to replicate", || phase(&first, member) == Some(Phase::Removed)).await;
+    // A caller whose first call timed out calls again, possibly after the removal has finished.
+    for cluster in &clusters {
+        cluster.remove(NodeId(4), false, "again").await.expect("the node is already removed");
+    }
 
     // With two of three nodes down, removal fails with a timeout.
     let third = clusters.pop().unwrap();
