@@ -45,6 +45,17 @@ pub enum NodeError {
         /// The reason why the expression is invalid.
         reason: String,
     },
+    /// A schedule names a time zone that is not in the IANA database.
+    #[error(
+        "schedule {name:?} has the unknown time zone {zone:?}; use an IANA name such as \
+         \"Europe/Berlin\""
+    )]
+    UnknownTimeZone {
+        /// The schedule's name.
+        name: String,
+        /// The time zone's name.
+        zone: String,
+    },
     /// A projection reads an entity kind that is not registered on the node.
     #[error("the projection {name:?} reads the kind {kind:?}, which is not registered")]
     ProjectionWithoutKind {

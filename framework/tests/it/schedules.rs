@@ -270,6 +270,20 @@ async fn invalid_schedules_are_rejected() {
     assert!(matches!(error, NodeError::DuplicateSingleton { .. }), "{error}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn schedule_runs_in_its_time_zone() {
+    let (test, world) = (Test::new(), World::new());
+    // The second minute is 01:48 UTC.
+    let node = test.start(world.builder(), 1, "CRON_TZ=Asia/Kolkata 18 7 * * *".into()).await;
+    test.until(135).await;
+    assert_eq!(test.seen.done(), [1]);
+    finish(node).await;
+    let schedule = Schedule::cron("@daily").time_zone("Asia/Atlantis");
+    let builder = World::new().builder().scheduled("n", schedule, async |_: Occurrence| Ok(()));
+    let error = builder.start().await.err().unwrap();
+    assert!(matches!(&error, NodeError::UnknownTimeZone { name, .. } if name == "n"), "{error}");
+}
+
 /// Cause: if an occurrence's completion could not be recorded, as on a full disk, its singleton was
 /// restarted. Consequence: it ran the occurrence again and again. Fix: it keeps retrying to record
 /// the completion.

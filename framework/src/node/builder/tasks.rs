@@ -66,10 +66,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Registers a task that runs at the times given by a cron expression, in UTC. Each occurrence
-    /// runs on one node of the cluster: the owner of the shard that the name hashes to. Register it
-    /// on every node. See [`Schedule`] for the expression syntax and the handling of missed
-    /// occurrences.
+    /// Registers a task that runs at the times given by a cron expression. Each occurrence runs on
+    /// one node of the cluster: the owner of the shard that the name hashes to. Register it on
+    /// every node. See [`Schedule`] for the expression syntax, time zones and the handling of
+    /// missed occurrences.
     ///
     /// The start and the completion of each occurrence are recorded in the cluster, before and
     /// after it runs. An occurrence interrupted by a crash, shutdown or shard move is therefore run

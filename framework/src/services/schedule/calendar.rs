@@ -1,12 +1,10 @@
 //! Calculation of occurrences and of the next action, without a clock or a journal.
 
-use std::{str::FromStr, time::Duration};
+use std::time::Duration;
 
-use chrono::{DateTime, Utc};
-use croner::Cron;
 use duractor_journal::Timestamp;
 
-use super::record::Record;
+use super::{pattern::Pattern, record::Record, zone::Zone};
 use crate::runtime::error::NodeError;
 
 /// The times at which a task runs. See [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
@@ -16,17 +14,45 @@ use crate::runtime::error::NodeError;
 /// `@daily`. Month and day names, ranges, lists, steps, `L`, `W` and `#` are supported. If both a
 /// day of the month and a day of the week are given, either one matches.
 ///
-/// Times are always in UTC, so daylight saving time never skips or repeats an occurrence.
+/// Days of the week are numbered from 0 for Sunday to 6 for Saturday, and 7 is Sunday too.
+///
+/// Times are in UTC, unless a [`time_zone`](Self::time_zone) is set or the expression starts with
+/// one, as in `CRON_TZ=Europe/Berlin 0 3 * * *`. `TZ=` is accepted as well.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     expression: String,
+    zone: Option<String>,
     max_lateness: Option<Duration>,
 }
 
 impl Schedule {
     /// Creates a schedule from a cron expression. The expression is validated when the node starts.
     pub fn cron(expression: impl Into<String>) -> Self {
-        Self { expression: expression.into(), max_lateness: None }
+        Self { expression: expression.into(), zone: None, max_lateness: None }
+    }
+
+    /// Reads the expression in an IANA time zone, such as `Europe/Berlin`. Defaults to UTC.
+    ///
+    /// The time zone database is compiled into the program, so the machine's own settings and files
+    /// do not matter. With an unknown name, the node fails to start with
+    /// [`NodeError::UnknownTimeZone`].
+    ///
+    /// When the zone's clocks change, as for daylight saving time:
+    ///
+    /// - An expression with a `*` in its second, minute or hour, such as `*/15 * * * *`, matches
+    ///   whatever the clocks show. It does not run in a skipped hour, and runs in both passes of a
+    ///   repeated hour.
+    /// - Any other expression, such as `30 2 * * *`, names fixed times. A skipped time runs at the
+    ///   moment of the change, and a repeated time runs only in the first pass.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let weekday_mornings = duractor::Schedule::cron("0 9 * * 1-5").time_zone("Asia/Tokyo");
+    /// ```
+    #[must_use]
+    pub fn time_zone(self, zone: impl Into<String>) -> Self {
+        Self { zone: Some(zone.into()), ..self }
     }
 
     /// Skips an occurrence that could not start within `after`, for example because the whole
@@ -59,8 +85,10 @@ impl From<String> for Schedule {
 /// A parsed schedule.
 #[derive(Debug, Clone)]
 pub(super) struct Calendar {
-    cron: Cron,
-    schedule: Schedule,
+    pattern: Pattern,
+    /// The text that the record stores, by which a changed schedule is recognized.
+    expression: String,
+    max_lateness: Option<Duration>,
 }
 
 /// The next action of a schedule.
@@ -83,36 +111,41 @@ impl Calendar {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::InvalidSchedule`] if the cron expression is invalid or never matches.
+    /// - [`NodeError::UnknownTimeZone`] if the database has no zone of that name.
+    /// - [`NodeError::InvalidSchedule`] if the cron expression is invalid or never matches, or if
+    ///   two different zones are given.
     pub(super) fn new(name: &str, schedule: Schedule) -> Result<Self, NodeError> {
         let invalid = |reason: String| NodeError::InvalidSchedule {
             name: name.to_owned(),
             expression: schedule.expression.clone(),
             reason,
         };
-        let cron = Cron::from_str(&schedule.expression);
-        let cron = cron.map_err(|error| invalid(error.to_string()))?;
-        let calendar = Self { cron, schedule: schedule.clone() };
-        match calendar.after(Timestamp(0)) {
-            Some(_) => Ok(calendar),
+        let look_up = |zone: &str| {
+            let (name, zone) = (name.to_owned(), zone.to_owned());
+            Zone::named(&zone).ok_or(NodeError::UnknownTimeZone { name, zone })
+        };
+        let (prefix, fields) = split_zone(&schedule.expression);
+        let prefix = prefix.map(look_up).transpose()?;
+        let zone = match (prefix, schedule.zone.as_deref().map(look_up).transpose()?) {
+            (Some(prefix), Some(set)) if prefix != set => {
+                let (prefix, set) = (prefix.name(), set.name());
+                return Err(invalid(format!("it names the time zone {prefix}, but {set} is set")));
+            }
+            (prefix, set) => prefix.or(set).unwrap_or_else(Zone::utc),
+        };
+        let expression = match zone.name() {
+            "UTC" => fields.to_owned(),
+            zone => format!("CRON_TZ={zone} {fields}"),
+        };
+        let pattern = Pattern::new(fields, zone).map_err(|error| invalid(error.to_string()))?;
+        match pattern.after(Timestamp(0)) {
+            Some(_) => Ok(Self { pattern, expression, max_lateness: schedule.max_lateness }),
             None => Err(invalid("the expression never matches".to_owned())),
         }
     }
 
     pub(super) fn expression(&self) -> &str {
-        &self.schedule.expression
-    }
-
-    /// Returns the first occurrence after this time.
-    fn after(&self, time: Timestamp) -> Option<Timestamp> {
-        let found = self.cron.find_next_occurrence(&date(time)?, false).ok()?;
-        u64::try_from(found.timestamp_millis()).ok().map(Timestamp)
-    }
-
-    /// Returns the last occurrence at or before this time.
-    fn latest(&self, time: Timestamp) -> Option<Timestamp> {
-        let found = self.cron.find_previous_occurrence(&date(time)?, true).ok()?;
-        u64::try_from(found.timestamp_millis()).ok().map(Timestamp)
+        &self.expression
     }
 
     /// Returns the next action at this wall-clock time. `failed` means that the started occurrence
@@ -124,24 +157,30 @@ impl Calendar {
             // that are due, or that should precede it because a clock that was far ahead started
             // it.
             let is_blocked = |other: Timestamp| other <= now || other < begun;
-            let gives_up = failed && self.after(begun.min(now)).is_some_and(is_blocked);
+            let gives_up = failed && self.pattern.after(begun.min(now)).is_some_and(is_blocked);
             return if gives_up { Next::GiveUp(begun) } else { Next::Run(begun) };
         }
-        let Some(due) = self.after(record.settled) else { return Next::Never };
+        let Some(due) = self.pattern.after(record.settled) else { return Next::Never };
         if due > now {
             return Next::Wait(due);
         }
-        let latest = self.latest(now).filter(|latest| *latest > due).unwrap_or(due);
-        match self.schedule.max_lateness {
+        let latest = self.pattern.latest(due, now);
+        match self.max_lateness {
             Some(max_lateness) if now.since(latest) > max_lateness => Next::Skip(latest),
             _ => Next::Run(latest),
         }
     }
 }
 
-/// Converts a timestamp, or returns `None` if it is out of the calendar's range.
-fn date(time: Timestamp) -> Option<DateTime<Utc>> {
-    DateTime::from_timestamp_millis(i64::try_from(time.0).ok()?)
+/// Splits an expression into the zone that its prefix names, if it has one, and its cron fields.
+fn split_zone(expression: &str) -> (Option<&str>, &str) {
+    let trimmed = expression.trim_start();
+    let Some(rest) = trimmed.strip_prefix("CRON_TZ=").or_else(|| trimmed.strip_prefix("TZ="))
+    else {
+        return (None, expression);
+    };
+    let (zone, fields) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+    (Some(zone), fields.trim_start())
 }
 
 #[cfg(test)]
@@ -234,6 +273,45 @@ mod tests {
         }
         for good in ["*/5 * * * *", "*/10 * * * * *", "@daily", "0 9 * * MON-FRI", "0 3 29 2 *"] {
             assert!(Calendar::new("n", good.into()).is_ok(), "{good:?}");
+        }
+    }
+
+    #[test]
+    fn every_way_to_name_a_zone_gives_the_same_schedule() {
+        for schedule in [
+            Schedule::cron("0 12 * * *").time_zone("Asia/Tokyo"),
+            Schedule::cron("CRON_TZ=Asia/Tokyo 0 12 * * *"),
+            Schedule::cron(" TZ=asia/tokyo \t0 12 * * *"),
+            Schedule::cron("TZ=Asia/Tokyo 0 12 * * *").time_zone("Asia/Tokyo"),
+        ] {
+            let (noon, start) = (calendar(schedule), Timestamp(MIDNIGHT));
+            assert_eq!(noon.expression(), "CRON_TZ=Asia/Tokyo 0 12 * * *");
+            assert_eq!(noon.next(&settled(start), false, start), Next::Wait(THREE));
+        }
+    }
+
+    /// Otherwise an upgrade would count as a change, and drop the occurrence missed during it.
+    #[test]
+    fn expression_in_utc_is_stored_as_written() {
+        assert_eq!(calendar(" 0  3 * * * ".into()).expression(), " 0  3 * * * ");
+        assert_eq!(calendar("CRON_TZ=UTC @daily".into()).expression(), "@daily");
+    }
+
+    #[test]
+    fn zones_are_validated() {
+        for bad in ["Europe/Berln", "", "+02:00", "Local", "../etc/localtime"] {
+            let prefixed = Schedule::cron(format!("CRON_TZ={bad} @daily"));
+            for schedule in [prefixed, Schedule::cron("@daily").time_zone(bad)] {
+                let error = Calendar::new("n", schedule).unwrap_err();
+                let is_named =
+                    matches!(&error, NodeError::UnknownTimeZone { zone, .. } if zone == bad);
+                assert!(is_named, "{bad:?}: {error}");
+            }
+        }
+        let two_zones = Schedule::cron("TZ=Asia/Tokyo @daily").time_zone("Europe/Berlin");
+        for schedule in [two_zones, "CRON_TZ=Asia/Tokyo".into(), "TZ=UTC TZ=UTC @daily".into()] {
+            let error = Calendar::new("n", schedule).unwrap_err();
+            assert!(matches!(error, NodeError::InvalidSchedule { .. }), "{error}");
         }
     }
 

@@ -6,13 +6,17 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `calendar` | [`Schedule`], and the calculation of the next occurrence |
+//! | `calendar` | [`Schedule`], and the calculation of the next action |
+//! | `pattern` | the instants that a cron expression matches in a time zone |
 //! | `record` | the record entity |
 //! | `runner` | [`Occurrence`], and the singleton that runs occurrences |
+//! | `zone` | time zones |
 
 mod calendar;
+mod pattern;
 mod record;
 mod runner;
+mod zone;
 
 pub use calendar::Schedule;
 pub use runner::Occurrence;
