@@ -7,7 +7,7 @@ use duractor_journal::{EntityId, NodeId, RequestId, Seq, ShardId, env::Entropy};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{
@@ -35,6 +35,9 @@ use crate::{
 
 /// The delay between attempts to confirm that this node has the newest events.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a history waits for the local replica to catch up before it asks the owner. Capped at a
+/// quarter of the ask timeout.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A reference to one entity, whether or not it is in memory. Cheap to clone.
 ///
@@ -173,31 +176,49 @@ impl<E: EventSourced> EntityRef<E> {
     /// several.
     ///
     /// In a cluster, a node with a replica of the shard reads locally, once that replica has
-    /// everything committed before the call. Any other node queries the node that runs the entity.
+    /// everything committed before the call. A node whose replica does not catch up within 250 ms,
+    /// for example because its disk is full or slow, queries the node that runs the entity. So does
+    /// a node without a replica.
     ///
     /// # Errors
     ///
     /// - [`AskError::Journal`] if the events cannot be read.
     /// - [`AskError::Codec`] if an event cannot be decoded.
-    /// - [`AskError::Unavailable`] or a similar error if this node could not confirm within the
+    /// - [`AskError::Unavailable`] or a similar error if no node could confirm within the
     ///   [`ask_timeout`](crate::EntitySettings::ask_timeout) that it has the newest events.
     pub async fn history(
         &self,
         from: Seq,
         max: u64,
     ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
-        read(self.records(from).await?, max).await
+        read(self.newest_records(from).await?, max).await
     }
 
-    /// Returns the records behind [`history`](Self::history), including the framework's own events.
+    /// Returns the records behind [`history`](Self::history), from the local replica if it catches
+    /// up soon and otherwise from the owner.
+    async fn newest_records(&self, from: Seq) -> Result<Records, AskError> {
+        let (shared, ask_timeout) = (&self.kind.shared, self.kind.settings().ask_timeout);
+        if shared.router.is_none() {
+            return self.records(from).await;
+        }
+        match timeout(CATCH_UP_TIMEOUT.min(ask_timeout / 4), self.records(from)).await {
+            Ok(Ok(records)) => Ok(records),
+            Ok(Err(error)) if !error.is_transient() => Err(error),
+            _ => Ok(remote_inspect::records(shared, &self.id, from, ask_timeout)),
+        }
+    }
+
+    /// Returns the entity's records, including the framework's own events. A node with a replica
+    /// waits for it to catch up, because only local records are complete.
     pub(crate) async fn records(&self, from: Seq) -> Result<Records, AskError> {
         let shared = &self.kind.shared;
         let shard = self.id.shard(shared.journal.shards());
-        let expires_at = deadline(self.kind.settings().ask_timeout);
+        let ask_timeout = self.kind.settings().ask_timeout;
+        let expires_at = deadline(ask_timeout);
         loop {
             let here = self.kind.owns(shard) || shared.journal.has_replica(shard);
             if shared.router.is_some() && !here {
-                return Ok(remote_inspect::records(shared, &self.id, from, expires_at));
+                return Ok(remote_inspect::records(shared, &self.id, from, ask_timeout));
             }
             let confirm = async {
                 match &shared.router {

@@ -1,10 +1,10 @@
 //! Remote inspection of an entity from any node.
 //!
-//! Covers reading an entity's history on a node without a replica, listing its pending work, and
-//! clearing its quarantine. These requests are routed to the entity's node like user commands,
-//! under reserved names.
+//! Covers reading an entity's history on a node without a current replica, listing its pending
+//! work, and clearing its quarantine. These requests are routed to the entity's node like user
+//! commands, under reserved names.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
@@ -25,6 +25,7 @@ use crate::{
         node_context::{DynRegistry, NodeContext},
     },
     sharding::router::InboundCommand,
+    support::task::deadline,
 };
 
 /// Requests the next batch of the entity's records. The reply is empty if there are no more.
@@ -57,18 +58,19 @@ struct Outstanding {}
 #[command(reply = bool, name = "duractor.release")]
 struct Release {}
 
-/// Streams the entity's records, without tags and metadata, from the node that runs it.
+/// Streams the entity's records, without tags and metadata, from the node that runs it. The
+/// timeout applies to each batch, so that it does not limit the length of a history.
 pub(crate) fn records(
     shared: &Arc<NodeContext>,
     entity: &EntityId,
     from: Seq,
-    until: Instant,
+    timeout: Duration,
 ) -> Records {
     let (shared, entity) = (shared.clone(), entity.clone());
     let next = move |from: Seq| {
         let (shared, entity) = (shared.clone(), entity.clone());
         async move {
-            let request = History { from: from.0 };
+            let (request, until) = (History { from: from.0 }, deadline(timeout));
             let lines = dispatch::ask(&shared, &entity, &request, (true, until)).await?;
             let records: Vec<_> = lines.into_iter().map(|line| line.record(&entity)).collect();
             let next = records.last().map(|last| last.seq.next());
