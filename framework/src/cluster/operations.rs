@@ -34,10 +34,10 @@ impl Cluster {
     /// The node gets nothing back until it is [resumed](Self::resume), even if nodes restart in the
     /// meantime. [`DrainStatus::safe_to_stop`] reports whether it can be stopped now.
     ///
-    /// Leaderships move to other voters that are caught up, with one transfer at a time per node.
-    /// Replicas move as in any other rebalancing, a few shards at a time. A node that is drained of
-    /// leaderships is in maintenance and is expected to return, so rebalancing is suspended
-    /// meanwhile.
+    /// Leaderships move to other voters that are caught up, with one transfer at a time per node,
+    /// or all together if the node is unhealthy or its log is slow. Replicas move as in any other
+    /// rebalancing, a few shards at a time. A node that is drained of leaderships is in maintenance
+    /// and is expected to return, so rebalancing is suspended meanwhile.
     ///
     /// # Errors
     ///

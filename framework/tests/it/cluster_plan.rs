@@ -734,3 +734,28 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     present.into_iter().for_each(|member| model.set_up(member, true));
     model.settle();
 }
+
+/// Cause: a node took part in one transfer at a time, even if each waited seconds for its disk.
+/// Consequence: its last shard stalled until all others had moved. Fix: they move together.
+#[test]
+fn impaired_leader_gives_up_all_shards_in_one_round() {
+    let transfers = |model: &Model| {
+        let steps = plan(&model.state, &model.view);
+        steps.iter().filter(|step| matches!(step, Step::Transfer { .. })).count()
+    };
+    let (mut model, node) = (settled(3), member(2));
+    let led = model.view.groups.values().filter(|group| group.leader == node).count();
+    assert!(led > 1);
+    model.view.sick.insert(node, "its log is slow".into());
+    assert_eq!(transfers(&model), led);
+    model.view.sick.clear();
+    model.drain(node, DrainMode::Leaderships).expect("the others have a quorum");
+    assert_eq!(transfers(&model), 1, "a healthy node's shards take turns");
+    for (log_delay_ms, disk_full) in [(100, false), (0, true)] {
+        let about = model.view.about.get_mut(&node).expect("it has reported");
+        (about.log_delay_ms, about.disk_full) = (log_delay_ms, disk_full);
+        assert_eq!(transfers(&model), led);
+    }
+    model.view.groups.values_mut().for_each(|group| group.executing = true);
+    assert_eq!(transfers(&model), 0, "transfers in progress are not ordered again");
+}

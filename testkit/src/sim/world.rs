@@ -529,6 +529,13 @@ impl World {
         self.sim(node).stall(time);
     }
 
+    /// Makes every sync of a node's disk take `latency`, until [`heal`](Self::heal).
+    pub fn slow_disk(&self, node: u32, latency: Duration) {
+        self.inner.notes.fault("disk_slow");
+        self.inner.log_step(60, || format!("node {node}'s disk takes {latency:?} per sync"));
+        self.sim(node).slow_down(latency);
+    }
+
     /// Crashes a node and restarts it with an empty disk.
     ///
     /// If other nodes have also lost their disks or are not up to date, acknowledged data may be

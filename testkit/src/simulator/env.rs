@@ -126,8 +126,15 @@ impl SimEnv {
         self.offload.stall.set(Some(Instant::now() + time));
     }
 
-    /// Ends a stall early.
+    /// Delays each step of the node's workers by `latency`, simulating a disk on which every sync
+    /// takes that long.
+    pub fn slow_down(&self, latency: Duration) {
+        self.offload.stall.latency_ms.store(latency.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Ends a stall early, and ends a slowdown.
     pub fn end_stall(&self) {
+        self.slow_down(Duration::ZERO);
         self.offload.stall.set(None);
         self.offload.stall.ended.notify_waiters();
     }
@@ -256,6 +263,8 @@ struct Inline {
 #[derive(Default)]
 struct Stall {
     until: Mutex<Option<Instant>>,
+    /// The delay before each step of a worker.
+    latency_ms: AtomicU64,
     /// Notified when the stall is ended early.
     ended: Notify,
 }
@@ -311,6 +320,10 @@ impl Future for Worker {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let latency = Duration::from_millis(self.stall.latency_ms.load(Ordering::Relaxed));
+        if self.waits.is_none() && !latency.is_zero() {
+            self.waits = Some(Box::pin(self.stall.clone().over(Instant::now() + latency)));
+        }
         loop {
             if let Some(waits) = &mut self.waits {
                 if waits.as_mut().poll(context).is_pending() {

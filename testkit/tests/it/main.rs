@@ -14,6 +14,7 @@ mod disk_faults;
 mod entity;
 mod entity_faults;
 mod handoff;
+mod impaired_disk;
 mod layers;
 mod nodes;
 mod outside;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use duractor_journal::{GroupStatus, JournalError, Member, NodeId, Role, ShardId, Transport};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::Notify;
 
 use super::{
@@ -29,6 +30,9 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 const SINGLETON_GRACE: Duration = Duration::from_secs(5);
 /// The delay between attempts to transfer this node's leaderships or to drop new replicas.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a transfer may take during shutdown before the remaining ones start together. It allows
+/// for the 300 ms in which the next owner preloads entities.
+const SLOW_TRANSFER: Duration = Duration::from_millis(500);
 /// The maximum number of hops of a transfer request: to the proposed leader, and on to the current
 /// one.
 pub(crate) const MAX_HOPS: u8 = 2;
@@ -274,7 +278,8 @@ fn check_successor(
 /// Transfers all of this node's leaderships that other nodes can take.
 ///
 /// Shards that no singleton delays go first. Shard 0 goes last, because its leader decides where
-/// the others go. Stops trying `within` after the singletons have finished.
+/// the others go. Transfers take turns, so that few shards pause at once, until one is slow or half
+/// of `within` has passed. Stops trying `within` after the singletons have finished.
 pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
     let mut given: BTreeMap<Member, usize> = BTreeMap::new();
     let is_finishing = |shard| match shared.hook_registry.present() {
@@ -282,6 +287,7 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
         HookLookup::NoHooks | HookLookup::Unavailable => false,
     };
     let work = async {
+        let (began, mut together) = (tokio::time::Instant::now(), false);
         loop {
             // Send a report first, so that two nodes that stop together do not transfer shards to
             // each other.
@@ -292,6 +298,7 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
             led.retain(|shard| shared.groups.group(*shard).voters.len() > 1);
             led.sort_by_key(|shard| (shard.0 == 0, *shard));
             let (mut has_successor, mut waits) = (false, false);
+            let mut running = FuturesUnordered::new();
             for shard in led {
                 if is_finishing(shard) || (shard.0 == 0 && waits) {
                     (has_successor, waits) = (true, true);
@@ -308,11 +315,13 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
                 if shared.cancel_change(shard) {
                     continue;
                 }
-                let result = run(shared, shard, Order::Transfer { to }, None).await;
-                tracing::info!(shard = shard.0, %to, ?result, "attempted a leadership transfer before \
-                                                      shutdown");
                 *given.entry(to).or_default() += 1;
+                running.push(transfer_before_shutdown(shared, shard, to));
+                together = together
+                    || began.elapsed() > within / 2
+                    || tokio::time::timeout(SLOW_TRANSFER, running.next()).await.is_err();
             }
+            while running.next().await.is_some() {}
             if !has_successor {
                 return;
             }
@@ -331,6 +340,12 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
         () = over => tracing::warn!("not all leaderships were transferred before the shutdown \
                                      timeout"),
     }
+}
+
+async fn transfer_before_shutdown(shared: &ClusterContext, shard: ShardId, to: Member) {
+    let result = run(shared, shard, Order::Transfer { to }, None).await;
+    tracing::info!(shard = shard.0, %to, ?result, "attempted a leadership transfer before \
+                                                  shutdown");
 }
 
 async fn attempt(

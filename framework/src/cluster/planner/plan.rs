@@ -16,6 +16,10 @@ use crate::cluster::model::{
     state::{ClusterState, Phase},
 };
 
+/// The log latency from which a leader gives up its shards together. A transfer waits for several
+/// of its writes.
+const SLOW_LOG_MS: u64 = 100;
+
 /// One planned action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
@@ -94,7 +98,7 @@ impl Planner<'_> {
         let unhealthy = stalled || self.view.sick.contains_key(&group.leader);
         if (unhealthy || drained(&group.leader) && has_undrained) && group.voters.iter().any(able) {
             let to = self.successor(group, &group.voters, place)?;
-            return self.transfer(group, to);
+            return self.evacuate(group, to);
         }
         if !target.contains(&group.leader) {
             // Transfer leadership before removing the leader, so that the group always has one.
@@ -102,7 +106,7 @@ impl Planner<'_> {
             if (!has_undrained || target.iter().any(able))
                 && let Some(to) = self.successor(group, &target, place)
             {
-                return self.transfer(group, to);
+                return self.evacuate(group, to);
             }
             let mut both = target.clone();
             both.insert(group.leader);
@@ -205,6 +209,23 @@ impl Planner<'_> {
             (!able, member.node != place.preferred, led(member), **member)
         });
         best.copied()
+    }
+
+    /// Plans a transfer away from a leader that must give up the shard.
+    ///
+    /// Transfers normally take turns, so that few shards pause at once. The shards of an impaired
+    /// leader are stalling already and each transfer is slow, so they all move together.
+    fn evacuate(&mut self, group: &GroupReport, to: Member) -> Option<Step> {
+        let (shard, leader) = (group.shard, group.leader);
+        let about = self.view.about.get(&leader);
+        let impaired = self.view.sick.contains_key(&leader)
+            || about.is_some_and(|about| about.disk_full || about.log_delay_ms >= SLOW_LOG_MS);
+        if !impaired {
+            return self.transfer(group, to);
+        }
+        self.handing.extend([leader, to]);
+        // The leader may be transferring the shard already, such as for an earlier cluster leader.
+        (!group.executing).then_some(Step::Transfer { shard, leader, to })
     }
 
     /// Plans a leadership transfer, unless either node is involved in another.

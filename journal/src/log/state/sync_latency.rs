@@ -6,6 +6,9 @@ use tokio::time::{Duration, Instant};
 
 /// How long a measurement stays valid, so that an idle log is not reported as slow.
 const MEASUREMENT_TTL: Duration = Duration::from_secs(10);
+/// The latency from which a group commit is reported unsmoothed, for twice that time. The next slow
+/// commit has then been waiting long enough itself, so a slow disk is reported without gaps.
+const SLOW: Duration = Duration::from_secs(1);
 
 /// The sync latency of a log.
 #[derive(Debug, Default)]
@@ -17,6 +20,8 @@ struct Measured {
     since: Option<Instant>,
     /// Recent latency, smoothed over several group commits.
     recent_ms: u64,
+    /// The latency of the last group commit.
+    last: Duration,
     ended: Option<Instant>,
 }
 
@@ -36,7 +41,8 @@ impl SyncLatency {
         let now = Instant::now();
         let mut measured = self.lock();
         let Some(since) = measured.since.take() else { return };
-        let took_ms = now.saturating_duration_since(since).as_millis() as u64;
+        measured.last = now.saturating_duration_since(since);
+        let took_ms = measured.last.as_millis() as u64;
         measured.recent_ms = (3 * measured.recent_ms + took_ms) / 4;
         measured.ended = Some(now);
         measured.since = more().then_some(now);
@@ -46,8 +52,14 @@ impl SyncLatency {
     pub(crate) fn delay_ms(&self) -> u64 {
         let measured = self.lock();
         let waits = measured.since.map_or(0, |since| since.elapsed().as_millis() as u64);
-        let is_recent = measured.ended.is_some_and(|ended| ended.elapsed() < MEASUREMENT_TTL);
-        waits.max(if is_recent { measured.recent_ms } else { 0 })
+        let recent_ms = match measured.ended.map(|ended| ended.elapsed()) {
+            Some(age) if age < 2 * SLOW && measured.last >= SLOW => {
+                measured.recent_ms.max(measured.last.as_millis() as u64)
+            }
+            Some(age) if age < MEASUREMENT_TTL => measured.recent_ms,
+            _ => 0,
+        };
+        waits.max(recent_ms)
     }
 }
 
@@ -56,6 +68,26 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    /// Cause: the smoothed latency needed four commits of 1.5 s to reach 1 s, and until then the
+    /// delay dropped after each. Consequence: the node was marked unhealthy after 11 s instead of
+    /// 6 s. Fix: a slow commit is reported as it is.
+    #[tokio::test(start_paused = true)]
+    async fn slow_disk_is_reported_without_gaps_and_one_slow_commit_only_briefly() {
+        let (sync_latency, took) = (SyncLatency::default(), Duration::from_millis(1_500));
+        sync_latency.write_queued();
+        advance(took).await;
+        sync_latency.commit_finished(|| false);
+        advance(2 * SLOW).await;
+        assert_eq!(sync_latency.delay_ms(), 375);
+        sync_latency.write_queued();
+        advance(took).await;
+        sync_latency.commit_finished(|| true);
+        for _ in 0..15 {
+            assert_eq!(sync_latency.delay_ms(), 1_500);
+            advance(took / 15).await;
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn delay_reflects_pending_and_recent_writes() {

@@ -1,0 +1,183 @@
+//! A node whose disk is slow or full, with real journal groups: how soon it gives up its shards,
+//! and which reads it still serves. All times are virtual.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::time::Duration;
+
+use duractor::{NodeId, Seq, cluster::DrainMode, prelude::*};
+use duractor_testkit::sim::{Sim, World};
+
+const SHARDS: u16 = 12;
+const SLOW_SYNC: Duration = Duration::from_millis(1_500);
+
+#[derive(Event)]
+struct Noted {
+    text: String,
+}
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Note {
+    bytes: usize,
+}
+
+struct Diary;
+
+impl EventSourced for Diary {
+    const KIND: &'static str = "diary";
+    type State = u64;
+    type Event = Noted;
+    type Commands = (Note,);
+
+    fn apply(notes: &mut u64, _: &Noted) {
+        *notes += 1;
+    }
+}
+
+impl Handle<Note> for Diary {
+    fn handle(&self, _: &u64, note: Note, _: &Context) -> Effect<Self, u64> {
+        Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
+    }
+}
+
+fn run(shards: u16, script: impl AsyncFn(World) + Sync) {
+    Sim::new(|node, _: &World| node.register(Diary)).shards(shards).run(1, script).passed();
+}
+
+fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Returns a key in each shard.
+fn keys(world: &World, shards: u16) -> Vec<String> {
+    let node = world.node(1).unwrap();
+    let shard_of = |key: &String| node.entity::<Diary>(key).unwrap().id().shard(shards).0;
+    let key_in = |shard| (0..1_000).map(|n| n.to_string()).find(|key| shard_of(key) == shard);
+    (0..shards).map(|shard| key_in(shard).unwrap()).collect()
+}
+
+/// Returns how many shards a node leads, as another node sees it.
+fn led(world: &World, node: u32) -> usize {
+    let groups = world.cluster(node % 3 + 1).unwrap().groups();
+    let leaders = (0..groups.shards()).map(|shard| groups.group(duractor::ShardId(shard)).leader);
+    leaders.filter(|leader| leader.is_none_or(|leader| leader.node == NodeId(node))).count()
+}
+
+/// Waits until each node leads a third of the shards, and returns the cluster leader.
+async fn balanced(world: &World, shards: u16) -> u32 {
+    let is_balanced = async || (1..=3).all(|node| led(world, node) == usize::from(shards / 3));
+    world.until("the leaderships are balanced", secs(30), is_balanced).await;
+    world.advance(secs(1)).await;
+    world.cluster(1).unwrap().groups().group(duractor::ShardId(0)).leader.unwrap().node.0
+}
+
+/// Keeps writing to every shard through a node.
+fn write_through(world: &World, node: u32) {
+    for key in keys(world, SHARDS) {
+        let (diary, client) = (world.entity::<Diary>(key).at(node), world.clone());
+        world.spawn(async move {
+            while !client.is_ending() {
+                // Commands may time out on the slow node. The final checks cover their outcomes.
+                let _ = diary.ask(Note { bytes: 1 }).await;
+                client.advance(Duration::from_millis(300)).await;
+            }
+        });
+    }
+}
+
+/// Fills a node's disk, and writes until its log has used up the space that it had allocated.
+async fn fill(world: &World, node: u32, shards: u16) {
+    world.fill_disk(node);
+    for key in keys(world, shards).iter().cycle().take(48) {
+        let diary = world.entity::<Diary>(key).at(node % 3 + 1).retry_timeout(secs(1));
+        // Writes to the full node's own shards fail until it has given them up.
+        let _ = diary.ask(Note { bytes: 8_000 }).await;
+    }
+}
+
+/// Cause: a slow log was noticed late, and its shards were transferred one at a time, each waiting
+/// for the slow disk. Consequence: four shards took 21 s to move. Fix: they move together.
+#[test]
+fn slow_node_gives_up_its_shards_together() {
+    run(SHARDS, async |world: World| {
+        // The cluster leader has to detect its own condition, and transfers shard 0 too.
+        let slow = balanced(&world, SHARDS).await;
+        write_through(&world, slow % 3 + 1);
+        world.slow_disk(slow, SLOW_SYNC);
+        world.until("the slow node leads nothing", secs(8), async || led(&world, slow) == 0).await;
+        world.heal();
+    });
+}
+
+#[test]
+fn slow_node_is_drained_of_its_shards_together() {
+    run(SHARDS, async |world: World| {
+        let leader = balanced(&world, SHARDS).await;
+        let slow = leader % 3 + 1;
+        write_through(&world, leader);
+        world.slow_disk(slow, Duration::from_millis(800));
+        world.advance(secs(2)).await;
+        let (cluster, began) = (world.cluster(leader).unwrap(), world.elapsed());
+        cluster.drain(NodeId(slow), DrainMode::Leaderships, "a slow disk").await.unwrap();
+        let took = world.elapsed() - began;
+        assert!(led(&world, slow) == 0 && took < secs(2), "{took:?}");
+        cluster.resume(NodeId(slow), "a new disk").await.unwrap();
+        world.heal();
+    });
+}
+
+#[test]
+fn slow_node_steps_down_from_its_shards_together() {
+    run(SHARDS, async |world: World| {
+        let slow = balanced(&world, SHARDS).await;
+        write_through(&world, slow % 3 + 1);
+        world.slow_disk(slow, SLOW_SYNC);
+        let began = world.elapsed();
+        world.cluster(slow).unwrap().step_down(secs(20)).await;
+        let took = world.elapsed() - began;
+        assert!(led(&world, slow) == 0 && took < secs(6), "{took:?}");
+        world.heal();
+        world.shut_down(slow).await;
+    });
+}
+
+/// Cause: `history` waited for the local replica, which cannot catch up on a full disk.
+/// Consequence: it hung until its timeout and then failed. Fix: it asks the owner.
+#[test]
+fn node_with_full_disk_gives_up_its_shards_and_still_serves_reads() {
+    run(6, async |world: World| {
+        let full = balanced(&world, 6).await;
+        fill(&world, full, 6).await;
+        world.until("the full node leads nothing", secs(8), async || led(&world, full) == 0).await;
+        world.advance(secs(2)).await;
+        let node = world.node(full).unwrap();
+        for key in keys(&world, 6) {
+            let writer = world.entity::<Diary>(&key).at(full % 3 + 1);
+            let notes = writer.ask(Note { bytes: 8_000 }).await.unwrap() as usize;
+            let (diary, began) = (node.entity::<Diary>(&key).unwrap(), world.elapsed());
+            assert!(diary.local_history(Seq(1), 100).await.unwrap().len() < notes);
+            assert_eq!(diary.history(Seq(1), 100).await.unwrap().len(), notes);
+            assert!(diary.pending_work().await.unwrap().reminders.is_empty());
+            assert!(world.elapsed() - began < secs(1));
+        }
+        assert_eq!(node.keys::<Diary>(None, 100).await.unwrap().len(), 6);
+        world.heal();
+    });
+}
+
+#[test]
+fn history_does_not_wait_for_a_stalled_replica() {
+    run(3, async |world: World| {
+        balanced(&world, 3).await;
+        let owner = world.node(1).unwrap().entity::<Diary>("a").unwrap().owner().unwrap().0;
+        let stalled = owner % 3 + 1;
+        world.stall_disk(stalled, secs(60));
+        world.entity::<Diary>("a").at(owner).ask(Note { bytes: 1 }).await.unwrap();
+        let (node, began) = (world.node(stalled).unwrap(), world.elapsed());
+        let history = node.entity::<Diary>("a").unwrap().history(Seq(1), 100).await.unwrap();
+        assert_eq!(history.len(), 1);
+        assert!(world.elapsed() - began < secs(1));
+        world.heal();
+    });
+}
