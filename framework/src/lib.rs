@@ -200,7 +200,7 @@ pub use services::{
 pub use duractor_derive::{Command, Event, Payload};
 pub use duractor_journal::{
     CommitStatus, EntityId, Env, Journal, JournalError, Member, NodeId, Position, RequestId, Seq,
-    ShardId, Timestamp,
+    ShardId, Timestamp, env::Clock,
 };
 pub use duractor_snapshot::SnapshotStore;
 

@@ -205,6 +205,9 @@ macro_rules! parts {
         ///
         /// Missed occurrences are skipped: the next one is the first that is still in the future.
         /// The minimum period is 1 ms.
+        ///
+        /// If the wall clock is set back by more than the period, the series moves back with it and
+        /// continues. A smaller step can delay one occurrence. No occurrence is repeated.
         pub fn remind_every<C>(
             mut self,
             name: impl Into<String>,

@@ -30,7 +30,7 @@ use crate::{
         pending_work::PendingWork,
         txn::RawStep,
     },
-    runtime::command_counters::CommandCounters,
+    runtime::{clock_watch::ClockWatch, command_counters::CommandCounters},
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
         router::{Host, InboundCommand, Router},
@@ -245,6 +245,7 @@ pub(crate) struct NodeContext {
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
+    pub(crate) clock_watch: ClockWatch,
     pub(crate) shards: OnceLock<Vec<Shard>>,
     /// The channel to the ownership watcher.
     pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
@@ -279,6 +280,7 @@ impl NodeContext {
     ) -> Arc<Self> {
         let limits = journal.limits();
         let load = Arc::new(Load::new(journal.shards()));
+        let clock_watch = ClockWatch::new(&*env.clock);
         Arc::new(Self {
             load,
             env,
@@ -292,6 +294,7 @@ impl NodeContext {
             max_open,
             counters: CommandCounters::default(),
             start: Instant::now(),
+            clock_watch,
             shards: OnceLock::new(),
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),

@@ -134,6 +134,7 @@ impl Actor for RootActor {
             RootMessage::Sweep => {
                 let now = self.shared.millis(tokio::time::Instant::now());
                 self.kinds.iter().for_each(|kind| kind.sweep(now));
+                self.shared.clock_watch.check(&*self.shared.env.clock);
                 // With short idle timeouts, sweeps run many times per second.
                 if now >= self.next_publish_ms.load(Relaxed) {
                     self.next_publish_ms.store(now + METRICS_INTERVAL_MS, Relaxed);

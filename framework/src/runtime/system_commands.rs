@@ -59,12 +59,15 @@ pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
     Box::new(NoOpCommand { wake: false, options, error: None, tell })
 }
 
-fn not_stored(name: &'static str) -> CodecError {
+pub(crate) fn not_stored(name: &'static str) -> CodecError {
     let reason = "a system command has no reply to store".to_owned();
     CodecError::Encode { name: name.to_owned(), reason }
 }
 
-fn tell<T>(to: oneshot::Sender<Result<T, AskError>>, outcome: Result<T, AskError>) -> Sent {
+pub(crate) fn tell<T>(
+    to: oneshot::Sender<Result<T, AskError>>,
+    outcome: Result<T, AskError>,
+) -> Sent {
     let sent = if outcome.is_ok() { Sent::Replied } else { Sent::Rejected };
     to.send(outcome).map_or(Sent::DeadLettered, |()| sent)
 }

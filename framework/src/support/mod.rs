@@ -1,5 +1,6 @@
-//! Layer 1: task helpers and test instrumentation.
+//! Layer 1: task helpers, detection of clock steps, and test instrumentation.
 
+pub(crate) mod clock_step;
 pub(crate) mod coverage;
 #[cfg(feature = "planted")]
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 //! parallel.
 
 mod clients;
+mod clock_steps;
 mod cluster_balance;
 mod cluster_config;
 mod cluster_drain;

@@ -33,7 +33,6 @@ pub(crate) enum SystemRequest {
         name: String,
     },
     /// Writes this event unchanged, for decisions that the framework makes itself.
-    #[allow(dead_code, reason = "reserved for future kinds of system state")]
     Write(Reserved),
     /// The request is invalid, so the command is rejected.
     Invalid(AskError),
@@ -64,6 +63,8 @@ pub(crate) enum WorkItem {
     To(EntityId),
     /// The reminder with this id.
     Reminder(u64),
+    /// Moving a repeating reminder that is ahead of the clock.
+    Realign,
 }
 
 /// The maximum length of a reminder's name in bytes.

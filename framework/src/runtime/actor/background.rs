@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::{
     Halt, Incarnation,
+    realign::realign,
     work::{DeliveryLimits, deliver, remind, work_key},
 };
 use crate::{
@@ -311,6 +312,12 @@ impl Incarnation {
             return;
         };
         let Some(reminders) = core.meta().reminders() else { return };
+        if reminders.is_ahead(now)
+            && let Entry::Vacant(free) = inner.running.entry(WorkItem::Realign)
+        {
+            let work = realign(self.mailbox.clone());
+            free.insert(begin(&self.mailbox, self.generation, WorkItem::Realign, work));
+        }
         let is_reminder = |work_item: &&WorkItem| matches!(work_item, WorkItem::Reminder(_));
         let mut free = MAX_CONCURRENT_REMINDERS
             .saturating_sub(inner.running.keys().filter(is_reminder).count());

@@ -16,6 +16,7 @@ mod fetch;
 mod permit;
 mod persisting;
 mod post_commit;
+mod realign;
 mod replay;
 mod replica_state;
 mod running;

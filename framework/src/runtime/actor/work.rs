@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The initial retry delay. It doubles up to the maximum below.
-const RETRY_MIN: Duration = Duration::from_millis(50);
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
 /// holds a concurrency permit.
@@ -53,7 +53,7 @@ pub(super) fn work_key(origin: &Origin) -> Option<(u8, u64)> {
 }
 
 /// Exponential backoff between attempts.
-struct Backoff(Duration);
+pub(super) struct Backoff(pub(super) Duration);
 
 /// An entity may be passivated while its work backs off for at least this long.
 const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
 impl Backoff {
     /// Sleeps and doubles the delay. If `resting` is given, the entity may be passivated during a
     /// long delay.
-    async fn wait(&mut self, resting: Option<&AtomicUsize>) {
+    pub(super) async fn wait(&mut self, resting: Option<&AtomicUsize>) {
         let _guard = resting.filter(|_| self.0 >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
         sleep(self.0).await;
         self.0 = (self.0 * 2).min(RETRY_MAX);

@@ -7,6 +7,8 @@ use std::{
 
 use duractor_journal::{EntityId, Timestamp};
 
+use crate::support::clock_step::ClockStep;
+
 /// The delay after which a woken entity is checked again, unless it reported that it is done. A
 /// safety net for unforeseen cases.
 const RECHECK_MS: u64 = 30_000;
@@ -87,6 +89,17 @@ impl WakeupQueue {
     pub(super) fn postpone(&mut self, id: &EntityId, at: u64) {
         let (due, _) = self.of(id);
         self.change(id, due, Some(at));
+    }
+
+    /// Schedules a recheck at `now` for the entities that may have a repeating reminder whose
+    /// period is no longer than this backward step. The others stay passive, so that a small step
+    /// does not load a million entities.
+    pub(super) fn clock_went_back(&mut self, step: ClockStep, now: u64) {
+        let horizon = step.from.plus(step.size());
+        let affected = self.due.iter().take_while(|(due, _)| *due <= horizon);
+        for id in affected.map(|(_, id)| id.clone()).collect::<Vec<_>>() {
+            self.recheck(&id, now);
+        }
     }
 
     /// Removes an entity that has no more work.
@@ -223,6 +236,16 @@ mod tests {
         assert_eq!(book.take(Timestamp(90), 19 * RECHECK_MS, 9), [id("a")]);
         book.postpone(&id("a"), 20 * RECHECK_MS);
         assert_eq!(book.take(Timestamp(90), 20 * RECHECK_MS, 9), [id("a")]);
+    }
+
+    #[test]
+    fn backward_step_wakes_only_entities_due_within_its_size() {
+        let mut book = WakeupQueue::default();
+        book.enter(&id("a"), Timestamp(110_000));
+        book.enter(&id("b"), Timestamp(110_001));
+        book.clock_went_back(ClockStep { from: Timestamp(100_000), to: Timestamp(90_000) }, 7);
+        assert_eq!(book.take(Timestamp(90_000), 7, 9), [id("a")]);
+        assert_eq!(book.take(Timestamp(110_000), 8, 9), [id("a")], "it keeps its due time");
     }
 
     /// A clock that jumped back must not leave a reminder unchecked for hours.

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{JournalError, Seq, ShardId, Term};
+use duractor_journal::{JournalError, ReplayRange, Seq, ShardId, Term, Timestamp};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::oneshot,
@@ -16,6 +16,7 @@ use crate::{
         node_context::{NodeContext, OwnershipGuard},
         system_commands::inspect,
     },
+    support::clock_step::{ClockStep, StepDetector},
 };
 
 /// The maximum number of concurrent wakeups per shard.
@@ -24,6 +25,9 @@ const MAX_CONCURRENT_WAKEUPS: usize = 32;
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between attempts to read the wakeup index.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The number of the index's newest events that show how far earlier owners' clocks had advanced.
+/// One is not enough, because this node may already have added some.
+const RECENT_EVENTS: u64 = 64;
 
 /// Returns the ownership epoch if this node owns the shard and its wakeup index has never been
 /// written. Called during startup, so that a started node makes no unnecessary reads of its own.
@@ -66,12 +70,14 @@ pub(crate) async fn run_wakeups(
 }
 
 async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empty: bool) {
-    let entries = loop {
+    let mut steps = StepDetector::default();
+    steps.check(&*shared.env.clock);
+    let (entries, written) = loop {
         if is_empty {
-            break Entries::new();
+            break Default::default();
         }
         match read(shared, wakeups, of).await {
-            Ok(entries) => break entries,
+            Ok(index) => break index,
             Err(error) => {
                 tracing::debug!(wakeup_index = %of.wakeup_index, %error, "failed to read the wakeup index; will retry");
                 sleep(READ_RETRY_DELAY).await;
@@ -90,8 +96,18 @@ async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empt
                 book.recheck(&id, now);
             }
         }
+        let step = ClockStep::between(written, shared.env.clock.now());
+        if let Some(step) = step.filter(ClockStep::is_backward) {
+            tracing::warn!(
+                shard = of.wakeup_index.shard(shared.journal.shards()).0,
+                by = ?step.size(),
+                "the wall clock stepped back since the shard was last written, or is behind that \
+                 of its previous owner"
+            );
+            book.clock_went_back(step, now);
+        }
     }
-    wake(shared, wakeups, of).await;
+    wake(shared, wakeups, of, steps).await;
 }
 
 /// Applies this module's planted bugs.
@@ -105,32 +121,42 @@ fn apply_planted_bugs(mut entry: super::entity::Entry) -> super::entity::Entry {
     entry
 }
 
-/// Reads the index's entries, without loading an index that has never been written.
+/// Reads the index's entries and the latest time at which it was recently written, without loading
+/// an index that has never been written.
 async fn read(
     shared: &NodeContext,
     wakeups: &Wakeups,
     of: &ShardWakeups,
-) -> Result<Entries, AskError> {
+) -> Result<(Entries, Timestamp), AskError> {
     let head = shared.journal.head(&of.wakeup_index).await;
     let head = head.map_err(|error: JournalError| AskError::journal(error))?;
     if head.last_seq == Seq::ZERO {
-        return Ok(Entries::new());
+        return Ok(Default::default());
+    }
+    let recent = ReplayRange::from(Seq(head.last_seq.0.saturating_sub(RECENT_EVENTS) + 1));
+    let mut chunks = shared.journal.replay(&of.wakeup_index, recent);
+    let mut written = Timestamp::default();
+    // The time is only a hint, so events that cannot be read must not hold up the wakeups.
+    while let Some(Ok(chunk)) = chunks.next().await {
+        written = chunk.iter().map(|record| record.timestamp).fold(written, Ord::max);
     }
     let kind = wakeups.kind.upgrade().ok_or(AskError::ShuttingDown)?;
-    inspect::<super::WakeupIndex, _>(&kind, &of.wakeup_index, |entries: &Entries, _| {
-        entries.clone()
-    })
-    .await
+    let read = move |entries: &Entries, _| (entries.clone(), written);
+    inspect::<super::WakeupIndex, _>(&kind, &of.wakeup_index, read).await
 }
 
 /// Wakes entities as they become due. Never returns.
-async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups) {
+async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut steps: StepDetector) {
     let mut waking = FuturesUnordered::new();
     loop {
+        let step = steps.check(&*shared.env.clock).filter(ClockStep::is_backward);
         let (wall, now) = (shared.env.clock.now(), shared.millis(Instant::now()));
         let capacity = MAX_CONCURRENT_WAKEUPS - waking.len();
         let (due, wait) = {
             let mut book = of.book();
+            if let Some(step) = step {
+                book.clock_went_back(step, now);
+            }
             (book.take(wall, now, capacity), book.wait(wall, now))
         };
         waking.extend(due.into_iter().map(|id| {

@@ -1,0 +1,340 @@
+//! Tests of what a step of the wall clock does to reminders, deliveries, schedules and locks.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+use std::{
+    fmt::Debug,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicI64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use duractor::{Clock, CoordinationError, Env, Occurrence, SessionOptions, Timestamp, prelude::*};
+use duractor_journal::JournalError;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{Dispatch, Level, Metadata, field::Field, span, subscriber::NoSubscriber};
+
+use crate::common::{World, finish};
+
+const HOUR: i64 = 3_600;
+
+/// A wall clock that follows Tokio's clock and can be stepped. It starts on a full hour.
+struct SteppedClock {
+    start: Instant,
+    ahead_ms: AtomicI64,
+}
+
+impl Clock for SteppedClock {
+    fn now(&self) -> Timestamp {
+        let elapsed = 1_800_000_000_000 + self.start.elapsed().as_millis() as u64;
+        Timestamp(elapsed.saturating_add_signed(self.ahead_ms.load(SeqCst)))
+    }
+}
+
+/// An entity that stores when it rang, in seconds of real time since the test began.
+struct Bell(Instant);
+
+#[derive(Event)]
+struct Rang {
+    second: u64,
+}
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Do(Order);
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Order {
+    Every { seconds: u64 },
+    Once { seconds: u64 },
+    RingOther { key: String },
+    Ring,
+    Cancel,
+}
+
+#[derive(Command)]
+#[command(reply = Vec<u64>)]
+struct Rings;
+
+impl EventSourced for Bell {
+    const KIND: &'static str = "bell";
+    type State = Vec<u64>;
+    type Event = Rang;
+    type Commands = (Do, Rings);
+
+    fn apply(rings: &mut Vec<u64>, rang: &Rang) {
+        rings.push(rang.second);
+    }
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().idle_timeout(Duration::from_secs(20))
+    }
+}
+
+impl Handle<Do> for Bell {
+    fn handle(&self, _: &Vec<u64>, Do(order): Do, _: &Context) -> Effect<Self, ()> {
+        let (effect, secs) = (Effect::nothing(), Duration::from_secs);
+        let effect = match order {
+            Order::Every { seconds } => {
+                effect.remind_every("every", secs(seconds), Do(Order::Ring))
+            }
+            Order::Once { seconds } => effect.remind_after("once", secs(seconds), Do(Order::Ring)),
+            Order::RingOther { key } => effect.deliver::<Bell, _>(key, Do(Order::Ring)),
+            Order::Ring => Self::persist(Rang { second: self.0.elapsed().as_secs() }),
+            Order::Cancel => effect.cancel_reminder("every"),
+        };
+        effect.no_reply()
+    }
+}
+
+impl Handle<Rings> for Bell {
+    fn handle(&self, rings: &Vec<u64>, _: Rings, _: &Context) -> Effect<Self, Vec<u64>> {
+        Effect::reply(rings.clone())
+    }
+}
+
+/// A subscriber that collects the messages of warnings.
+#[derive(Clone, Default)]
+struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl tracing::Subscriber for Warnings {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() == Level::WARN
+    }
+    fn event(&self, event: &tracing::Event<'_>) {
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            if field.name() == "message" {
+                self.0.lock().unwrap().push(format!("{value:?}"));
+            }
+        });
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+struct Test {
+    world: World,
+    clock: Arc<SteppedClock>,
+    warnings: Warnings,
+    /// With only one dispatcher, another test's thread could disable a log line for all threads.
+    _dispatchers: (Dispatch, tracing::subscriber::DefaultGuard),
+}
+
+impl Test {
+    fn new() -> Self {
+        let clock = Arc::new(SteppedClock { start: Instant::now(), ahead_ms: AtomicI64::new(0) });
+        let (warnings, second) = (Warnings::default(), Dispatch::new(NoSubscriber::new()));
+        let _dispatchers = (second, tracing::subscriber::set_default(warnings.clone()));
+        Self { world: World::new(), clock, warnings, _dispatchers }
+    }
+
+    fn builder(&self) -> NodeBuilder {
+        let env = Env { clock: self.clock.clone(), ..Env::production() };
+        self.world.builder().env(env).register(Bell(self.clock.start))
+    }
+
+    async fn start(&self) -> Node {
+        self.builder().start().await.unwrap()
+    }
+
+    /// Waits until half a second after this second of real time.
+    async fn until(&self, second: u64) {
+        sleep_until(self.clock.start + Duration::from_millis(second * 1_000 + 500)).await;
+    }
+
+    fn step(&self, seconds: i64) {
+        self.clock.ahead_ms.fetch_add(seconds * 1_000, SeqCst);
+    }
+
+    fn logged(&self, text: &str) -> usize {
+        self.warnings.0.lock().unwrap().iter().filter(|line| line.contains(text)).count()
+    }
+}
+
+async fn order(node: &Node, key: &str, order: Order) {
+    node.entity::<Bell>(key).unwrap().ask(Do(order)).await.unwrap();
+}
+
+async fn rings(node: &Node, key: &str) -> Vec<u64> {
+    node.entity::<Bell>(key).unwrap().ask(Rings).await.unwrap()
+}
+
+/// Cause: a repeating reminder waited for the wall-clock time of its next occurrence. Consequence:
+/// after the clock stepped back an hour, it stopped for an hour, and nothing was logged. Fix: it
+/// moves back with the clock.
+#[tokio::test(start_paused = true)]
+async fn repeating_reminders_keep_their_interval_when_the_clock_steps_back() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "active", Order::Every { seconds: 10 }).await;
+    order(&node, "passive", Order::Every { seconds: 60 }).await;
+    test.until(33).await;
+    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 1);
+    test.step(-HOUR);
+    test.until(84).await;
+    test.step(-24 * HOUR);
+    // The new times are durable.
+    test.until(104).await;
+    node.kill().await;
+    let node = test.start().await;
+    test.until(125).await;
+    assert_eq!(rings(&node, "active").await, (1..=12).map(|n| n * 10).collect::<Vec<_>>());
+    assert_eq!(rings(&node, "passive").await, [60, 120]);
+    assert_eq!(test.logged("the wall clock stepped back;"), 2);
+    assert_eq!(test.logged("the wall clock stepped forward"), 0);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_within_the_period_repeats_no_occurrence() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "just rang", Order::Every { seconds: 100 }).await;
+    order(&node, "halfway", Order::Every { seconds: 200 }).await;
+    order(&node, "as long as the step", Order::Every { seconds: 30 }).await;
+    test.until(105).await;
+    test.step(-30);
+    test.until(235).await;
+    let just_rang = rings(&node, "just rang").await;
+    assert!(just_rang == [100, 200] || just_rang == [100, 230], "{just_rang:?}");
+    assert_eq!(rings(&node, "halfway").await, [230]);
+    assert_eq!(rings(&node, "as long as the step").await, [30, 60, 90, 120, 150, 180, 210]);
+    finish(node).await;
+}
+
+/// The node cannot see this step, as when a shard moves to a node whose clock is behind.
+#[tokio::test(start_paused = true)]
+async fn repeating_reminder_continues_after_restart_with_earlier_clock() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "a", Order::Every { seconds: 60 }).await;
+    test.until(100).await;
+    node.kill().await;
+    test.step(-HOUR);
+    let node = test.start().await;
+    test.until(230).await;
+    assert_eq!(rings(&node, "a").await, [60, 160, 220], "a whole period from the restart");
+    assert_eq!(test.logged("the wall clock stepped back"), 1);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reminders_fire_once_for_a_forward_step_that_is_undone() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "every", Order::Every { seconds: 10 }).await;
+    order(&node, "once", Order::Once { seconds: 50 }).await;
+    test.until(12).await;
+    test.step(HOUR);
+    test.until(33).await;
+    test.step(-HOUR);
+    test.until(65).await;
+    assert_eq!(rings(&node, "every").await, [10, 15, 20, 30, 40, 50, 60]);
+    assert_eq!(rings(&node, "once").await, [15]);
+    assert_eq!(test.logged("the wall clock stepped forward"), 1);
+    assert_eq!(test.logged("the wall clock stepped back"), 1);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_time_reminder_keeps_its_time_beside_a_repeating_one() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "a", Order::Every { seconds: 20 }).await;
+    order(&node, "a", Order::Once { seconds: 30 }).await;
+    test.until(3).await;
+    test.step(-60);
+    test.until(45).await;
+    order(&node, "a", Order::Cancel).await;
+    test.until(200).await;
+    assert_eq!(rings(&node, "a").await, [20, 40, 90]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reminder_is_moved_although_writes_fail_at_first() {
+    let test = Test::new();
+    let node = test.start().await;
+    order(&node, "a", Order::Every { seconds: 15 }).await;
+    test.until(2).await;
+    test.world.journal.fail_appends(3, JournalError::Busy { queued_bytes: 1 });
+    test.step(-HOUR);
+    test.until(50).await;
+    assert_eq!(rings(&node, "a").await, [15, 30, 45]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_is_retried_and_takes_effect_once_across_steps() {
+    for step in [-HOUR, HOUR] {
+        let test = Test::new();
+        let node = test.start().await;
+        let ring = || Order::RingOther { key: "receiver".into() };
+        order(&node, "sender", ring()).await;
+        test.until(1).await;
+        // The sender's batch is written, and the receiver's first attempts fail.
+        test.world.journal.hold();
+        let sender = node.entity::<Bell>("sender").unwrap();
+        sender.tell(Do(ring())).unwrap();
+        sleep(Duration::from_millis(1)).await;
+        test.world.journal.set_full(true);
+        test.world.journal.release();
+        test.until(3).await;
+        assert_eq!(sender.pending_work().await.unwrap().deliveries.len(), 1);
+        test.step(step);
+        test.world.journal.set_full(false);
+        test.until(10).await;
+        assert_eq!(rings(&node, "receiver").await.len(), 2, "a step of {step} s");
+        order(&node, "sender", ring()).await;
+        test.until(20).await;
+        assert_eq!(rings(&node, "receiver").await.len(), 3, "a step of {step} s");
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_runs_each_time_at_most_once_and_reports_its_pause() {
+    let (test, minutes) = (Test::new(), Arc::new(Mutex::new(Vec::new())));
+    let (ran, start) = (minutes.clone(), test.clock.now());
+    let run = move |occurrence: Occurrence| {
+        ran.lock().unwrap().push(occurrence.at().since(start).as_secs() / 60);
+        async { Ok(()) }
+    };
+    let node = test.builder().scheduled("each-minute", "* * * * *", run).start().await.unwrap();
+    test.until(130).await;
+    test.step(-120);
+    test.until(290).await;
+    assert_eq!(*minutes.lock().unwrap(), [1, 2]);
+    assert_eq!(test.logged("the schedule is blocked"), 1);
+    test.until(310).await;
+    test.step(HOUR);
+    test.until(370).await;
+    assert_eq!(*minutes.lock().unwrap(), [1, 2, 3, 63, 64]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_is_kept_across_steps() {
+    let test = Test::new();
+    let node = test.start().await;
+    let session = || node.open_session(SessionOptions::default().ttl(Duration::from_secs(3)));
+    let (holder, other) = (session(), session());
+    let (wait, wanted) = (Duration::from_secs(10), other.lock("a").unwrap());
+    let guard = holder.lock("a").unwrap().try_acquire(wait).await.unwrap();
+    for step in [HOUR, -2 * HOUR] {
+        test.step(step);
+        assert!(matches!(wanted.try_acquire(wait).await, Err(CoordinationError::Timeout { .. })));
+        assert!(guard.is_held());
+    }
+    let token = guard.token();
+    guard.release().await.unwrap();
+    assert!(wanted.try_acquire(wait).await.unwrap().token() > token);
+    node.shutdown().await;
+}
