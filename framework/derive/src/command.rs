@@ -8,7 +8,6 @@ use crate::{
     attrs::{Attrs, Place, reject_generics},
     fields::Fields,
     history::{History, value},
-    ignored_serde::warnings,
 };
 
 const PATHS: &[&str] = &["command"];
@@ -42,13 +41,10 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let (ident, constructor) = (&input.ident, quote!(Self));
     let History { name, newest, .. } = &history;
     let (pattern, encode) = (fields.pattern(&constructor), fields.encode());
-    let (layouts, warnings) =
-        (history.layouts(Some(fields.describe())), warnings(input, "command"));
+    let layouts = history.layouts(Some(fields.describe()));
     let (decode, decode_old) = (fields.decode(&constructor), decode_old(&history));
     let (schema, own) = (history.schema(), history.own());
     Ok(quote! {
-        #warnings
-
         #[automatically_derived]
         #[allow(deprecated)]
         impl ::duractor::Command for #ident {

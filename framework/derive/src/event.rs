@@ -49,7 +49,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     // Retired names come first, so that a duplicate is reported on the name in use, which is the
     // one to change.
     reject_duplicates(retired.iter().chain(live.iter().map(|live| &live.history)))?;
-    Ok([implement(&input.ident, &live, &retired), warnings(input, "event")].into_iter().collect())
+    Ok([implement(&input.ident, &live, &retired), warnings(input)].into_iter().collect())
 }
 
 fn live(

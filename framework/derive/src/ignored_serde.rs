@@ -1,4 +1,6 @@
-//! Warnings about serde attributes that have no effect on what is stored.
+//! Warnings about serde attributes that have no effect on how an event is stored.
+//!
+//! Commands are exempt, because they often derive serde's traits to serve as request bodies too.
 //!
 //! A stable compiler lets a macro emit a warning only through the use of a deprecated item.
 
@@ -6,36 +8,36 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
 use syn::{Attribute, Data, DeriveInput, Ident, Meta};
 
-/// Generates a warning for each such attribute. `own` is the name of the derive's own attribute.
-pub(crate) fn warnings(input: &DeriveInput, own: &str) -> TokenStream {
+/// Generates a warning for each such attribute.
+pub(crate) fn warnings(input: &DeriveInput) -> TokenStream {
     if is_allowed(&input.attrs) {
         return TokenStream::new();
     }
     let of_fields = |fields: &syn::Fields| -> TokenStream {
-        fields.iter().map(|field| warn(&field.attrs, own, "rename")).collect()
+        fields.iter().map(|field| warn(&field.attrs, "rename")).collect()
     };
     match &input.data {
         Data::Struct(data) => of_fields(&data.fields),
         Data::Enum(data) => (data.variants.iter())
             .filter(|variant| !is_allowed(&variant.attrs))
-            .flat_map(|variant| [warn(&variant.attrs, own, "name"), of_fields(&variant.fields)])
+            .flat_map(|variant| [warn(&variant.attrs, "name"), of_fields(&variant.fields)])
             .collect(),
         Data::Union(_) => TokenStream::new(),
     }
 }
 
 /// Warns about the attributes of one field or variant, whose stable name is set with `name_key`.
-fn warn(attrs: &[Attribute], own: &str, name_key: &str) -> TokenStream {
+fn warn(attrs: &[Attribute], name_key: &str) -> TokenStream {
     if is_allowed(attrs) {
         return TokenStream::new();
     }
-    let has = |wanted: &str| keys(attrs, own).any(|key| key == wanted);
+    let has = |wanted: &str| keys(attrs, "event").any(|key| key == wanted);
     let warning = |key: Ident| {
         let remedy = match key.to_string().as_str() {
             "rename" | "alias" if has(name_key) => return None,
-            "rename" | "alias" => format!("the equivalent is `#[{own}({name_key} = \"...\")]`"),
+            "rename" | "alias" => format!("the equivalent is `#[event({name_key} = \"...\")]`"),
             "default" if has("since") => return None,
-            "default" => format!("the equivalent is `#[{own}(since = n, default = ...)]`"),
+            "default" => format!("the equivalent is `#[event(since = n, default = ...)]`"),
             "skip"
             | "skip_serializing"
             | "skip_deserializing"
@@ -44,7 +46,7 @@ fn warn(attrs: &[Attribute], own: &str, name_key: &str) -> TokenStream {
             | "with"
             | "serialize_with"
             | "deserialize_with" => format!(
-                "`#[{own}]` has no equivalent, because every field is stored with the encoding of \
+                "`#[event]` has no equivalent, because every field is stored with the encoding of \
                  its type; use a newtype or `duractor::Json<T>` for another encoding"
             ),
             _ => return None,
@@ -113,7 +115,7 @@ mod tests {
                 },
             }
         };
-        let code = warnings(&event, "event").to_string();
+        let code = warnings(&event).to_string();
         assert_eq!(code.matches("# [deprecated").count(), 4, "{code}");
         for remedy in ["#[event(name =", "#[event(rename =", "#[event(since =", "duractor::Json"] {
             assert!(code.contains(remedy), "{remedy}: {code}");

@@ -23,7 +23,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let ident = &input.ident;
     let fields = Fields::parse(&data.fields, PATHS, Place::PayloadField)?;
     let (value, describe) = (fields.decode(&quote!(Self)), fields.describe());
-    let warnings = warnings(input, "event");
+    let warnings = warnings(input);
     Ok(quote! {
         #warnings
 
