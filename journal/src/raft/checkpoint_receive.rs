@@ -114,8 +114,14 @@ pub(crate) async fn end(replica: &Replica, from: Member, vote: RaftVote, at: Log
     };
     let meta = SnapshotMeta { last_log_id, last_membership };
     let snapshot = SnapshotOf::<Group, CheckpointData> { meta, snapshot: content };
-    match replica.raft.install_full_snapshot(vote, snapshot).await {
-        Ok(response) => Response::Installed(response.vote),
+    let vote = match replica.raft.install_full_snapshot(vote, snapshot).await {
+        Ok(response) => response.vote,
+        Err(error) => return Response::Rejected(error.to_string()),
+    };
+    // The engine skips a checkpoint whose entries it knows to be committed, and then responds
+    // without waiting for them to be durable.
+    match replica.log.flushed().await {
+        Ok(()) => Response::Installed(vote),
         Err(error) => Response::Rejected(error.to_string()),
     }
 }

@@ -66,6 +66,10 @@ impl Store {
         vote.committed && promised && self.log.durable() == self.log.state().last
     }
 
+    fn first_unpurged(&self) -> u64 {
+        self.log.state().purged.map_or(0, |id| id.index + 1)
+    }
+
     /// Reads as many of these entries as fit in one message.
     ///
     /// Entries that a failed log never accepted are missing, and this must be an error. Given an
@@ -127,7 +131,8 @@ impl RaftLogReader<Group> for Store {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        let (mut from, to) = bounds(&range);
+        let (from, to) = bounds(&range);
+        let mut from = from.max(self.first_unpurged());
         let mut all = Vec::new();
         while from < to {
             let entries = self.read(from, to).await?;
@@ -143,7 +148,13 @@ impl RaftLogReader<Group> for Store {
         start: u64,
         end: u64,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read(start, end).await
+        match self.read(start, end).await {
+            // Only replication tasks call this, and the engine may purge entries that a closing
+            // task is about to read. An error would stop the engine, whereas the task treats an
+            // empty result as a heartbeat.
+            Err(_) if start < self.first_unpurged() => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {

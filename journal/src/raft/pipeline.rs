@@ -43,11 +43,6 @@ const LINK_FULL_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// and are resent indefinitely.
 const SLOW_LINK_BYTES_PER_MICRO: u64 = 4;
 
-/// With debug assertions, the engine rejects an acknowledgement for more entries than it sent, so
-/// it is given only that much. Both values are true, but without the assertions the engine can skip
-/// straight to the follower's last entry.
-const ACK_ONLY_SENT_ENTRIES: bool = cfg!(debug_assertions);
-
 pub(super) type Failure = RPCError<Group>;
 
 pub(super) fn unreachable(error: impl ToString) -> Failure {
@@ -267,7 +262,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let last = request.entries.drain(..known).next_back().map(|entry| entry.log_id);
         request.prev_log_id = last.or(request.prev_log_id);
         if request.entries.is_empty() {
-            self.synthetic_ack = if ACK_ONLY_SENT_ENTRIES { last } else { found };
+            // The follower may have more, but a response must not exceed its request.
+            self.synthetic_ack = last;
             return Ok(());
         }
         self.send(request)

@@ -2,6 +2,7 @@
 //! membership.
 
 mod cases;
+mod storage_suite;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
