@@ -36,6 +36,8 @@ pub enum Planted {
     HalfCheckpoint,
     /// Entries released for purging are treated as deleted when their segment is sealed.
     PurgeRetained,
+    /// A discarded tail of the log is assumed never to have been acknowledged.
+    TailForgotten,
 }
 
 thread_local! {

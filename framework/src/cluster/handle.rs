@@ -309,6 +309,21 @@ impl Cluster {
         status(&self.shared, &*self.connect)
     }
 
+    /// Lets this node's replicas continue without the absent voters that they are [waiting
+    /// for](super::GroupRow::waiting_for), and returns the shards affected. Call it on every node
+    /// that reports waiting.
+    ///
+    /// A node that discards a torn or damaged log tail at startup cannot tell whether it had
+    /// acknowledged those writes, so it waits for the voters that may have them. After this call,
+    /// each replica continues as soon as a quorum responds, and keeps every write that one of those
+    /// voters has. The configuration key `recovery.wait_ms` does the same after a delay.
+    ///
+    /// **A write that only an absent voter has is lost, even if it was acknowledged.** Start that
+    /// node again only with an empty data directory.
+    pub fn skip_absent_voters(&self) -> Vec<ShardId> {
+        self.shared.groups.skip_absent_voters()
+    }
+
     /// Waits until this node is a member and all its groups have a leader.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Node startup: identifying the data directory, initializing an empty one, and recovering from a
 //! damaged one.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duractor_journal::{Env, JournalError, LogConfig, Member, Replication, Transport};
 
@@ -200,6 +200,8 @@ impl ClusterComponents {
         let is_known = log.log_id.is_some();
         let mut replication = Replication::new(transport);
         replication.timing = self.config.timing();
+        let wait_ms = self.config.recovery.wait_ms;
+        replication.recovery_wait = (wait_ms > 0).then(|| Duration::from_millis(wait_ms));
         let groups = self.open.open(log, self.env.clone(), replication).await?;
         // Record the log id before any peer is admitted. From then on the node can make promises
         // that it must not forget.

@@ -1,6 +1,6 @@
 //! Cluster status reporting, from one node's point of view.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
 use serde::Serialize;
@@ -96,6 +96,10 @@ pub struct GroupRow {
     pub last_index: Option<u64>,
     /// The index of the last applied entry.
     pub applied_index: Option<u64>,
+    /// The absent voters that the replica is waiting for, because this node discarded a log tail
+    /// and they may have acknowledged writes from it. See
+    /// [`Cluster::skip_absent_voters`](super::Cluster::skip_absent_voters).
+    pub waiting_for: Vec<String>,
     /// Why the replica is not working, or `None` if it is.
     pub problem: Option<String>,
 }
@@ -118,19 +122,37 @@ pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
     if let Some(reason) = shared.log_failure() {
         return Some(format!("the log has stopped and the node must be restarted: {reason}"));
     }
+    let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
+    let groups: Vec<GroupStatus> = groups.collect();
+    if let Some(reason) = waiting_for_voters(&groups) {
+        return Some(reason);
+    }
     match shared.state().phase_of(shared.me) {
         None => return Some("the cluster state has not been received yet".into()),
         Some(Phase::Joining) => return Some("the node is still catching up".into()),
         Some(Phase::Removed) => return Some("the node was removed".into()),
         Some(Phase::Joined | Phase::Leaving | Phase::Removing) => {}
     }
-    for shard in (0..shared.groups.shards()).map(ShardId) {
-        let group = shared.groups.group(shard);
-        if group.role != Role::Outside && group.leader.is_none() {
-            return Some(format!("{shard} has no leader"));
-        }
-    }
-    None
+    let leaderless =
+        groups.iter().find(|group| group.role != Role::Outside && group.leader.is_none());
+    leaderless.map(|group| format!("{} has no leader", group.shard))
+}
+
+/// Describes the absent voters that this node's recovering replicas are waiting for, if any.
+fn waiting_for_voters(groups: &[GroupStatus]) -> Option<String> {
+    let waiting = groups.iter().filter(|group| !group.waiting_for.is_empty());
+    let shards: Vec<ShardId> = waiting.clone().map(|group| group.shard).collect();
+    let absent: BTreeSet<&Member> = waiting.flat_map(|group| &group.waiting_for).collect();
+    let absent: Vec<_> = absent.iter().map(|member| format!("node {member}")).collect();
+    (!shards.is_empty()).then(|| {
+        format!(
+            "waiting for {}, which may have acknowledged writes of {} that this node discarded \
+             with its log tail; start the absent nodes, or set recovery.wait_ms to continue \
+             without those writes",
+            absent.join(", "),
+            list(&shards)
+        )
+    })
 }
 
 pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterStatus {
@@ -151,6 +173,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         changing: group.changing,
         last_index: group.last_index,
         applied_index: group.applied_index,
+        waiting_for: group.waiting_for.iter().map(ToString::to_string).collect(),
         problem: group.problem,
     });
     let groups: Vec<GroupRow> = groups.collect();

@@ -176,6 +176,13 @@ pub const KEYS: &[Key] = &[
         "How long a node must be up before it gets its leaderships back",
     ),
     key(
+        "recovery.wait_ms",
+        "0",
+        Number(0, 2_592_000_000),
+        "How long a node that discarded a log tail waits for absent voters before it risks losing \
+         writes; 0 for no limit",
+    ),
+    key(
         "log.segment_bytes",
         "67108864",
         Number(16 << 10, 1 << 30),

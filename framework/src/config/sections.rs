@@ -27,6 +27,9 @@ pub struct Config {
     pub discovery: DiscoverySection,
     /// Intervals and timeouts.
     pub timing: TimingSection,
+    /// Recovery after a crash.
+    #[serde(default)]
+    pub recovery: RecoverySection,
     /// Log settings.
     pub log: LogSection,
     /// The source of each value.
@@ -146,6 +149,17 @@ section! {
         operation_timeout_ms: u64,
         /// How long a node must be up before it gets its leaderships back.
         settle_ms: u64,
+    }
+}
+section! {
+    /// Settings for recovery after a crash.
+    #[derive(Default)]
+    #[non_exhaustive]
+    RecoverySection {
+        /// How long a replica that discarded a log tail waits for absent voters, in milliseconds.
+        /// 0 waits indefinitely. Any other value can lose acknowledged writes; see
+        /// [`Cluster::skip_absent_voters`](crate::cluster::Cluster::skip_absent_voters).
+        wait_ms: u64,
     }
 }
 section! {

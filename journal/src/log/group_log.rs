@@ -28,6 +28,7 @@ use super::{
     state::{
         apply::{Fetched, Machine, Need, Pause, Placed, fetch},
         group_state::{Group, Replica},
+        recovery_flag,
         shared::{LogContext, Task},
     },
 };
@@ -79,6 +80,28 @@ impl GroupLog {
     /// Returns the current state of the group's log.
     pub(crate) fn state(&self) -> GroupState {
         self.group.replica().state()
+    }
+
+    /// Returns whether the group may have lost acknowledged writes with a discarded tail.
+    pub(crate) fn has_recovery_flag(&self) -> bool {
+        self.group.replica().recovering
+    }
+
+    /// Records that the group has made up for the discarded tail.
+    pub(crate) async fn clear_recovery_flag(&self) {
+        let (shared, group) = (self.shared.clone(), self.group.clone());
+        let job = move || {
+            group.replica().recovering = false;
+            // After the log has stopped, the flag may belong to its next user.
+            if !shared.is_stopped()
+                && let Err(error) =
+                    recovery_flag::clear(&*shared.env.disk, shared.dir(), group.shard)
+            {
+                // The only consequence is that the recovery is repeated after a restart.
+                tracing::warn!(shard = group.shard.0, %error, "failed to remove a recovery flag");
+            }
+        };
+        self.shared.env.offload(job).await;
     }
 
     /// Appends entries that follow the last one. They can be [read](Self::read) immediately, and

@@ -9,6 +9,7 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 use super::{
     inbound, members, membership_query,
     propose::Gate,
+    recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
     status::{GroupStatus, Role},
@@ -20,7 +21,11 @@ const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Background tasks around the engine.
 impl Replica {
-    async fn enable_elections_after_lease(self: Arc<Self>) {
+    /// Enables elections once the replica has recovered and no lease can depend on it.
+    async fn enable_elections(self: Arc<Self>) {
+        if recovery_query::run(&self).await.is_err() {
+            return;
+        }
         tokio::time::sleep_until(self.vote_blocked_until).await;
         self.raft.runtime_config().elect(true);
     }
@@ -199,7 +204,7 @@ impl Actor for ReplicaActor {
         });
         let tasks = vec![
             watch.abort_handle(),
-            tokio::spawn(replica.clone().enable_elections_after_lease()).abort_handle(),
+            tokio::spawn(replica.clone().enable_elections()).abort_handle(),
             tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
             tokio::spawn(replica.proposals.clone().run(replica.raft.clone())).abort_handle(),

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteResponse,
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout},
@@ -13,6 +15,7 @@ use super::{
     checkpoint, checkpoint_receive, membership_query,
     network::stream_result,
     peers::Inbound,
+    recovery_query,
     replica::Replica,
     types::Group,
     wire::{self, AppendResult, Call, Kind, Response},
@@ -64,6 +67,9 @@ async fn append(replica: &Replica, request: &Inbound) {
                                                       replica");
     };
     replica.membership_check.observe_leader(&entries.vote);
+    if !replica.recovery.may_follow(request.from) {
+        return replica.peers.appended(request.from, request.header, seq, &None);
+    }
     if let Some(result) = take(replica, entries, request.body.len()).await {
         replica.peers.appended(request.from, request.header, seq, &result);
     }
@@ -111,6 +117,24 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
         Call::Vote(_) | Call::PreVote(_) if replica.is_vote_blocked() => Response::Rejected(
             "the replica has just restarted, and a leader's lease may still depend on it".into(),
         ),
+        Call::Vote(vote) | Call::PreVote(vote)
+            if !replica.recovery.may_vote(request.from, vote.last_log_id) =>
+        {
+            // Refuse with a regular response, because another recovering replica may be asking.
+            match recovery_query::log_end(replica).await {
+                Ok(end) => Response::Vote(VoteResponse::new(end.vote, end.last, false)),
+                Err(error) => Response::Rejected(error.to_string()),
+            }
+        }
+        Call::Transfer { .. } | Call::CheckpointBegin { .. }
+            if !replica.recovery.may_follow(request.from) =>
+        {
+            Response::Rejected("the replica is recovering from a discarded log tail".into())
+        }
+        Call::LogEnd => match recovery_query::log_end(replica).await {
+            Ok(end) => Response::LogEnd(end),
+            Err(error) => Response::Rejected(error.to_string()),
+        },
         Call::Vote(vote) => match raft.vote(vote).await {
             Ok(response) => Response::Vote(response),
             Err(error) => Response::Rejected(error.to_string()),

@@ -1,6 +1,11 @@
 //! openraft's log store: the group's part of the node's log.
 
-use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
+use std::{
+    fmt::Debug,
+    io,
+    ops::RangeBounds,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
@@ -42,6 +47,8 @@ pub(crate) struct Store {
     lease: Arc<Lease>,
     /// The last vote that this engine waited for. It is on disk, as is everything queued before it.
     promised: Option<RaftVote>,
+    /// The last vote that this engine saved, which may not be on disk yet. Shared with readers.
+    saved: Arc<Mutex<Option<RaftVote>>>,
 }
 
 impl Store {
@@ -51,7 +58,7 @@ impl Store {
         damage_reporter: DamageReporter,
         lease: Arc<Lease>,
     ) -> Self {
-        Self { log, proposals, damage_reporter, lease, promised: None }
+        Self { log, proposals, damage_reporter, lease, promised: None, saved: Arc::default() }
     }
 
     /// Returns whether a vote merely marks an already durable vote as having won its election.
@@ -158,6 +165,9 @@ impl RaftLogReader<Group> for Store {
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
+        if let Some(saved) = *self.saved.lock().unwrap_or_else(PoisonError::into_inner) {
+            return Ok(Some(saved));
+        }
         let vote = self.log.state().vote;
         vote.map(|bytes| decode_vote(&bytes).ok_or_else(|| malformed("vote"))).transpose()
     }
@@ -200,6 +210,7 @@ impl RaftLogStorage<Group> for Store {
         let (tx, rx) = oneshot::channel();
         let done = move |result| drop(tx.send(result));
         self.log.save_vote(encode_vote(vote), Box::new(done));
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::VoteNotSynced) {
             return Ok(());

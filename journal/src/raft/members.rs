@@ -91,7 +91,11 @@ pub(crate) async fn initialize(
     voters: BTreeSet<Member>,
 ) -> Result<(), JournalError> {
     match replica.raft.initialize(ids(&voters)).await {
-        Ok(()) => Ok(()),
+        Ok(()) => {
+            // A new group has nothing to recover.
+            replica.recovery.set_target(None);
+            Ok(())
+        }
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
             Err(membership_error(replica.shard, "the group is already initialized"))
         }

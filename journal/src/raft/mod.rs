@@ -21,9 +21,11 @@
 //! | `state_machine.rs` | openraft's state machine, which applies entries |
 //! | `propose.rs` | batching of pending writes into entries |
 //! | `membership_check.rs` | the check that a replica that receives no messages is still a member |
+//! | `recovery.rs` | what a replica may do after a tail of the log was discarded |
 //! | `replica.rs` | a single replica: its components, status and reads |
 //! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
 //! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
+//! | `recovery_query.rs` | the queries with which a replica recovers from a discarded tail |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
@@ -46,6 +48,8 @@ pub(crate) mod network;
 pub(crate) mod peers;
 pub(crate) mod pipeline;
 pub(crate) mod propose;
+pub(crate) mod recovery;
+pub(crate) mod recovery_query;
 pub(crate) mod registry;
 pub(crate) mod repair;
 pub(crate) mod repair_worker;

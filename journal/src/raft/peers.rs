@@ -19,7 +19,9 @@ use super::{
 };
 use crate::{
     id::ShardId,
-    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
+    transport::{
+        Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
+    },
 };
 
 /// An incoming request for a replica, or an unsolicited response.
@@ -110,6 +112,11 @@ impl Peers {
     /// Returns the currently connected peers.
     pub(crate) fn linked(&self) -> Vec<Member> {
         self.transport.peers()
+    }
+
+    /// Returns the protocol version of the session with a peer.
+    pub(crate) fn version(&self, peer: Member) -> ProtocolVersion {
+        self.transport.version(peer)
     }
 
     /// Routes a shard's requests to `inbox`, starting with the buffered ones.

@@ -19,6 +19,7 @@ use super::{
     network::Network,
     peers::Peers,
     propose::Proposals,
+    recovery::Recovery,
     repair::RepairSource,
     state_machine::Machine,
     status::{GroupStatus, Role, Timing},
@@ -54,6 +55,9 @@ pub(crate) struct Replica {
     /// Notified once all entries from before the current term have been applied.
     pub(super) term_applied: Arc<Notify>,
     pub(crate) membership_check: MembershipCheck,
+    pub(super) recovery: Recovery,
+    /// See [`Replication::recovery_wait`](super::Replication::recovery_wait).
+    pub(super) recovery_wait: Option<Duration>,
     /// The checkpoint that is being received, if any.
     pub(crate) receiving: IncomingCheckpoint,
     /// The image that is being served to a replica with damaged files, if any.
@@ -71,6 +75,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) lease_limit: Arc<LeaseLimit>,
     pub(crate) timing: Timing,
+    pub(crate) recovery_wait: Option<Duration>,
     pub(crate) damage_reporter: DamageReporter,
 }
 
@@ -108,7 +113,15 @@ fn is_sole_voter(stored: Option<StoredMembership>, me: u64) -> bool {
 
 impl Replica {
     pub(super) async fn new(parts: ReplicaParts) -> Result<Arc<Self>, ActorProcessingErr> {
-        let ReplicaParts { log, peers, proposals, lease_limit, timing, damage_reporter } = parts;
+        let ReplicaParts {
+            log,
+            peers,
+            proposals,
+            lease_limit,
+            timing,
+            recovery_wait,
+            damage_reporter,
+        } = parts;
         let shard = log.shard();
         let timeout = Duration::from_millis(timing.election_max_ms * 2);
         let me = peers.me().to_u64();
@@ -132,7 +145,9 @@ impl Replica {
         let bound = vote_blocked(&log, me);
         let promised = Duration::from_millis(if bound { timing.election_max_ms } else { 0 });
         let vote_blocked_until = Instant::now() + promised;
-        let raft = Raft::new(me, raft_config(timing, !bound)?, network, store, machine).await?;
+        let recovery = Recovery::new(log.has_recovery_flag());
+        let config = raft_config(timing, !bound && !recovery.is_active())?;
+        let raft = Raft::new(me, config, network, store, machine).await?;
         let receiving = IncomingCheckpoint::default();
         Ok(Arc::new(Self {
             shard,
@@ -146,6 +161,8 @@ impl Replica {
             votes,
             term_applied,
             membership_check: MembershipCheck::new(timing),
+            recovery,
+            recovery_wait,
             receiving,
             repair_source: RepairSource::default(),
             vote_blocked_until,
@@ -199,6 +216,10 @@ impl Replica {
         status.copied = self.lagging.copied();
         status.forgetful = self.lagging.forgetful();
         status.forgetful.retain(|member| membership.get_node(&member.to_u64()).is_some());
+        if !outside {
+            status.recovering = self.recovery.is_active();
+            status.waiting_for = self.recovery.waiting_for();
+        }
         status.problem = metrics.running_state.as_ref().err().map(ToString::to_string);
         status
     }

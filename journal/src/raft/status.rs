@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use crate::{
@@ -38,13 +39,18 @@ pub struct Replication {
     pub transport: Arc<dyn Transport>,
     /// Heartbeat and election timing.
     pub timing: Timing,
+    /// How long a [recovering](GroupStatus::recovering) replica waits for absent voters once a
+    /// quorum has responded. It then continues as after
+    /// [`skip_absent_voters`](crate::LogJournal::skip_absent_voters), which can lose acknowledged
+    /// writes. Defaults to `None`, which waits indefinitely.
+    pub recovery_wait: Option<Duration>,
 }
 
 impl Replication {
     /// Creates settings with the given transport and the default timing.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        Self { transport, timing: Timing::default() }
+        Self { transport, timing: Timing::default(), recovery_wait: None }
     }
 }
 
@@ -100,6 +106,15 @@ pub struct GroupStatus {
     /// They are caught up automatically but should be replaced, because acknowledged writes are
     /// safe only while a majority of disks keeps them.
     pub forgetful: BTreeSet<Member>,
+    /// Whether the replica is recovering from a torn or damaged log tail that its node discarded.
+    ///
+    /// The tail may have held acknowledged writes, so the replica does not help to elect a leader
+    /// that could lack them. Recovery needs a response from every voter, or from a leader that has
+    /// a quorum without this replica. It continues across restarts.
+    pub recovering: bool,
+    /// The voters whose absence keeps the replica from [recovering](Self::recovering). Start them,
+    /// or call [`skip_absent_voters`](crate::LogJournal::skip_absent_voters).
+    pub waiting_for: BTreeSet<Member>,
     /// The reason that the replica has failed, if it has. A failed replica is [`Role::Outside`]
     /// until it is restarted.
     pub problem: Option<String>,
@@ -123,6 +138,8 @@ impl GroupStatus {
             replicated: BTreeMap::new(),
             copied: BTreeMap::new(),
             forgetful: BTreeSet::new(),
+            recovering: false,
+            waiting_for: BTreeSet::new(),
             problem: None,
         }
     }

@@ -46,6 +46,7 @@ pub(crate) struct Common {
     pub(crate) proposals: Vec<Arc<Proposals>>,
     pub(crate) registry: Arc<ReplicaRegistry>,
     pub(crate) timing: Timing,
+    pub(crate) recovery_wait: Option<Duration>,
     pub(crate) damage_reporter: DamageReporter,
 }
 
@@ -101,6 +102,7 @@ impl State {
             proposals: proposals.clone(),
             lease_limit: common.registry.lease_limit.clone(),
             timing: common.timing,
+            recovery_wait: common.recovery_wait,
             damage_reporter: common.damage_reporter.clone(),
         };
         match Actor::spawn_linked(

@@ -15,8 +15,8 @@ use openraft::{
 };
 
 use super::types::{
-    Group, RaftEntry, RaftLogId, decode_membership, encode_membership, from_log_id, put_log_id,
-    put_vote, read_log_id, read_vote, to_log_id,
+    Group, RaftEntry, RaftLogId, RaftMembership, decode_membership, encode_membership, from_log_id,
+    put_log_id, put_vote, read_log_id, read_vote, to_log_id,
 };
 use crate::{
     id::{ShardId, Term},
@@ -225,6 +225,15 @@ fn read_cut(reader: &mut Reader<'_>, body: &Bytes) -> Option<GroupCut> {
     Some(GroupCut { at, epoch, members: id.map(|id| (id, bytes)) })
 }
 
+/// A replica's vote, last entry and membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LogEnd {
+    pub(crate) vote: super::types::RaftVote,
+    pub(crate) last: Option<RaftLogId>,
+    /// The newest membership in the log, committed or not. Empty if it is unknown.
+    pub(crate) members: RaftMembership,
+}
+
 /// A request between replicas, other than an append.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
@@ -237,6 +246,8 @@ pub(crate) enum Call {
         to: u64,
         last: Option<RaftLogId>,
     },
+    /// Asks how far the receiver's log reaches. Requires protocol version 2.
+    LogEnd,
     /// Asks for the index that a follower must apply before a read is linearizable.
     ReadIndex,
     /// Starts or resumes a checkpoint transfer.
@@ -295,6 +306,7 @@ impl Call {
                 put_varint(&mut out, *to);
                 put_log_id(&mut out, last.as_ref().map(from_log_id));
             }
+            Call::LogEnd => out.push(20),
             Call::ReadIndex => out.push(4),
             Call::CheckpointBegin { vote, cut } => {
                 out.push(5);
@@ -333,6 +345,7 @@ impl Call {
                 to: reader.varint()?,
                 last: read_log_id(&mut reader)?.map(to_log_id),
             },
+            20 => Call::LogEnd,
             4 => Call::ReadIndex,
             5 => Call::CheckpointBegin {
                 vote: read_vote(&mut reader)?,
@@ -379,6 +392,8 @@ pub(crate) enum Response {
     Vote(VoteResponse<Group>),
     /// The request was handled or noted.
     Done,
+    /// The end of the responder's log.
+    LogEnd(LogEnd),
     /// The entry up to which a read must wait.
     ReadIndex(Option<RaftLogId>),
     /// The cursor from which the checkpoint continues.
@@ -409,6 +424,12 @@ impl Response {
                 out.push(u8::from(response.vote_granted));
             }
             Response::Done => out.push(2),
+            Response::LogEnd(LogEnd { vote, last, members }) => {
+                out.push(20);
+                put_vote(&mut out, vote);
+                put_log_id(&mut out, last.as_ref().map(from_log_id));
+                put_bytes(&mut out, &encode_membership(members));
+            }
             Response::ReadIndex(at) => {
                 out.push(3);
                 put_log_id(&mut out, at.as_ref().map(from_log_id));
@@ -452,6 +473,11 @@ impl Response {
                 Response::Vote(VoteResponse::new(vote, last, reader.byte()? == 1))
             }
             2 => Response::Done,
+            20 => Response::LogEnd(LogEnd {
+                vote: read_vote(&mut reader)?,
+                last: read_log_id(&mut reader)?.map(to_log_id),
+                members: decode_membership(reader.bytes()?)?,
+            }),
             3 => Response::ReadIndex(read_log_id(&mut reader)?.map(to_log_id)),
             4 => Response::Cursor(body.slice_ref(reader.bytes()?)),
             5 => Response::Installed(read_vote(&mut reader)?),
@@ -487,6 +513,22 @@ mod tests {
             decode_append(ShardId(0), &body.into())
         };
         assert!(read(Position::MAX_INDEX).is_some() && read(Position::MAX_INDEX + 1).is_none());
+    }
+
+    #[test]
+    fn log_end_messages_match_golden_bytes() {
+        assert_eq!(Call::LogEnd.encode(), [20]);
+        assert!(matches!(Call::decode(&Bytes::from_static(&[20])), Some(Call::LogEnd)));
+
+        let end = LogEnd {
+            vote: crate::raft::types::RaftVote::new_committed(3, 7),
+            last: Some(to_log_id(LogId { term: 2, index: 300 })),
+            members: RaftMembership::new_with_defaults(vec![[7].into()], []),
+        };
+        let bytes = [20, 3, 7, 1, 0xad, 2, 2, 5, 1, 1, 7, 1, 7];
+        assert_eq!(Response::LogEnd(end.clone()).encode(), bytes);
+        let decoded = Response::decode(&Bytes::copy_from_slice(&bytes));
+        assert!(matches!(decoded, Some(Response::LogEnd(decoded)) if decoded == end));
     }
 
     #[test]

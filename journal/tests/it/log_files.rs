@@ -180,7 +180,10 @@ async fn replay(journal: &LogJournal, key: &str) -> Result<Vec<Vec<u8>>, Journal
 }
 
 async fn probe(dir: &Path) -> Probe {
-    Probe::open(config(dir), env()).await.expect("the log opens")
+    let mut config = config(dir);
+    // The golden bytes must not depend on timing.
+    config.idle_mark_ms = None;
+    Probe::open(config, env()).await.expect("the log opens")
 }
 
 /// Writes memberships, votes, claims, appends to two entities, a deletion and a sealed file. The

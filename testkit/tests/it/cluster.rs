@@ -25,7 +25,16 @@ fn invariants_hold() {
     }
     println!("{sum:?}");
     assert!(sum.acked > 3_000 && sum.checked > 10_000, "{sum:?}");
-    for kind in ["crash", "kill", "cut", "freeze", "disk_replaced", "frames_lost"] {
+    for kind in [
+        "crash",
+        "kill",
+        "cut",
+        "freeze",
+        "disk_replaced",
+        "frames_lost",
+        "tails_torn",
+        "tail_damaged",
+    ] {
         assert!(sum.faults.contains_key(kind), "{kind} was never injected: {sum:?}");
     }
 }

@@ -45,6 +45,11 @@ pub trait Groups: Journal {
         replicas: BTreeSet<Member>,
     ) -> BoxFuture<'_, Result<(), JournalError>>;
 
+    /// See [`LogJournal::skip_absent_voters`]. Does nothing if replicas never wait for them.
+    fn skip_absent_voters(&self) -> Vec<ShardId> {
+        Vec::new()
+    }
+
     /// See [`LogJournal::log_id`]. Returns `None` if the journal has no id to record.
     fn log_id(&self) -> Option<u64> {
         None
@@ -101,6 +106,10 @@ impl Groups for LogJournal {
         replicas: BTreeSet<Member>,
     ) -> BoxFuture<'_, Result<(), JournalError>> {
         Box::pin(LogJournal::catch_up(self, shard, replicas))
+    }
+
+    fn skip_absent_voters(&self) -> Vec<ShardId> {
+        LogJournal::skip_absent_voters(self)
     }
 
     fn log_id(&self) -> Option<u64> {

@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     Delete = 2,
     /// The installation of a new writer epoch, which is the frame's term.
     Claim = 3,
-    /// A marker that everything before it is durable, written on graceful shutdown.
+    /// A marker that everything before it is durable, written when no group commit follows.
     Mark = 4,
     /// The last frame of a segment, or of the events of a sealed file.
     End = 5,

@@ -7,6 +7,7 @@
 //! 0000000000000001-0000000000000006.g2.sealed
 //!                               segments 1 to 6 merged: frames sorted by entity, then an index
 //!                               (see `sealed`); generation g2 replaces g1
+//! shard-3.recovering            empty; shard 3 may have lost writes (see `recovery_flag`)
 //! *.tmp                         under construction; removed when the log is opened
 //! ```
 //! Every file starts with a 64-byte header:

@@ -9,20 +9,20 @@
 //! - If one has a `flush` greater than `end`, the data at `end` was durable before that frame was
 //!   written but no longer verifies. This is corruption. Truncating would lose committed records,
 //!   so opening the log fails.
-//! - If there are none, or only frames of the group commit that covers `end`, this is a torn tail
-//!   that was never acknowledged. It is zeroed so that a leftover frame cannot chain to a later
-//!   one. If the zeros are lost too, the chain rule detects the leftover: a frame must belong to
-//!   the group commit of the preceding frame, or start a new one. The writer starts with a marker
-//!   frame, so no new group commit starts where the torn one did.
+//! - If there are none, or only frames of the group commit that covers `end`, this is treated as a
+//!   torn tail. It is zeroed so that a leftover frame cannot chain to a later one. If the zeros are
+//!   lost too, the chain rule detects the leftover: a frame must belong to the group commit of the
+//!   preceding frame, or start a new one. The writer starts with a marker frame, so no new group
+//!   commit starts where the torn one did.
 //!
-//! A final entry that lacks some of its writes was never acknowledged either, and is discarded with
-//! the torn tail.
+//! A final entry that lacks some of its writes is discarded with the torn tail.
 //!
 //! A frame that has a valid checksum but is not recognized was written by a later release. Opening
 //! the log fails in that case too.
 //!
 //! Corruption in the last group commit before a crash looks like a torn tail, because no later
-//! frame proves that it was durable. After a graceful shutdown, a marker frame provides that proof.
+//! frame proves that it was durable. A marker frame provides that proof once the log has been idle
+//! briefly or has shut down gracefully. Without it, the discarded tail may have been acknowledged.
 
 use std::{io, path::Path};
 
@@ -31,10 +31,12 @@ use bytes::Bytes;
 use crate::{
     disk::DiskFile,
     error::JournalError,
-    id::ShardId,
+    id::{Position, ShardId, Term},
     log::format::{
         entry::LogId,
-        frame::{HEADER_BYTES, Header, Kind, claimed, claimed_bytes, is_of_later_release, verify},
+        frame::{
+            HEADER_BYTES, Header, Kind, claimed, claimed_bytes, is_of_later_release, stamp, verify,
+        },
         layout::FILE_HEADER_BYTES,
         markers::{Applied, Begin, Carried, decode_applied, decode_begin, decode_carried},
     },
@@ -72,8 +74,10 @@ pub(crate) struct Scanned {
     pub complete: bool,
     /// Offset at which the last group commit starts.
     pub last_commit: u64,
-    /// Number of torn tail bytes that were zeroed.
+    /// Length of the torn tail after `end`, which must be [zeroed](zero_tail).
     pub torn: u64,
+    /// Whether the torn tail could instead be a damaged group commit that was acknowledged.
+    pub may_be_acknowledged: bool,
 }
 
 impl Scanned {
@@ -126,6 +130,7 @@ pub(crate) fn scan(
         last_commit: FILE_HEADER_BYTES,
         complete: false,
         torn: 0,
+        may_be_acknowledged: false,
     };
     let mut open = None;
     while !scanned.complete {
@@ -167,7 +172,7 @@ pub(crate) fn scan(
         scanned.end = entry.offset;
         scanned.last_commit = scanned.last_commit.min(entry.offset);
     }
-    scanned.torn = zero_tail(&mut window, scanned.end)?;
+    measure_tail(&mut window, salt, &mut scanned)?;
     Ok(scanned)
 }
 
@@ -277,31 +282,41 @@ fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u
     Ok(None)
 }
 
-/// Zeroes any data after `end` and returns its length.
-fn zero_tail(window: &mut Window<'_>, end: u64) -> Result<u64, JournalError> {
+/// Measures the data after the end of the log.
+///
+/// A torn or damaged marker and a flipped bit in unwritten space cannot have been acknowledged.
+/// They have at most one non-zero byte that a marker would not have, whereas any other frame has
+/// several: it differs in its checksum, length and kind.
+fn measure_tail(
+    window: &mut Window<'_>,
+    salt: u64,
+    scanned: &mut Scanned,
+) -> Result<(), JournalError> {
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::LeftoverTail) {
-        return Ok(0);
+        return Ok(());
     }
-    let mut last = None;
-    let mut at = end;
-    while let Some(next) = window.next_nonzero(at)? {
-        last = Some(next);
-        at = next + 1;
+    let end = scanned.end;
+    let (kind, shard, position, term) = (Kind::Mark, ShardId(0), Position::ZERO, Term(0));
+    let mut mark = [0; HEADER_BYTES];
+    stamp(&mut mark, salt, end, Header { len: 0, flush: end as u32, kind, shard, position, term });
+    let mut foreign = 0_u64;
+    while let Some(at) = window.next_nonzero(end + scanned.torn)? {
+        foreign += u64::from(window.at_least(at, 1)?.first() != mark.get((at - end) as usize));
+        scanned.torn = at + 1 - end;
     }
-    let Some(last) = last else { return Ok(0) };
-    let torn = last + 1 - end;
-    let zeros = vec![0; WINDOW_BYTES];
-    let mut offset = end;
-    while offset <= last {
-        let n = zeros.len().min((last + 1 - offset) as usize);
-        window
-            .file
-            .write_at(offset, &zeros[..n])
-            .map_err(|e| JournalError::io("zeroing the torn tail of", window.path, &e))?;
-        offset += n as u64;
+    scanned.may_be_acknowledged = foreign > 1;
+    Ok(())
+}
+
+/// Overwrites the torn tail with zeros.
+pub(crate) fn zero_tail(file: &dyn DiskFile, scanned: &Scanned) -> io::Result<()> {
+    let end = scanned.end + scanned.torn;
+    let zeros = vec![0; WINDOW_BYTES.min(scanned.torn as usize)];
+    for offset in (scanned.end..end).step_by(WINDOW_BYTES) {
+        file.write_at(offset, &zeros[..zeros.len().min((end - offset) as usize)])?;
     }
-    Ok(torn)
+    Ok(())
 }
 
 /// A sliding read window over a file.

@@ -61,6 +61,8 @@ pub(crate) struct Replica {
     /// The newest durable marker, and the newest one that is staged for writing.
     pub marked: Marked,
     pub staged: Marked,
+    /// Whether the group's [recovery flag](super::recovery_flag) is set.
+    pub recovering: bool,
 }
 
 /// A marker that is about to be written: its frame payload and the state that it records.

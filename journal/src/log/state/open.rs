@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use super::{options::LogConfig, recover::Recovered, shared::SharedLock};
+use super::{options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock};
 use crate::{
     disk::{Disk, create_dir_durably},
     env::Env,
@@ -22,7 +22,7 @@ use crate::{
         segment::{
             active::Live,
             file_set::Files,
-            scan::{Scanned, Tail, scan},
+            scan::{Scanned, Tail, scan, zero_tail},
             sealed::Sealed,
         },
     },
@@ -67,7 +67,14 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
             ),
         });
     }
-    let found = list(disk, dir, &meta)?;
+    let names = disk.list(dir).map_err(|e| JournalError::read(dir, &e))?;
+    let group = |shard| {
+        let mut group = Recovered::default();
+        group.replica.recovering = recovery_flag::is_set(&names, ShardId(shard));
+        group
+    };
+    let groups = (0..meta.shards).map(group).collect();
+    let found = list(disk, dir, names, &meta)?;
     // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {
         return Err(JournalError::corrupt(dir, 0, "the log's segments are missing"));
@@ -80,7 +87,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         active: None,
         spare: None,
         next_segment: found.next_segment,
-        groups: (0..meta.shards).map(|_| Recovered::default()).collect(),
+        groups,
     };
     read(disk, found.files, &mut opened)?;
     Ok(opened)
@@ -125,8 +132,12 @@ enum FoundFile {
     Segment(Live),
 }
 
-fn list(disk: &dyn Disk, dir: &Path, meta: &Meta) -> Result<ValidFiles, JournalError> {
-    let names = disk.list(dir).map_err(|e| JournalError::read(dir, &e))?;
+fn list(
+    disk: &dyn Disk,
+    dir: &Path,
+    names: Vec<String>,
+    meta: &Meta,
+) -> Result<ValidFiles, JournalError> {
     let (mut files, mut stale) = (Vec::new(), Vec::new());
     for name in names {
         match parse_name(&name) {
@@ -242,6 +253,7 @@ fn read(disk: &dyn Disk, found: Vec<FoundFile>, opened: &mut Opened) -> Result<(
     while let Some((file, scanned)) = files.pop() {
         match (file, scanned) {
             (FoundFile::Segment(segment), Some(scanned)) => {
+                opened.discard_tail(disk, &segment, &scanned)?;
                 if scanned.is_empty() && opened.active.is_some() {
                     opened.take_spare(disk, segment)?;
                 } else {
@@ -274,7 +286,43 @@ fn settle(live: &Live, scanned: &Scanned) -> io::Result<()> {
     live.file.sync_data()
 }
 
+/// Returns whether the groups must assume that they have lost acknowledged writes.
+fn needs_recovery(scanned: &Scanned) -> bool {
+    #[cfg(feature = "planted")]
+    if crate::planted::is(crate::planted::Planted::TailForgotten)
+        || crate::planted::is(crate::planted::Planted::CutAtDamage)
+    {
+        return false;
+    }
+    scanned.may_be_acknowledged
+}
+
 impl Opened {
+    /// Zeroes a segment's torn tail, if any, after recording that the groups must recover from it.
+    fn discard_tail(
+        &mut self,
+        disk: &dyn Disk,
+        live: &Live,
+        scanned: &Scanned,
+    ) -> Result<(), JournalError> {
+        if needs_recovery(scanned) {
+            let flagged = recovery_flag::set_all(disk, &self.dir, self.meta.shards);
+            flagged.map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },
+                _ => JournalError::io("creating recovery flags in", &self.dir, &error),
+            })?;
+            self.groups.iter_mut().for_each(|group| group.replica.recovering = true);
+            tracing::warn!(
+                path = %live.path.display(),
+                at = scanned.end,
+                bytes = scanned.torn,
+                "discarded a tail of the log that is torn or damaged"
+            );
+        }
+        zero_tail(&*live.file, scanned)
+            .map_err(|e| JournalError::io("zeroing the torn tail of", &live.path, &e))
+    }
+
     fn take_sealed(&mut self, sealed: Sealed) -> Result<Arc<Sealed>, JournalError> {
         for row in &sealed.shards {
             self.group(&sealed.path, row.shard)?.sealed(row);
@@ -290,14 +338,6 @@ impl Opened {
         scanned: Scanned,
         sealed: bool,
     ) -> Result<Arc<Live>, JournalError> {
-        if scanned.torn > 0 {
-            tracing::warn!(
-                path = %live.path.display(),
-                at = scanned.end,
-                bytes = scanned.torn,
-                "truncated a torn tail of the log; its writes were never acknowledged"
-            );
-        }
         settle(&live, &scanned).map_err(|e| JournalError::io("syncing", &live.path, &e))?;
         live.written.store(scanned.end, Ordering::Release);
         for (shard, item) in scanned.items {

@@ -62,6 +62,13 @@ pub struct LogConfig {
     /// A repair of damaged files always gets at least one chunk of about 256 KiB per second, and
     /// other copies are delayed accordingly.
     pub copy_bytes_per_s: u64,
+    /// How long the log is idle before it writes a durability mark, in milliseconds. Defaults to
+    /// 100. On a slow disk the log waits longer, up to 2 seconds.
+    ///
+    /// The mark costs one fsync. Once it is written, damage to the last writes is reported as
+    /// corruption instead of being discarded as a torn tail. With `None`, marks are written only
+    /// when the log is opened or closed.
+    pub idle_mark_ms: Option<u64>,
 }
 
 impl LogConfig {
@@ -81,6 +88,7 @@ impl LogConfig {
             unsealed_segments: 4,
             recent_bytes: 32 << 20,
             copy_bytes_per_s: 0,
+            idle_mark_ms: Some(100),
         }
     }
 }

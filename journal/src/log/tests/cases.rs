@@ -63,7 +63,7 @@ async fn applying_costs_no_fsync() {
         let first = if index == 1 { vec![self::entry(1, 0, Vec::new())] } else { Vec::new() };
         group.apply(&first.into_iter().chain([entry]).collect::<Vec<_>>()).await.unwrap();
     }
-    assert_eq!(disk.syncs() - before, 19);
+    assert_eq!(disk.syncs() - before, 19 + 1, "only the applied membership gets a durability mark");
 }
 
 /// After a crash, the applied position is the one recorded by the last group commit.

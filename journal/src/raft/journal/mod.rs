@@ -200,6 +200,19 @@ impl LogJournal {
         self.registry.changes()
     }
 
+    /// Lets this node's [recovering](GroupStatus::recovering) replicas continue without the voters
+    /// that they are [waiting for](GroupStatus::waiting_for). Returns the shards affected.
+    ///
+    /// Each replica continues as soon as a quorum responds, and keeps every write that one of those
+    /// voters has. **A write that only an absent voter has is lost, even if it was acknowledged.**
+    /// If that voter had applied the write, replace its disk instead of starting it again.
+    pub fn skip_absent_voters(&self) -> Vec<ShardId> {
+        let skip = |shard: &ShardId| {
+            self.registry.replica(*shard).is_some_and(|replica| replica.recovery.skip_absent())
+        };
+        (0..self.shards()).map(ShardId).filter(skip).collect()
+    }
+
     /// Changes a group's membership. Must be called on the leader.
     ///
     /// New voters catch up before they vote, and the change is complete when this returns. It uses

@@ -114,6 +114,7 @@ impl LogJournal {
             proposals: proposals.clone(),
             registry: registry.clone(),
             timing: replication.timing,
+            recovery_wait: replication.recovery_wait,
             damage_reporter: damage_reporter.clone(),
         };
         let started = Actor::spawn(None, Supervisor, Arc::new(common)).await;

@@ -2,6 +2,7 @@
 //! membership.
 
 mod cases;
+mod recovery;
 mod storage_suite;
 
 use std::{
@@ -43,6 +44,8 @@ struct Net {
     full: Mutex<bool>,
     /// Whether append responses are dropped.
     drop_append_responses: Mutex<bool>,
+    /// Whether sessions use the first protocol version.
+    v1: Mutex<bool>,
 }
 
 struct TestTransport {
@@ -52,7 +55,10 @@ struct TestTransport {
 
 impl Transport for TestTransport {
     fn version(&self, _: Member) -> ProtocolVersion {
-        ProtocolVersion::CURRENT
+        match *self.net.v1.lock().expect("lock") {
+            true => ProtocolVersion::V1,
+            false => ProtocolVersion::CURRENT,
+        }
     }
 
     fn me(&self) -> Member {

@@ -43,10 +43,14 @@ pub(crate) enum Fault {
     Replace,
     /// A node's disk is corrupted.
     Damage,
+    /// All nodes, or most of them, lose power in the middle of a write.
+    TearTails,
+    /// The last write of a killed node is corrupted, and the nodes that also have it return last.
+    DamageTail,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 20] = [
+    pub(crate) const ALL: [Fault; 22] = [
         Fault::Crash,
         Fault::Kill,
         Fault::CrashMany,
@@ -67,6 +71,8 @@ impl Fault {
         Fault::Move,
         Fault::Replace,
         Fault::Damage,
+        Fault::TearTails,
+        Fault::DamageTail,
     ];
 
     /// Returns the name used in the summary.
@@ -92,11 +98,16 @@ impl Fault {
             Fault::Move => "move",
             Fault::Replace => "disk_replaced",
             Fault::Damage => "disk_damaged",
+            Fault::TearTails => "tails_torn",
+            Fault::DamageTail => "tail_damaged",
         }
     }
 
     /// Returns whether the membership task injects this fault. Such faults run one at a time.
     pub(crate) fn is_membership_fault(self) -> bool {
-        matches!(self, Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage)
+        matches!(
+            self,
+            Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage | Fault::DamageTail
+        )
     }
 }

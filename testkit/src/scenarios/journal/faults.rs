@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{
     fault_kind::Fault,
+    tails,
     world::{Process, World},
 };
 use crate::simulator::{
@@ -128,7 +129,8 @@ async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
         Fault::Stall => faults::stall(world, node, rng.fork()),
         Fault::FailSync => faults::fail_sync(world, node, rng),
         Fault::Maintain => maintain(world, node),
-        Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage => {}
+        Fault::TearTails => tails::tear(world, node, rng),
+        Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage | Fault::DamageTail => {}
     }
 }
 

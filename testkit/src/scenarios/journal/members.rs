@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::{
     Planted,
     fault_kind::Fault,
+    tails,
     world::{Process, World},
 };
 use crate::simulator::{faults, network::Stop, rng::Rng};
@@ -73,6 +74,10 @@ pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
             Fault::Damage => {
                 let node = NodeId(1 + rng.below(u64::from(world.plan.nodes)) as u32);
                 damage(&world, &mut members, node, &mut rng).await;
+            }
+            Fault::DamageTail => {
+                let node = faults::any(&world, &mut rng);
+                damage_tail(&world, &mut members, node, &mut rng).await;
             }
             _ => {}
         }
@@ -148,6 +153,28 @@ async fn damage(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &m
     if faults::corrupt_log(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
         replace(world, members, node).await;
     }
+}
+
+/// Corrupts a node's last write, and waits until the node has recovered or has been replaced. Until
+/// then, the write may be on fewer disks than a quorum.
+async fn damage_tail(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &mut Rng) {
+    make_expendable(world, members, node).await;
+    tails::damage(world, node, rng).await;
+    let member = world.node(node).member();
+    let is_recovered = |process: Arc<Process>| {
+        let mut voted = members.voters.iter().filter(|(_, voters)| voters.contains(&member));
+        voted.all(|(shard, _)| {
+            let group = process.subject.group(*shard);
+            group.role != Role::Outside && !group.recovering
+        })
+    };
+    while !world.node(node).is_corrupted() {
+        if world.process(node).is_some_and(is_recovered) || world.notes().violation.is_some() {
+            return;
+        }
+        sleep(Duration::from_millis(40)).await;
+    }
+    replace(world, members, node).await;
 }
 
 fn leader(world: &World, shard: ShardId) -> Option<Arc<Process>> {

@@ -20,6 +20,7 @@
 //! | `subject` | the journal under test |
 //! | `world`, `owner` | the nodes; the shard writers on each node |
 //! | `clients` | the workload |
+//! | `tails` | torn and corrupted log tails |
 //! | `faults`, `members` | fault scheduling; membership changes |
 //! | `settle` | the final phase of a run |
 
@@ -35,6 +36,7 @@ mod plan;
 mod planted;
 mod settle;
 mod subject;
+mod tails;
 mod world;
 
 use std::{sync::Arc, time::Duration};

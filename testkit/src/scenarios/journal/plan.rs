@@ -79,6 +79,7 @@ fn log(rng: &mut Rng) -> LogConfig {
     log.compact_at_percent = 1 + rng.below(60) as u8;
     log.cached_heads = rng.index(100);
     log.unsealed_segments = 1 + rng.index(4);
+    log.idle_mark_ms = Some([5, 100, 100][rng.index(3)]);
     log
 }
 

@@ -31,11 +31,13 @@ pub enum Planted {
     ForgetRequests,
     /// Entries that Raft has purged are treated as deleted events when their segment is sealed.
     PurgeRetained,
+    /// A replica votes as usual after discarding a log tail that it may have acknowledged.
+    TailForgotten,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Planted; 12] = [
+    pub const ALL: [Planted; 13] = [
         Planted::AckBeforeFsync,
         Planted::VoteNotSynced,
         Planted::PromiseForgotten,
@@ -48,6 +50,7 @@ impl Planted {
         Planted::HalfCheckpoint,
         Planted::ForgetRequests,
         Planted::PurgeRetained,
+        Planted::TailForgotten,
     ];
 
     /// Returns the command-line name.
@@ -66,6 +69,7 @@ impl Planted {
             Planted::HalfCheckpoint => "half-checkpoint",
             Planted::ForgetRequests => "forget-requests",
             Planted::PurgeRetained => "purge-retained",
+            Planted::TailForgotten => "tail-forgotten",
         }
     }
 
@@ -85,8 +89,8 @@ impl Planted {
     /// Returns the faults that expose the bug. Other random faults are injected as well.
     pub(super) fn needs(self) -> &'static [Fault] {
         use Fault::{
-            Crash, CrashAtAck, CrashLoop, Cut, Damage, Freeze, Kill, LeaderAlone, LongDowntime,
-            Maintain, Replace, Stall, Transfer, TwoVotes,
+            Crash, CrashAtAck, CrashLoop, Cut, Damage, DamageTail, Freeze, Kill, LeaderAlone,
+            LongDowntime, Maintain, Replace, Stall, Transfer, TwoVotes,
         };
         match self {
             Planted::AckBeforeFsync => &[CrashAtAck, Stall],
@@ -100,6 +104,7 @@ impl Planted {
             Planted::HalfCheckpoint => &[LongDowntime, CrashLoop, Maintain, Maintain],
             Planted::ForgetRequests => &[Cut, Kill, Transfer],
             Planted::PurgeRetained => &[Maintain, Maintain],
+            Planted::TailForgotten => &[DamageTail],
         }
     }
 
@@ -129,6 +134,7 @@ pub(super) fn plant(bug: Option<Planted>) {
         Some(Planted::HalfCheckpoint) => Some(Inside::HalfCheckpoint),
         Some(Planted::ForgetRequests) => Some(Inside::DedupForgotten),
         Some(Planted::PurgeRetained) => Some(Inside::PurgeRetained),
+        Some(Planted::TailForgotten) => Some(Inside::TailForgotten),
         Some(Planted::AckBeforeFsync | Planted::WipedDisk) | None => None,
     });
 }

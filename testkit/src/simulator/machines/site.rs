@@ -14,7 +14,7 @@ use duractor::{
     cluster::{Cluster, ClusterComponents, ClusterError, balance::Rules, discovery::Fixed},
     config::Loader,
 };
-use duractor_journal::NodeId;
+use duractor_journal::{NodeId, ShardId};
 use tokio::{
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout},
@@ -298,8 +298,23 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
                 format!("S: node {} failed to open its journal: {error}", process.node),
             );
         }
+        if let ClusterError::TimedOut { .. } = &error {
+            stop_waiting_for(site, process.node);
+        }
         site.start_failed();
         sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Acts as the operator when a node has lost its disk and cannot rejoin: replicas that discarded a
+/// log tail may be waiting for that disk, and the node needs them in order to be admitted.
+fn stop_waiting_for<S: Site>(site: &Arc<S>, lost: NodeId) {
+    for cluster in site.processes().iter().filter_map(|process| process.up().cluster) {
+        let groups = cluster.groups();
+        let mut absent = (0..groups.shards()).flat_map(|n| groups.group(ShardId(n)).waiting_for);
+        if absent.all(|member| member.node == lost) {
+            cluster.skip_absent_voters();
+        }
     }
 }
 

@@ -4,6 +4,9 @@
 //! Every segment starts with the carried-over state of each group, and the groups' applied
 //! positions piggyback on group commits. Entries that do not fit wait for disk space. Markers, and
 //! votes of groups with no waiting entries, continue to be written to the space reserved for them.
+//!
+//! A group commit is proven durable by the next one. If none follows soon, the writer writes a
+//! durability mark instead.
 
 mod install;
 
@@ -17,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use super::preallocate::{PreallocatedSegments, RETRY};
@@ -46,6 +49,12 @@ const MAX_TASKS: usize = 8192;
 const MAX_COMMIT_BYTES: usize = 4 << 20;
 /// How long a group commit waits for sealing: a fraction of the heartbeat interval.
 const SEALING_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// A write that arrives during a durability mark waits for it. To keep that rare on a slow disk,
+/// the log must have been idle for this many times the duration of the last group commit.
+const IDLE_COMMITS: u32 = 10;
+/// The limit for that extension of the idle time.
+const MAX_IDLE_EXTENSION: Duration = Duration::from_secs(2);
 
 /// A buffered write and its completion callback.
 enum Staged {
@@ -86,6 +95,11 @@ pub(crate) struct Writer {
     carried: bool,
     buffer: Vec<u8>,
     staged: Vec<Staged>,
+    /// When to write a durability mark, if nothing proves the last group commit durable yet.
+    mark_at: Option<Instant>,
+    /// Whether the buffer has a vote or membership whose older copy may be removed by sealing.
+    /// Recovery could not restore those, so they get a durability mark before they are relied on.
+    supersedes_state: bool,
     closed: bool,
 }
 
@@ -108,6 +122,8 @@ impl Writer {
             carried: false,
             buffer: Vec::new(),
             staged: Vec::new(),
+            mark_at: None,
+            supersedes_state: false,
             closed: false,
         };
         writer.publish_space();
@@ -127,23 +143,32 @@ impl Writer {
                 self.perform(task);
             }
             self.commit();
+            self.mark_if_idle();
         }
         self.shared.stop(State::Closed);
         self.reject_all(&JournalError::Closed);
         self.shared.wake_all();
     }
 
-    /// Waits for tasks, putting parked ones first. Returns `false` if the queue is closed.
+    /// Writes a durability mark if one is due.
+    fn mark_if_idle(&mut self) {
+        if self.mark_at.take_if(|at| *at <= Instant::now()).is_some()
+            && !self.shared.is_stopped()
+            && let Err(error) = self.mark_end()
+        {
+            self.fail(&error);
+        }
+    }
+
+    /// Waits for tasks, putting parked ones first, or until a retry or a durability mark is due.
+    /// Returns `false` if the queue is closed.
     async fn take_tasks(&mut self) -> bool {
         let mut taken = Vec::new();
-        let more = if self.parked.is_empty() {
-            self.queue.recv_many(&mut taken, MAX_TASKS).await > 0
-        } else {
-            tokio::select! {
-                biased;
-                count = self.queue.recv_many(&mut taken, MAX_TASKS) => count > 0,
-                () = sleep(RETRY) => true,
-            }
+        let retry_at = (!self.parked.is_empty()).then(|| Instant::now() + RETRY);
+        let received = self.queue.recv_many(&mut taken, MAX_TASKS);
+        let more = match retry_at.into_iter().chain(self.mark_at).min() {
+            Some(due) => timeout_at(due, received).await != Ok(0),
+            None => received.await > 0,
         };
         self.tasks.extend(self.parked.drain(..).chain(taken));
         more
@@ -377,6 +402,7 @@ impl Writer {
     fn stage_carried(&mut self, carried: Vec<(ShardId, Vec<u8>, Mark<()>)>) {
         for (shard, frame, mark) in carried {
             self.shared.group(shard).replica().stage(&mark);
+            self.supersedes_state = true;
             self.push_frame(Kind::Group, shard, Position::ZERO, Term(0), &frame);
             self.staged.push(Staged::Marked { shard, marked: mark.marked });
         }
@@ -401,6 +427,7 @@ impl Writer {
             }
             replica.stage(&mark);
             drop(replica);
+            self.supersedes_state |= mark.payload.membership.is_some();
             self.push_frame(Kind::Applied, group.shard, Position::ZERO, Term(0), &frame);
             self.staged.push(Staged::Marked { shard: group.shard, marked: mark.marked });
         }
@@ -416,7 +443,7 @@ impl Writer {
             self.marks();
         }
         if !self.buffer.is_empty()
-            && let Err(error) = self.write_buffer()
+            && let Err(error) = self.write_commit()
         {
             return self.fail(&error);
         }
@@ -437,6 +464,20 @@ impl Writer {
             }
         }
         self.staged = staged;
+    }
+
+    /// Writes the buffer as a group commit, and writes or schedules its durability mark.
+    fn write_commit(&mut self) -> io::Result<()> {
+        let began = Instant::now();
+        self.write_buffer()?;
+        let Some(idle_ms) = self.shared.config.idle_mark_ms else { return Ok(()) };
+        if std::mem::take(&mut self.supersedes_state) {
+            return self.mark_end();
+        }
+        let now = Instant::now();
+        let extension = ((now - began) * IDLE_COMMITS).min(MAX_IDLE_EXTENSION);
+        self.mark_at = now.checked_add(Duration::from_millis(idle_ms).max(extension));
+        Ok(())
     }
 
     /// Records that a staged write is durable.
@@ -574,6 +615,7 @@ impl Writer {
     /// Writes a marker stating that all earlier data is durable, so that recovery can distinguish
     /// corruption from a torn tail.
     fn mark_end(&mut self) -> io::Result<()> {
+        self.mark_at = None;
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::LeftoverTail) {
             return Ok(());

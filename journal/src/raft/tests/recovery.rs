@@ -1,0 +1,379 @@
+//! Tests of recovery from a torn or damaged log tail.
+
+use std::{ops::Range, path::PathBuf};
+
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::{
+    disk::crash::Keep,
+    log::{
+        format::frame::{self, HEADER_BYTES, Header},
+        node_log::NodeLog,
+    },
+    raft::peers::StreamEvent,
+};
+
+/// Longer than any election or recovery, in virtual time.
+const LONG: Duration = Duration::from_secs(10);
+
+fn segment() -> PathBuf {
+    "/log/0000000000000001.log".into()
+}
+
+/// Returns the byte ranges and headers of the frames on a disk.
+fn frames(disk: &CrashDisk) -> Vec<(Range<usize>, Header)> {
+    let (bytes, mut at, mut found) = (disk.read(&segment()), 64, Vec::new());
+    while let Some(header) = frame::claimed(&bytes[at..]) {
+        found.push((at..at + header.frame_bytes(), header));
+        at += header.frame_bytes();
+    }
+    found
+}
+
+fn last_frame(disk: &CrashDisk, kind: frame::Kind) -> Range<usize> {
+    frames(disk).into_iter().rfind(|(_, header)| header.kind == kind).expect("such a frame").0
+}
+
+fn edit(disk: &CrashDisk, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = disk.read(&segment());
+    change(&mut bytes);
+    disk.put(&segment(), bytes);
+}
+
+fn flip(disk: &CrashDisk, at: usize) {
+    edit(disk, |bytes| bytes[at] ^= 4);
+}
+
+/// Flips a bit of the last event.
+fn flip_write(disk: &CrashDisk) {
+    flip(disk, last_frame(disk, frame::Kind::Batch).end - 1);
+}
+
+/// Leaves the start of an unacknowledged write at the end of the log.
+fn tear(disk: &CrashDisk) {
+    let end = frames(disk).last().expect("a frame").0.end;
+    edit(disk, |bytes| bytes[end..end + 10].fill(0xab));
+}
+
+/// Nodes that can be killed and started again. They are numbered from 1.
+struct Nodes {
+    net: Arc<Net>,
+    disks: BTreeMap<u32, CrashDisk>,
+    running: BTreeMap<u32, Arc<LogJournal>>,
+    recovery_wait: Option<Duration>,
+}
+
+impl Nodes {
+    /// Starts a group that is led by `leader` and has the event "a".
+    async fn new(count: u32, leader: u32) -> (Self, Term) {
+        let disks = (1..=count).map(|n| (n, CrashDisk::default())).collect();
+        let (net, running) = Default::default();
+        let mut nodes = Self { net, disks, running, recovery_wait: None };
+        for n in 1..=count {
+            nodes.start(n).await;
+        }
+        let node = &nodes.running[&leader];
+        node.initialize(SHARD, (1..=count).map(member).collect()).await.expect("a new group");
+        let epoch = timeout(LONG, claimed(node, SHARD)).await.expect("the first candidate wins");
+        node.append(batch(epoch, 0, "a")).await.expect("appended");
+        nodes.expect(&["a"]).await;
+        (nodes, epoch)
+    }
+
+    /// Stops node 3, writes "b" to nodes 1 and 2, waits for `idle`, and kills them.
+    async fn with_write_on_two(leader: u32, idle: Duration) -> Self {
+        let (mut nodes, epoch) = Self::new(3, leader).await;
+        nodes.kill(3);
+        nodes.running[&leader].append(batch(epoch, 1, "b")).await.expect("acknowledged");
+        sleep(idle).await;
+        nodes.kill(1);
+        nodes.kill(2);
+        nodes
+    }
+
+    async fn try_start(&mut self, n: u32) -> Result<(), JournalError> {
+        self.net.cut.lock().expect("lock").remove(&member(n));
+        let transport = TestTransport { me: member(n), net: self.net.clone() };
+        let mut replication = Replication::new(Arc::new(transport));
+        replication.recovery_wait = self.recovery_wait;
+        let env = env(&self.disks[&n], n.into());
+        let node = LogJournal::open_replicated(config(Path::new("/log")), env, replication).await?;
+        self.running.insert(n, node);
+        Ok(())
+    }
+
+    async fn start(&mut self, n: u32) {
+        self.try_start(n).await.expect("opens");
+    }
+
+    fn kill(&mut self, n: u32) {
+        self.net.cut.lock().expect("lock").insert(member(n));
+        self.disks.insert(n, self.disks[&n].after_crash(Keep::Nothing));
+        self.running.remove(&n);
+    }
+
+    /// Checks that no leader emerges, because node 1 is waiting for `absent`.
+    async fn expect_waiting_for(&self, absent: u32) {
+        sleep(LONG).await;
+        for node in self.running.values() {
+            assert_eq!(node.group(SHARD).leader, None);
+        }
+        let status = self.running[&1].group(SHARD);
+        assert_eq!((status.recovering, status.waiting_for), (true, [member(absent)].into()));
+    }
+
+    /// Checks that every running node recovers and serves exactly these events.
+    async fn expect(&self, events: &[&'static str]) {
+        for (n, node) in &self.running {
+            let served = async {
+                while node.barrier(SHARD).await.is_err() || node.group(SHARD).recovering {
+                    sleep(Duration::from_millis(20)).await;
+                }
+            };
+            let served = timeout(LONG, served).await;
+            assert!(served.is_ok(), "node {n}: {:?}", node.group(SHARD));
+            assert_eq!(payloads(node).await, events, "node {n}");
+            let names = self.disks[n].names();
+            assert!(!names.iter().any(|name| name.ends_with(".recovering")), "{names:?}");
+        }
+    }
+}
+
+/// Cause: nothing proved that the last group commit was durable until the next write or shutdown.
+/// Consequence: node 1 discarded a damaged write as a torn tail and elected a leader with node 3,
+/// which erased the write from node 2 as well. Fix: an idle log writes a durability mark.
+#[tokio::test(start_paused = true)]
+async fn damage_after_idle_time_is_reported_and_the_write_survives() {
+    let mut nodes = Nodes::with_write_on_two(1, Duration::from_secs(3)).await;
+    flip_write(&nodes.disks[&1]);
+    let started = nodes.try_start(1).await;
+    assert!(matches!(started, Err(JournalError::Corrupt(_))), "{started:?}");
+    nodes.start(3).await;
+    sleep(LONG).await;
+    nodes.start(2).await;
+    nodes.expect(&["a", "b"]).await;
+}
+
+/// The same without time for the mark, for a former leader and a former follower, for each part of
+/// the group commit, and with both protocol versions.
+#[tokio::test(start_paused = true)]
+async fn damaged_write_survives_without_a_mark() {
+    let damages: [fn(&CrashDisk); 5] = [
+        flip_write,
+        |disk| flip(disk, last_frame(disk, frame::Kind::Batch).start),
+        |disk| flip(disk, last_frame(disk, frame::Kind::Batch).start + 6),
+        |disk| flip(disk, last_frame(disk, frame::Kind::Entry).start + 12),
+        |disk| {
+            let entry = last_frame(disk, frame::Kind::Entry);
+            edit(disk, |bytes| bytes[entry].fill(0));
+        },
+    ];
+    for (n, damage) in (0..).zip(damages) {
+        let mut nodes = Nodes::with_write_on_two(1 + n % 2, Duration::ZERO).await;
+        *nodes.net.v1.lock().expect("lock") = n >= 3;
+        damage(&nodes.disks[&1]);
+        nodes.start(1).await;
+        nodes.start(3).await;
+        nodes.expect_waiting_for(2).await;
+        nodes.start(2).await;
+        nodes.expect(&["a", "b"]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn doubt_survives_kills_and_graceful_shutdowns() {
+    let mut nodes = Nodes::with_write_on_two(2, Duration::ZERO).await;
+    flip_write(&nodes.disks[&1]);
+    nodes.start(1).await;
+    nodes.kill(1);
+    nodes.start(1).await;
+    nodes.running[&1].shutdown().await;
+    nodes.kill(1);
+    nodes.start(1).await;
+    nodes.start(3).await;
+    nodes.expect_waiting_for(2).await;
+    nodes.start(2).await;
+    nodes.expect(&["a", "b"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_with_torn_tails_everywhere_recovers_unattended() {
+    for v1 in [false, true] {
+        let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
+        *nodes.net.v1.lock().expect("lock") = v1;
+        flip_write(&nodes.disks[&1]);
+        tear(&nodes.disks[&2]);
+        tear(&nodes.disks[&3]);
+        nodes.net.sent.lock().expect("lock").clear();
+        for n in 1..=3 {
+            nodes.start(n).await;
+        }
+        nodes.expect(&["a", "b"]).await;
+        let is_new = |(_, frame): &(Priority, Bytes)| {
+            let (header, body) = wire::parse(frame.clone()).expect("well-formed");
+            header.kind == Kind::Call && matches!(Call::decode(&body), Some(Call::LogEnd))
+        };
+        assert_eq!(nodes.net.sent.lock().expect("lock").iter().any(is_new), !v1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sole_voter_continues_after_a_torn_tail() {
+    let (mut nodes, _) = Nodes::new(1, 1).await;
+    nodes.kill(1);
+    tear(&nodes.disks[&1]);
+    nodes.start(1).await;
+    nodes.expect(&["a"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_with_a_quorum_makes_absent_voters_irrelevant() {
+    let (mut nodes, epoch) = Nodes::new(5, 2).await;
+    nodes.kill(5);
+    nodes.running[&2].append(batch(epoch, 1, "b")).await.expect("appended");
+    settle().await;
+    nodes.kill(1);
+    flip_write(&nodes.disks[&1]);
+    sleep(Duration::from_secs(1)).await;
+    nodes.start(1).await;
+    nodes.expect(&["a", "b"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn override_keeps_the_writes_of_voters_that_are_present() {
+    for (present, absent, events) in [(2, 3, &["a", "b"][..]), (3, 2, &["a"])] {
+        let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
+        flip_write(&nodes.disks[&1]);
+        nodes.start(1).await;
+        nodes.start(present).await;
+        nodes.expect_waiting_for(absent).await;
+        assert_eq!(nodes.running[&present].skip_absent_voters(), []);
+        assert_eq!(nodes.running[&1].skip_absent_voters(), [SHARD]);
+        nodes.expect(events).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_wait_begins_when_a_quorum_responds() {
+    let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
+    flip_write(&nodes.disks[&1]);
+    nodes.recovery_wait = Some(LONG * 3 / 2);
+    nodes.start(1).await;
+    sleep(LONG * 2).await;
+    nodes.start(3).await;
+    nodes.expect_waiting_for(2).await;
+    nodes.expect(&["a"]).await;
+}
+
+/// Node 1 votes for node 2 and loses the record. It must then neither vote for node 3 in that term
+/// nor follow a leader of an earlier one.
+#[tokio::test(start_paused = true)]
+async fn lost_vote_is_not_given_again() {
+    let (mut nodes, _) = Nodes::new(3, 3).await;
+    let last = nodes.running[&1].replica(SHARD).expect("runs").log.state().last;
+    let request = |candidate| {
+        let vote = RaftVote::new(9, member(candidate).to_u64());
+        let mut request = VoteRequest::new(vote, last.map(crate::raft::types::to_log_id));
+        request.leadership_transfer = true;
+        request
+    };
+    nodes.kill(3);
+    for n in [2, 1] {
+        let replica = nodes.running[&n].replica(SHARD).expect("runs");
+        assert!(replica.raft.vote(request(2)).await.expect("responds").vote_granted);
+        nodes.kill(n);
+    }
+    flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);
+    nodes.start(1).await;
+
+    let (outsider, _wanted) =
+        Peers::new(Arc::new(TestTransport { me: member(9), net: nodes.net.clone() }), 1);
+    let is_granted = async || {
+        let response = outsider.call(member(1), SHARD, &Call::Vote(request(3)), LONG).await;
+        let Ok(Response::Vote(response)) = response else { panic!("{response:?}") };
+        response.vote_granted
+    };
+    let is_followed = async || {
+        let (mut stream, mut events) = outsider.open_stream(member(1), SHARD);
+        let vote = RaftVote::new_committed(8, member(3).to_u64());
+        let (prev_log_id, leader_commit, entries) = (None, None, Vec::new());
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id, leader_commit, entries };
+        stream.send_empty(&heartbeat).expect("sent");
+        let response = timeout(LONG, events.recv()).await.expect("responds");
+        matches!(response, Some(StreamEvent::Appended(_, Some(Ok(_)))))
+    };
+    sleep(Duration::from_secs(1)).await;
+    assert!(!is_granted().await && !is_followed().await, "while the others are absent");
+
+    // Keep the term from advancing, which would hide a forgotten vote.
+    for n in [2, 3] {
+        nodes.start(n).await;
+    }
+    let no_elections = async {
+        while nodes.running[&1].group(SHARD).recovering {
+            for replica in [2, 3].iter().filter_map(|n| nodes.running[n].replica(SHARD).ok()) {
+                replica.raft.runtime_config().elect(false);
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(LONG, no_elections).await.expect("node 1 recovers");
+    assert_eq!(nodes.running[&1].group(SHARD).term, Term(9));
+    assert!(!is_granted().await && !is_followed().await, "after the recovery");
+}
+
+/// Flips each byte of the last group commit, of the mark after it, and of the space after that.
+#[tokio::test(start_paused = true)]
+async fn every_flip_in_the_tail_is_reported_flagged_or_harmless() {
+    let mut config = config(Path::new("/log"));
+    (config.shards, config.segment_bytes) = (2, 16 << 10);
+    let disk = CrashDisk::default();
+    let journal = LogJournal::open(config.clone(), env(&disk, 1)).await.expect("opens");
+    let shard = batch(Term(0), 0, "").entity.shard(2);
+    let epoch = claimed(&journal, shard).await;
+    for expected in 0..2 {
+        journal.append(batch(epoch, expected, "x")).await.expect("appended");
+    }
+    let unmarked = disk.copy(Keep::Nothing);
+    sleep(Duration::from_secs(1)).await;
+    let (marked, syncs) = (disk.copy(Keep::Nothing), disk.syncs());
+    sleep(LONG).await;
+    assert_eq!(disk.syncs(), syncs, "one mark is enough");
+
+    let (last, header) = frames(&unmarked).pop().expect("a frame");
+    let (commit, mark) = (header.flush as usize..last.end, last_frame(&marked, frame::Kind::Mark));
+    assert_eq!(mark.start, commit.end);
+    let flags = async |disk: &CrashDisk, at| {
+        let disk = disk.copy(Keep::Nothing);
+        flip(&disk, at);
+        let (log, _) = NodeLog::open(config.clone(), env(&disk, 2)).await?;
+        Ok::<_, JournalError>([0, 1].map(|n| log.group(ShardId(n)).has_recovery_flag()))
+    };
+    for at in commit {
+        assert_eq!(flags(&unmarked, at).await.expect("opens"), [true; 2], "byte {at}");
+        assert!(matches!(flags(&marked, at).await, Err(JournalError::Corrupt(_))), "byte {at}");
+    }
+    for at in mark.start..mark.end + 2 * HEADER_BYTES {
+        assert_eq!(flags(&marked, at).await.expect("opens"), [false; 2], "byte {at}");
+    }
+}
+
+/// Sealing removes the older copies of a group's vote and membership, so the newest copy must never
+/// be in a tail that could be discarded.
+#[tokio::test(start_paused = true)]
+async fn carried_state_is_marked_at_once() {
+    let disk = CrashDisk::default();
+    let config = config(Path::new("/log"));
+    let journal = LogJournal::open(config.clone(), env(&disk, 1)).await.expect("opens");
+    journal.append(batch(claimed(&journal, SHARD).await, 0, "a")).await.expect("appended");
+    journal.maintain().await.expect("sealed");
+    let (disk, next) = (disk.after_crash(Keep::Nothing), Path::new("/log/0000000000000002.log"));
+    let mut bytes = disk.read(next);
+    assert_eq!(frame::claimed(&bytes[64..]).map(|header| header.kind), Some(frame::Kind::Group));
+    bytes[64 + HEADER_BYTES] ^= 4;
+    disk.put(next, bytes);
+    let opened = NodeLog::open(config, env(&disk, 2)).await.map(drop);
+    assert!(matches!(opened, Err(JournalError::Corrupt(_))), "{opened:?}");
+}
