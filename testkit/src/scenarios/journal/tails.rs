@@ -58,6 +58,12 @@ pub(super) async fn damage(world: &Arc<World>, victim: NodeId, rng: &mut Rng) {
     let election_ms = world.plan.timing.election_max_ms;
     world.stop(behind, Stop::Killed);
     sleep(Duration::from_millis(rng.below(3 * election_ms))).await;
+    // Usually strike right after an acknowledgement, while the write has no durability mark.
+    let acked = || world.notes().history.acked();
+    let (before, wait_ms) = (acked(), if rng.chance(0.8) { 3 * election_ms } else { 0 });
+    for _ in (0..wait_ms).take_while(|_| acked() == before) {
+        sleep(Duration::from_millis(1)).await;
+    }
     for id in world.nodes.keys() {
         world.stop(*id, Stop::Killed);
     }
