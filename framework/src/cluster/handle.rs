@@ -310,7 +310,7 @@ impl Cluster {
     }
 
     /// Lets this node's replicas continue without the absent voters that they are [waiting
-    /// for](super::GroupRow::waiting_for), and returns the shards affected. Call it on every node
+    /// for](super::status::GroupRow::waiting_for), and returns the shards affected. Call it on every node
     /// that reports waiting.
     ///
     /// A node that discards a torn or damaged log tail at startup cannot tell whether it had
