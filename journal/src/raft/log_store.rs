@@ -1,6 +1,11 @@
 //! openraft's log store: the group's part of the node's log.
 
-use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
+use std::{
+    fmt::Debug,
+    io,
+    ops::RangeBounds,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
@@ -42,6 +47,8 @@ pub(crate) struct Store {
     lease: Arc<Lease>,
     /// The last vote that this engine waited for. It is on disk, as is everything queued before it.
     promised: Option<RaftVote>,
+    /// The last vote that this engine saved, which may not be on disk yet. Shared with readers.
+    saved: Arc<Mutex<Option<RaftVote>>>,
 }
 
 impl Store {
@@ -51,7 +58,7 @@ impl Store {
         damage_reporter: DamageReporter,
         lease: Arc<Lease>,
     ) -> Self {
-        Self { log, proposals, damage_reporter, lease, promised: None }
+        Self { log, proposals, damage_reporter, lease, promised: None, saved: Arc::default() }
     }
 
     /// Returns whether a vote merely marks an already durable vote as having won its election.
@@ -64,6 +71,10 @@ impl Store {
         // Once a vote is saved, the engine considers everything that it appended earlier to be
         // durable.
         vote.committed && promised && self.log.durable() == self.log.state().last
+    }
+
+    fn first_unpurged(&self) -> u64 {
+        self.log.state().purged.map_or(0, |id| id.index + 1)
     }
 
     /// Reads as many of these entries as fit in one message.
@@ -127,7 +138,8 @@ impl RaftLogReader<Group> for Store {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        let (mut from, to) = bounds(&range);
+        let (from, to) = bounds(&range);
+        let mut from = from.max(self.first_unpurged());
         let mut all = Vec::new();
         while from < to {
             let entries = self.read(from, to).await?;
@@ -143,10 +155,19 @@ impl RaftLogReader<Group> for Store {
         start: u64,
         end: u64,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read(start, end).await
+        match self.read(start, end).await {
+            // Only replication tasks call this, and the engine may purge entries that a closing
+            // task is about to read. An error would stop the engine, whereas the task treats an
+            // empty result as a heartbeat.
+            Err(_) if start < self.first_unpurged() => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
+        if let Some(saved) = *self.saved.lock().unwrap_or_else(PoisonError::into_inner) {
+            return Ok(Some(saved));
+        }
         let vote = self.log.state().vote;
         vote.map(|bytes| decode_vote(&bytes).ok_or_else(|| malformed("vote"))).transpose()
     }
@@ -189,6 +210,7 @@ impl RaftLogStorage<Group> for Store {
         let (tx, rx) = oneshot::channel();
         let done = move |result| drop(tx.send(result));
         self.log.save_vote(encode_vote(vote), Box::new(done));
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::VoteNotSynced) {
             return Ok(());

@@ -3,6 +3,8 @@
 
 mod cases;
 mod golden;
+mod recovery;
+mod storage_suite;
 mod suspend;
 
 use std::{
@@ -44,6 +46,8 @@ struct Net {
     full: Mutex<bool>,
     /// Whether append responses are dropped.
     drop_append_responses: Mutex<bool>,
+    /// Whether sessions use the first protocol version.
+    v1: Mutex<bool>,
 }
 
 struct TestTransport {
@@ -53,7 +57,10 @@ struct TestTransport {
 
 impl Transport for TestTransport {
     fn version(&self, _: Member) -> ProtocolVersion {
-        ProtocolVersion::CURRENT
+        match *self.net.v1.lock().expect("lock") {
+            true => ProtocolVersion::V1,
+            false => ProtocolVersion::CURRENT,
+        }
     }
 
     fn me(&self) -> Member {
