@@ -178,6 +178,8 @@ macro_rules! journal_contract_cases {
             tail_under_concurrent_writers
             a_slow_tail_misses_nothing
             tail_misses_only_deleted_events
+            tail_never_gives_deleted_events
+            a_lagging_tail_skips_events_deleted_meanwhile
             shutdown_finishes_what_was_taken
             after_shutdown_everything_is_closed
             everything_is_there_after_reopening

@@ -15,6 +15,7 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     record::{AppendBatch, EventRecord, Limits},
+    scrub::ScrubStatus,
     transport::Member,
 };
 
@@ -304,6 +305,9 @@ pub trait Journal: Send + Sync + 'static {
 
     /// Returns an entity's events in order, excluding deleted ones. The stream is empty if the
     /// entity has no events.
+    ///
+    /// A replay reflects one moment between the call and its first chunk. A later deletion does not
+    /// affect it, because the events that it returns must not have a gap.
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks;
 
     /// Returns the entity's highest sequence number and the sequence number up to which its events
@@ -339,8 +343,16 @@ pub trait Journal: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>>;
 
     /// Streams a shard's records after position `after`, once each and in commit order. The stream
-    /// waits for new records and ends when the journal shuts down. Deleted events may be missing.
+    /// waits for new records and ends when the journal shuts down.
+    ///
+    /// Deleted events are skipped: a chunk has no event whose deletion completed before that chunk
+    /// was requested, even if the stream was created earlier.
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks;
+
+    /// Returns the status of the journal's background scrub, or `None` if it has none.
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        None
+    }
 
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
     /// with [`JournalError::Closed`].

@@ -9,6 +9,7 @@
 //! | `wait`, `buggify` | waiting for a condition; forcing rare code paths in simulations |
 //! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
 //! | [`error`] | errors, and whether a failed write may have taken effect |
+//! | `scrub` | the [status](ScrubStatus) of the background scrub |
 //! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail |
 //! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
@@ -41,6 +42,7 @@ pub mod memory;
 pub mod planted;
 pub mod raft;
 pub mod record;
+mod scrub;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;
@@ -62,6 +64,7 @@ pub use log::{LogConfig, LogUsage};
 pub use memory::MemoryJournal;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
+pub use scrub::ScrubStatus;
 pub use transport::{Member, NodeId, Transport};
 
 // Former names.

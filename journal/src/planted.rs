@@ -50,3 +50,26 @@ pub fn plant(bug: Option<Planted>) {
 pub(crate) fn is(bug: Planted) -> bool {
     PLANTED.get() == Some(bug)
 }
+
+/// A deliberate bug in the scrub.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scrub {
+    /// The index of a sealed file is not verified.
+    SkipsIndex,
+    /// A digest reflects deletions that were applied after its cut.
+    IgnoresCut,
+}
+
+thread_local! {
+    static IN_SCRUB: Cell<Option<Scrub>> = const { Cell::new(None) };
+}
+
+/// Plants a bug in the scrub on this thread, or removes it if `bug` is `None`.
+pub fn plant_in_scrub(bug: Option<Scrub>) {
+    IN_SCRUB.set(bug);
+}
+
+pub(crate) fn is_in_scrub(bug: Scrub) -> bool {
+    IN_SCRUB.get() == Some(bug)
+}

@@ -176,6 +176,8 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         ))
     }));
     problems.extend(forgetful);
+    let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
+    problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
     problems.extend(shared.problems());
     ClusterStatus {
         me: shared.me.to_string(),

@@ -218,6 +218,18 @@ pub const KEYS: &[Key] = &[
         Number(1 << 10, 48 << 20),
         "Maximum size of one batch in bytes",
     ),
+    key(
+        "scrub.interval_ms",
+        "86400000",
+        Number(0, 31_536_000_000),
+        "Pause between two passes of the background scrub; 0 disables it",
+    ),
+    key(
+        "scrub.bytes_per_s",
+        "8388608",
+        Number(0, 16 << 30),
+        "Rate limit for the scrub's reads, in bytes per second; 0 for no limit",
+    ),
 ];
 
 impl Key {

@@ -29,6 +29,9 @@ pub struct Config {
     pub timing: TimingSection,
     /// Log settings.
     pub log: LogSection,
+    /// Settings of the background scrub.
+    #[serde(default)]
+    pub scrub: ScrubSection,
     /// The source of each value.
     #[serde(skip)]
     pub(super) origins: BTreeMap<String, String>,
@@ -171,6 +174,24 @@ section! {
     }
 }
 
+section! {
+    /// Settings of the background scrub. See [`LogConfig::scrub_interval_ms`].
+    #[non_exhaustive]
+    ScrubSection {
+        /// The pause between two passes, in milliseconds. 0 disables the scrub.
+        interval_ms: u64,
+        /// The rate limit for its reads, in bytes per second. 0 means no limit.
+        bytes_per_s: u64,
+    }
+}
+
+impl Default for ScrubSection {
+    fn default() -> Self {
+        let log = LogConfig::new("");
+        Self { interval_ms: log.scrub_interval_ms, bytes_per_s: log.scrub_bytes_per_s }
+    }
+}
+
 impl Config {
     /// Returns this node's number.
     #[must_use]
@@ -206,6 +227,8 @@ impl Config {
         log.cached_heads = self.log.cached_heads;
         log.unsealed_segments = self.log.unsealed_segments;
         log.copy_bytes_per_s = self.log.copy_bytes_per_s;
+        log.scrub_interval_ms = self.scrub.interval_ms;
+        log.scrub_bytes_per_s = self.scrub.bytes_per_s;
         log
     }
 

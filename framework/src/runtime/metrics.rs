@@ -4,7 +4,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use duractor_journal::ShardId;
+use duractor_journal::{ScrubStatus, ShardId};
 use metrics::{Label, counter, gauge};
 
 use crate::{
@@ -35,6 +35,9 @@ fn record<'a>(shared: &NodeContext, kinds: impl Iterator<Item = &'a dyn DynRegis
     let shortage = shared.journal.shortage(ShardId(0));
     let full = shortage.is_some_and(|shortage| shortage.is_disk_full());
     gauge!("duractor_disk_full", labels.clone()).set(f64::from(full));
+    if let Some(scrub) = shared.journal.scrub_status() {
+        record_scrub(&scrub, &labels);
+    }
     // Entities are not used as labels, because their cardinality is unbounded.
     let mut hottest = 0;
     for load in shared.load.shards() {
@@ -48,5 +51,17 @@ fn record<'a>(shared: &NodeContext, kinds: impl Iterator<Item = &'a dyn DynRegis
         let mut labels = labels.clone();
         labels.push(Label::new("kind", kind.name()));
         gauge!("duractor_entities_active", labels).set(kind.active() as f64);
+    }
+}
+
+fn record_scrub(scrub: &ScrubStatus, labels: &[Label]) {
+    counter!("duractor_scrub_verified_bytes_total", labels.to_vec()).absolute(scrub.verified_bytes);
+    counter!("duractor_scrub_shards_compared_total", labels.to_vec()).absolute(scrub.compared);
+    counter!("duractor_scrub_shards_skipped_total", labels.to_vec()).absolute(scrub.skipped);
+    counter!("duractor_scrub_damage_found_total", labels.to_vec()).absolute(scrub.found);
+    gauge!("duractor_scrub_damage_unrepaired", labels.to_vec()).set(scrub.unrepaired.len() as f64);
+    if let Some(at) = scrub.last_pass {
+        let seconds = (at.0 / 1_000) as f64;
+        gauge!("duractor_scrub_last_pass_timestamp_seconds", labels.to_vec()).set(seconds);
     }
 }

@@ -170,6 +170,58 @@ pub async fn tail_misses_only_deleted_events<P: Provider>(provider: &P) {
     }
 }
 
+/// A tail never yields a deleted event, whether the event and its deletion are recent or have been
+/// through maintenance or a restart.
+pub async fn tail_never_gives_deleted_events<P: Provider>(provider: &P) {
+    let mut kit = Kit::open(provider).await;
+    let ids = kit.entities_in_shard(ShardId(0), 3);
+    for id in &ids {
+        kit.append(id, 0, 4).await;
+        kit.append(id, 4, 4).await;
+    }
+    let mut markers = Vec::new();
+    // These deletions end within a batch, at the end of one, and at the end of the stream.
+    for to in [2, 4, 7, 8] {
+        let mut tails = vec![kit.tail(ShardId(0), Position::ZERO)];
+        kit.delete(&ids[1], Seq(to)).await;
+        for step in 0..3 {
+            kit.assert_numbered(&ids[1], to + 1, 8).await;
+            let mut expected = Vec::new();
+            for id in &ids {
+                expected.extend(kit.read(id, ReplayRange::ALL).await);
+            }
+            expected.extend_from_slice(&markers);
+            tails.push(kit.tail(ShardId(0), Position::ZERO));
+            for mut tail in tails.drain(..) {
+                let given = tail.take(expected.len()).await;
+                assert_eq!(given, expected, "step {step} after deleting up to {to}");
+            }
+            match step {
+                0 => kit.maintain().await,
+                1 if P::PERSISTS => kit.reopen().await,
+                _ => {}
+            }
+        }
+        // The next deletion must also be found behind other writes.
+        let marker = &kit.entities_in_shard(ShardId(0), 4)[3];
+        kit.append(marker, markers.len() as u64, 1).await;
+        markers = kit.read(marker, ReplayRange::ALL).await;
+    }
+}
+
+/// A tail that lags behind skips the events that were deleted since it returned its last chunk.
+pub async fn a_lagging_tail_skips_events_deleted_meanwhile<P: Provider>(provider: &P) {
+    let kit = Kit::open(provider).await;
+    let id = entity("a");
+    kit.fill(&id, 1_000).await;
+    let mut tail = kit.journal().tail(kit.shard(&id), Position::ZERO);
+    tail.next().await.expect("a live tail").expect("a readable chunk");
+    kit.append(&id, 1_000, 3).await;
+    kit.delete(&id, Seq(1_002)).await;
+    let chunk = tail.next().await.expect("a live tail").expect("a readable chunk");
+    assert_eq!(chunk.iter().map(|record| record.seq).collect::<Vec<_>>(), [Seq(1_003)]);
+}
+
 /// Batches that were accepted before shutdown are committed, and a tail yields a gapless prefix of
 /// them before it ends.
 pub async fn shutdown_finishes_what_was_taken<P: Provider>(provider: &P) {

@@ -123,6 +123,12 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Asks the system to drop its cached copy of a range, so that the next read checks what is on
+    /// the disk. Unsynced data is kept. Does nothing if that is not supported.
+    fn evict(&self, offset: u64, len: u64) {
+        let _ = (offset, len);
+    }
+
     /// Writes all of `data` at `offset`, extending the file with zeros if it is shorter.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 

@@ -127,6 +127,15 @@ impl DiskFile for File {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict(&self, offset: u64, len: u64) {
+        use rustix::fs::{Advice, fadvise};
+        if let Some(len) = std::num::NonZeroU64::new(len) {
+            // If this fails, the next read is served from the cache.
+            let _ = fadvise(self, offset, Some(len), Advice::DontNeed);
+        }
+    }
+
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.write_all_at(data, offset)
     }

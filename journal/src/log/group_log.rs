@@ -15,7 +15,10 @@ use super::{
         codec::Name,
         entry::{Body, Entry, LogId},
     },
-    read::checkpoint_source::Image,
+    read::{
+        checkpoint_source::Image,
+        digest::{Digest, digest},
+    },
     segment::{
         active::Live,
         checkpoint_receiver::{CheckpointReceiver, Destination, Staged},
@@ -412,6 +415,19 @@ impl GroupLog {
     /// configured rate limit. Call it once per chunk.
     pub(crate) fn rate_limit_delay(&self, bytes: usize) -> Duration {
         self.shared.copying.turn(bytes)
+    }
+
+    /// Returns the [`digest`] of a range as of a locally applied entry, and how long to wait before
+    /// the next one to stay within the scrub's rate limit.
+    pub(crate) async fn digest(
+        &self,
+        index: u64,
+        from: Bytes,
+    ) -> Result<(Digest, Duration), JournalError> {
+        let (files, shard) = (self.shared.files.now(), self.group.shard);
+        let read = self.shared.env.offload(move || digest(&files, shard, index, &from)).await;
+        let (digest, bytes) = read.unwrap_or(Err(JournalError::Closed))?;
+        Ok((digest, self.shared.scrubbing.turn(bytes)))
     }
 
     /// Returns the entities that have deleted events, as of the last applied entry.

@@ -25,6 +25,7 @@
 //! | `state` | recovery at startup, applying entries, and the shared state of an open log |
 //! | `write` | the group-commit writer and background maintenance |
 //! | `streams` | replay and tail as streams |
+//! | `file_scrub` | the scrub's throttled verification of the files |
 //! | `group_log`, `node_log` | one group's part of the log; the log as a whole |
 //! | `probe` | a test interface to the log (feature `contract`) |
 //!
@@ -39,6 +40,7 @@ pub(crate) mod state;
 pub(crate) mod streams;
 pub(crate) mod write;
 
+pub(crate) mod file_scrub;
 pub(crate) mod group_log;
 pub(crate) mod node_log;
 

@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use super::write::maintenance::LogRequest;
 use super::{
+    file_scrub::FileScrub,
     group_log::GroupLog,
     read::{
         listing::entities_after,
@@ -164,6 +165,11 @@ impl NodeLog {
         GroupLog::new(self.shared.clone(), shard, self.queue.clone())
     }
 
+    /// Returns the scrub's handle to the files.
+    pub(crate) fn file_scrub(&self) -> FileScrub {
+        FileScrub::new(self.shared.clone(), self.queue.clone())
+    }
+
     /// Returns whether no group had an entry, a vote or anything applied when the log was opened.
     pub(crate) fn is_fresh(&self) -> bool {
         self.fresh
@@ -224,8 +230,8 @@ impl NodeLog {
         worked.await.map_err(|_| stop_error())?
     }
 
-    /// Scrubs the log: reads and verifies every byte that it relies on, to find damage before the
-    /// data is needed. Returns the number of frames. Writes and reads continue meanwhile.
+    /// Verifies every byte that the log relies on, at full speed and without repairing anything.
+    /// Returns the number of frames. Writes and reads continue meanwhile.
     ///
     /// # Errors
     ///

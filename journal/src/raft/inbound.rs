@@ -140,6 +140,7 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
         Call::CheckpointEnd { vote, at } => {
             checkpoint_receive::end(replica, request.from, vote, at).await
         }
+        Call::Digest(asked) => super::compare::reply(&replica.log, asked).await,
         Call::RepairBegin => checkpoint::cut(&replica.log).map_or_else(
             || Response::Rejected("no entries have been applied yet".into()),
             Response::Cut,

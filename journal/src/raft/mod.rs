@@ -8,6 +8,7 @@
 //! | `status.rs` | the public status of a group |
 //! | `runtime.rs` | a deterministic, Tokio-based runtime for openraft |
 //! | `types.rs` | conversions between openraft's types and ours |
+//! | `digest_wire.rs` | the messages that compare replicas |
 //! | `wire.rs` | the encoding of messages between replicas |
 //! | `peers.rs` | requests and responses over the transport |
 //! | `lease.rs` | the leader lease: how long a leader can be sure that there is no other |
@@ -24,16 +25,20 @@
 //! | `replica.rs` | a single replica: its components, status and reads |
 //! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
 //! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
+//! | `compare.rs` | comparison of a replica's contents with those of the others |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
 //! | `supervisor.rs` | the supervisor of a node's replicas |
 //! | `repair_worker.rs` | the worker that replaces files reported as damaged |
+//! | `scrub.rs` | the background scrub, which verifies files and compares replicas |
 //! | `journal/` | `LogJournal`, the journal implementation built on all of these |
 
 pub(crate) mod actor;
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_receive;
+pub(crate) mod compare;
+pub(crate) mod digest_wire;
 pub(crate) mod inbound;
 pub(crate) mod journal;
 pub(crate) mod lagging;
@@ -51,6 +56,7 @@ pub(crate) mod repair;
 pub(crate) mod repair_worker;
 pub(crate) mod replica;
 pub(crate) mod runtime;
+pub(crate) mod scrub;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 pub(crate) mod supervisor;

@@ -18,6 +18,7 @@ use super::types::{
     Group, RaftEntry, RaftLogId, decode_membership, encode_membership, from_log_id, put_log_id,
     put_vote, read_log_id, read_vote, to_log_id,
 };
+use super::digest_wire::{DIGEST, DigestRequest, DigestResponse};
 use crate::{
     id::{ShardId, Term},
     log::format::{
@@ -254,6 +255,8 @@ pub(crate) enum Call {
         vote: super::types::RaftVote,
         at: LogId,
     },
+    /// Asks for the digest of a range of the shard.
+    Digest(DigestRequest),
     /// Asks for the current cut of the shard, to repair the requester's damaged files.
     RepairBegin,
     /// Asks for the chunk after `cursor` of the image that is cut at `at`.
@@ -296,6 +299,7 @@ impl Call {
                 put_log_id(&mut out, last.as_ref().map(from_log_id));
             }
             Call::ReadIndex => out.push(4),
+            Call::Digest(request) => request.put(&mut out),
             Call::CheckpointBegin { vote, cut } => {
                 out.push(5);
                 put_vote(&mut out, vote);
@@ -334,6 +338,7 @@ impl Call {
                 last: read_log_id(&mut reader)?.map(to_log_id),
             },
             4 => Call::ReadIndex,
+            DIGEST => Call::Digest(DigestRequest::read(&mut reader)?),
             5 => Call::CheckpointBegin {
                 vote: read_vote(&mut reader)?,
                 cut: read_cut(&mut reader, body)?,
@@ -387,6 +392,8 @@ pub(crate) enum Response {
     Installed(super::types::RaftVote),
     /// The cut of the shard's image for a repair.
     Cut(GroupCut),
+    /// The digest of a range of the shard.
+    Digest(DigestResponse),
     /// A chunk for a repair, or `None` at the end.
     Chunk(Option<Bytes>),
     /// The request was rejected, possibly temporarily, for the given reason.
@@ -409,6 +416,7 @@ impl Response {
                 out.push(u8::from(response.vote_granted));
             }
             Response::Done => out.push(2),
+            Response::Digest(response) => response.put(&mut out),
             Response::ReadIndex(at) => {
                 out.push(3);
                 put_log_id(&mut out, at.as_ref().map(from_log_id));
@@ -452,6 +460,7 @@ impl Response {
                 Response::Vote(VoteResponse::new(vote, last, reader.byte()? == 1))
             }
             2 => Response::Done,
+            DIGEST => Response::Digest(DigestResponse::read(&mut reader)?),
             3 => Response::ReadIndex(read_log_id(&mut reader)?.map(to_log_id)),
             4 => Response::Cursor(body.slice_ref(reader.bytes()?)),
             5 => Response::Installed(read_vote(&mut reader)?),

@@ -1,7 +1,7 @@
 //! A short, deterministic run of every consistency scenario, and a check that every planted bug is
 //! detected. The `sim` binary runs any number of seeds.
 
-use duractor_testkit::consistency::{Planted, Report, Scenario};
+use duractor_testkit::consistency::{Planted, Report, Scenario, flips::scrub};
 
 use crate::pages::seed_budget;
 
@@ -86,5 +86,14 @@ fn every_planted_bug_is_found() {
             println!("{} by {}: {found:?}", bug.name(), scenario.name());
             assert!(found.is_some(), "{bug:?} was not found by {scenario:?}");
         }
+    }
+}
+
+#[test]
+fn every_bug_in_the_scrub_is_found() {
+    for bug in scrub::Planted::ALL {
+        let mut seeds = 0..seed_budget(bug.name(), "flips");
+        let found = seeds.find_map(|seed| scrub::run(seed, Some(*bug), false).violation);
+        assert!(found.is_some(), "{bug:?} was not found");
     }
 }

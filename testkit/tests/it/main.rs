@@ -19,6 +19,7 @@ mod nodes;
 mod outside;
 mod pages;
 mod projection;
+mod scrub;
 mod sim;
 mod stage;
 mod tools;

@@ -219,6 +219,8 @@ fn bugs() -> BTreeSet<(String, String)> {
         let found_by = bug.found_by().iter();
         bugs.extend(found_by.map(|scenario| (bug.name().into(), scenario.name().into())));
     }
+    let in_scrub = consistency::flips::scrub::Planted::ALL.iter();
+    bugs.extend(in_scrub.map(|bug| (bug.name().into(), "flips".into())));
     bugs.extend(cluster::Planted::ALL.map(|bug| (bug.name().into(), "journal".into())));
     bugs.extend(nodes::Planted::ALL.map(|bug| (bug.name().into(), "cluster".into())));
     bugs

@@ -301,3 +301,67 @@ async fn projections_survive_all_faults(world: World) {
     world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
     world.advance(Duration::from_secs(3)).await;
 }
+
+/// A read model of the amounts that it has received.
+struct Amounts(Arc<Mutex<Vec<u64>>>);
+
+impl Projection for Amounts {
+    const NAME: &'static str = "amounts";
+    type Entity = Account;
+
+    async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
+        self.0.lock().unwrap().extend(chunk.events.iter().map(|one| one.event.cents));
+        Ok(())
+    }
+}
+
+/// Cause: a tail returned deleted events until their file was rewritten, and omitted them silently
+/// afterwards. Consequence: a read model depended on the timing of compaction. Fix: deleted events
+/// are never delivered, and a worker that may have missed some logs a warning.
+#[test]
+fn projection_skips_deleted_events_and_warns() {
+    use duractor::{EntityId, Journal, Seq};
+    use duractor_journal::{LogConfig, LogJournal};
+    use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
+
+    let log = tempfile::NamedTempFile::new().unwrap();
+    // With a single subscriber, the first thread to reach a callsite decides for all threads whether
+    // it is enabled.
+    let _none = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish().set_default();
+    let file = Mutex::new(log.reopen().unwrap());
+    let _all = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish().set_default();
+    let warnings = || {
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        let is_warning = |line: &&str| line.contains("the read model may be incomplete");
+        text.lines().filter(is_warning).map(str::to_owned).collect::<Vec<_>>()
+    };
+    duractor_testkit::run_sim(1, async |sim| {
+        let mut config = LogConfig::new("/data/log");
+        (config.shards, config.segment_bytes) = (1, 64 << 10);
+        let open = async || LogJournal::open(config.clone(), sim.env()).await.unwrap();
+        let builder = async || {
+            Node::builder("/data").env(sim.env()).journal(open().await).register(Account)
+        };
+        let node = builder().await.start().await.unwrap();
+        for (key, cents) in [("ann", 1), ("ann", 2), ("bob", 3), ("ann", 4)] {
+            node.entity::<Account>(key).unwrap().ask(Deposit { cents }).await.unwrap();
+        }
+        node.shutdown().await;
+        let (journal, ann) = (open().await, EntityId::new("account", "ann").unwrap());
+        let epoch = journal.claim(ShardId(0)).await.unwrap();
+        journal.delete_to(&ann, Seq(2), epoch).await.unwrap();
+        journal.shutdown().await;
+
+        // The second worker resumes after the oldest remaining event, so it has missed nothing more.
+        let amounts = Arc::new(Mutex::new(Vec::new()));
+        for _ in 0..2 {
+            let node = builder().await.projection(Amounts(amounts.clone())).start().await.unwrap();
+            sleep(Duration::from_secs(2)).await;
+            node.shutdown().await;
+            assert_eq!(*amounts.lock().unwrap(), [3, 4]);
+            let warnings = warnings();
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(warnings[0].contains("amounts") && warnings[0].contains("account/ann"));
+        }
+    });
+}

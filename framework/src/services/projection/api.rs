@@ -70,7 +70,7 @@ pub trait Projection: Send + Sync + 'static {
     /// is stored under this name, so renaming it restarts it from the first event.
     const NAME: &'static str;
     /// The kind of entity whose events are projected. It must be registered and must not delete
-    /// events.
+    /// events. Events that it deleted earlier are never delivered, and cause a warning.
     type Entity: EventSourced;
 
     /// Applies the next events of a shard to the read model. `worker` gives access to entities and

@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `api` | the [`Projection`] trait and its inputs |
 //! | `cursor` | the entity that stores a worker's position |
+//! | `missed` | the warning about events that were deleted before they were projected |
 //! | `worker` | the task that feeds the shard's tail to the projection |
 
 mod api;
 mod cursor;
+mod missed;
 mod worker;
 
 pub use api::{Chunk, Committed, Projection, Resume};

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     api::{Chunk, Committed, Projection, Resume},
     cursor::{Cursors, Reach, cursor_of},
+    missed::warn_if_missed,
 };
 use crate::{
     codec::event::Event,
@@ -44,8 +45,18 @@ pub(crate) fn plan<P: Projection>(projection: P) -> Result<SingletonSpec, NodeEr
 async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), BoxError> {
     let resume = projection.resume(&worker).await?;
     let mut progress = Progress::begin(P::NAME, &worker, resume).await?;
+    let (journal, at) = (worker.journal()?, progress.at);
+    // The check reads the index of the whole shard, so the events do not wait for it.
+    let check = async {
+        warn_if_missed(&*journal, (P::NAME, P::Entity::KIND), worker.shard(), at).await;
+        pending().await
+    };
     let followed = AssertUnwindSafe(follow(projection.as_ref(), &worker, &mut progress));
-    let followed = followed.catch_unwind().await;
+    let followed = tokio::select! {
+        biased;
+        never = check => never,
+        followed = followed.catch_unwind() => followed,
+    };
     let followed = followed.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
     // Record the position after a failure too. Otherwise a projection that fails more often than it
     // records would never make progress.

@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK                          held by the process that has the log open
 //! META                          format version, log id, number of shards
+//! SCRUB                         how far the scrub has got (see `progress`); optional
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed
 //!                               segments 1 to 6 merged: frames sorted by entity, then an index
@@ -240,7 +241,8 @@ impl Meta {
         }
     }
 
-    fn create(disk: &dyn Disk, dir: &Path, new: Meta) -> io::Result<Meta> {
+    /// Writes `META`, replacing any existing file.
+    pub(crate) fn create(disk: &dyn Disk, dir: &Path, new: Meta) -> io::Result<Meta> {
         let header = FileHeader {
             kind: FileKind::Meta,
             first: u64::from(new.shards),

@@ -7,3 +7,4 @@ pub(crate) mod entry;
 pub(crate) mod frame;
 pub(crate) mod layout;
 pub(crate) mod markers;
+pub(crate) mod progress;

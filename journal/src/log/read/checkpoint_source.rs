@@ -41,6 +41,8 @@ pub(crate) struct Image {
     parts: Vec<Part>,
     place: ImageCursor,
     current: Option<Current>,
+    /// Whether deletions after the cut are ignored; see [`Image::exact`].
+    exact: bool,
 }
 
 /// One file's data for the shard.
@@ -112,7 +114,31 @@ impl Image {
                 }
             });
         }
-        Ok(Image { cut, shards, parts, place: ImageCursor::Start, current: None })
+        Ok(Image { cut, shards, parts, place: ImageCursor::Start, current: None, exact: false })
+    }
+
+    /// Makes a newly opened image ignore deletions after its cut too, so that it is the same on
+    /// every replica, whenever they have applied deletions and rewritten files.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JournalError::Unavailable`] if a sealed file has entries from after the cut. Later
+    /// reads return it if a sealed file lacks events that were deleted after the cut.
+    pub(super) fn exact(self) -> Result<Image, JournalError> {
+        if self.parts.iter().any(|part| matches!(part, Part::Sealed { whole: false, .. })) {
+            return Err(self.rewritten());
+        }
+        Ok(Image { exact: true, ..self })
+    }
+
+    /// Returns the position after the data emitted so far.
+    pub(super) fn place(&self) -> &ImageCursor {
+        &self.place
+    }
+
+    fn rewritten(&self) -> JournalError {
+        let reason = format!("its files were rewritten after entry {}", self.cut.at.index);
+        JournalError::Unavailable { shard: self.cut.shard, reason }
     }
 
     /// Returns the cursor after the data emitted so far.
@@ -236,11 +262,21 @@ impl Image {
     /// Collects the locations of an entity's batches from all files.
     fn begin(&mut self, entity: EntityId) -> Result<Current, JournalError> {
         let mut files_to_read = VecDeque::new();
-        let mut deleted_to = None;
+        let (mut deleted_to, mut later) = (None, None);
         for part in &mut self.parts {
-            let Some((file_batches, deleted)) = part.take(&entity)? else { continue };
+            let Some((file_batches, mut deleted)) = part.take(&entity)? else { continue };
+            if let (true, Part::Live { live, .. }) = (self.exact, &*part) {
+                let upto = self.cut.at.index;
+                deleted = live.with(|index| index.deleted_by(&entity, upto));
+                later = later.or_else(|| live.with(|index| index.deleted_next(&entity, upto)));
+            }
             files_to_read.push_back(file_batches);
             deleted_to = deleted_to.max(deleted);
+        }
+        // Each deletion extends further than all earlier ones, so a sealed file that reaches the
+        // first one after the cut was written with it.
+        if later.is_some() && deleted_to >= later {
+            return Err(self.rewritten());
         }
         let deleted_to = deleted_to.unwrap_or_default();
         for file_batches in &mut files_to_read {

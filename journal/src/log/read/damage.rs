@@ -14,7 +14,7 @@ use super::verify::damaged_shards;
 use crate::{error::JournalError, id::ShardId, log::segment::file_set::FileSet};
 
 /// Interval for reporting damage again if it persists, because the repair may have failed.
-const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The reason that a file is skipped.
 struct Damage {

@@ -1,7 +1,10 @@
-//! Reading the log: replay, tailing, listing, verification and checkpoint images.
+//! Reading the log: replay, tailing, listing, verification, digests and checkpoint images.
 
 pub(crate) mod checkpoint_source;
+pub(crate) mod condemned;
 pub(crate) mod damage;
+mod deleted;
+pub(crate) mod digest;
 pub(crate) mod listing;
 pub(crate) mod replay;
 pub(crate) mod verify;

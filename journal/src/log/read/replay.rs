@@ -5,6 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 
+use super::deleted::DeletedFilter;
 use crate::{
     disk::DiskFile,
     error::JournalError,
@@ -246,7 +247,7 @@ impl Replay {
     }
 }
 
-/// A reader of a shard's records in commit order.
+/// A reader of a shard's undeleted records in commit order.
 pub(crate) struct Tail {
     files: Arc<Files>,
     shard: ShardId,
@@ -254,12 +255,13 @@ pub(crate) struct Tail {
     source: Option<Source>,
     places: VecDeque<BatchLocation>,
     decoder: Decoder,
+    deleted: DeletedFilter,
 }
 
 impl Tail {
     pub(crate) fn new(files: Arc<Files>, shard: ShardId, after: Position) -> Self {
-        let decoder = Decoder::new(None);
-        Self { files, shard, after, source: None, places: VecDeque::new(), decoder }
+        let (decoder, deleted) = (Decoder::new(None), DeletedFilter::new(shard));
+        Self { files, shard, after, source: None, places: VecDeque::new(), decoder, deleted }
     }
 
     /// Returns the next records. The result is empty once all committed records have been returned.
@@ -284,6 +286,7 @@ impl Tail {
                 return Err(JournalError::corrupt(source.path(), at, what));
             };
             self.after = last.position;
+            self.deleted.apply(&self.files.now(), &source, &mut records)?;
         }
         Ok(records)
     }

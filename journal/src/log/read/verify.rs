@@ -1,36 +1,74 @@
-//! Scrubbing: reads all data that the log relies on to find corruption before the data is needed,
-//! and identifies the affected shards.
+//! Verification: reads the data that the log relies on to find corruption before the data is
+//! needed, and identifies the affected shards.
 
 use std::collections::BTreeSet;
 
 use super::replay::{Extent, read_frames};
 use crate::{
+    disk::DiskFile,
     error::JournalError,
     id::{Position, Seq, ShardId},
-    log::segment::{
-        file_set::{FileSet, Source},
-        footer::ShardRow,
-        read_mode::{ReadMiss, ReadMode},
-        scan::verify_frames,
-        sealed::Sealed,
+    log::{
+        format::layout::{FILE_HEADER_BYTES, FileHeader},
+        segment::{
+            file_set::{FileSet, Source},
+            footer::ShardRow,
+            read_mode::{ReadMiss, ReadMode},
+            scan::verify_frames,
+            sealed::Sealed,
+        },
     },
 };
+
+/// Size of a step of [`verify_step`]. Its last frame usually ends within the 1 MiB that is read.
+const STEP_BYTES: u64 = 960 << 10;
 
 /// Verifies all frames that are still in use and returns their count.
 pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
     let mut frames = 0;
     for source in set.sources() {
         frames += match source {
-            Source::Live(live) => verify_frames(&live.path, &*live.file, live.salt, live.end())?,
             Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
                 verify_unreplaced(set, source, sealed)?
             }
-            Source::Sealed(sealed) => {
-                verify_frames(&sealed.path, &*sealed.file, sealed.header.salt, sealed.len)?
+            _ => {
+                let (file, salt, end) = durable(source);
+                verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0
             }
         };
     }
     Ok(frames)
+}
+
+/// Returns a source's file, its salt and the end of its durable frames.
+pub(crate) fn durable(source: &Source) -> (&dyn DiskFile, u64, u64) {
+    match source {
+        Source::Live(live) => (&*live.file, live.salt, live.end()),
+        Source::Sealed(sealed) => (&*sealed.file, sealed.header.salt, sealed.len),
+    }
+}
+
+/// Verifies the next part of a file, from the disk and not the page cache if possible. `from` is 0,
+/// which includes the file's header, or the result of the previous step. Returns where to continue,
+/// and whether that is the end of the file.
+pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), JournalError> {
+    let (file, salt, end) = durable(source);
+    #[cfg(feature = "planted")]
+    let end = match source {
+        Source::Sealed(sealed) if crate::planted::is_in_scrub(crate::planted::Scrub::SkipsIndex) => {
+            sealed.trailer.entities_end
+        }
+        _ => end,
+    };
+    let to = end.min(from.saturating_add(STEP_BYTES));
+    // Only whole pages are evicted.
+    let page = from / 4096 * 4096;
+    file.evict(page, to.next_multiple_of(4096).saturating_sub(page));
+    if from == 0 {
+        FileHeader::read(source.path(), file)?;
+    }
+    let (_, next) = verify_frames(source.path(), file, salt, from.max(FILE_HEADER_BYTES)..to)?;
+    Ok((next, next >= end))
 }
 
 /// Verifies a file in which some shards were replaced. Frames of the replaced shards are skipped:

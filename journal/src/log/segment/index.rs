@@ -157,6 +157,12 @@ impl SegmentIndex {
         known.rev().find(|(position, _)| position.index() <= upto).map(|(_, to)| *to)
     }
 
+    /// Returns an entity's earliest deletion among the entries after `upto`.
+    pub(crate) fn deleted_next(&self, entity: &EntityId, upto: u64) -> Option<Seq> {
+        let mut known = self.deletions.get(entity)?.iter();
+        known.find(|(position, _)| position.index() > upto).map(|(_, to)| *to)
+    }
+
     /// Records that a shard's data up to the entry `at` was replaced. Resets any later last
     /// position, which a partially applied entry may have left behind.
     pub(crate) fn replaced(&mut self, shard: ShardId, at: LogId) {

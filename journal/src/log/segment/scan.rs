@@ -24,7 +24,7 @@
 //! Corruption in the last group commit before a crash looks like a torn tail, because no later
 //! frame proves that it was durable. After a graceful shutdown, a marker frame provides that proof.
 
-use std::{io, path::Path};
+use std::{io, ops::Range, path::Path};
 
 use bytes::Bytes;
 
@@ -43,23 +43,23 @@ use crate::{
 /// Size of each read from the file.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// Verifies all frames before `end` and returns their count.
+/// Verifies the frames that start in `range`. Returns their count and the end of the last one.
 pub(crate) fn verify_frames(
     path: &Path,
     file: &dyn DiskFile,
     salt: u64,
-    end: u64,
-) -> Result<u64, JournalError> {
+    range: Range<u64>,
+) -> Result<(u64, u64), JournalError> {
     let len = file.len().map_err(|e| JournalError::read(path, &e))?;
     let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
-    let (mut at, mut frames) = (FILE_HEADER_BYTES, 0);
-    while at < end {
+    let (mut at, mut frames) = (range.start, 0);
+    while at < range.end {
         let (header, _) = verify(window.frame_at(at)?, salt, at)
             .ok_or_else(|| JournalError::corrupt(path, at, "frame failed verification"))?;
         at += header.frame_bytes() as u64;
         frames += 1;
     }
-    Ok(frames)
+    Ok((frames, at))
 }
 
 /// The result of scanning a segment. Excludes the individual writes of entries.

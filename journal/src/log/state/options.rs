@@ -62,6 +62,16 @@ pub struct LogConfig {
     /// A repair of damaged files always gets at least one chunk of about 256 KiB per second, and
     /// other copies are delayed accordingly.
     pub copy_bytes_per_s: u64,
+    /// The pause between two passes of the background scrub, which verifies all files, compares
+    /// each shard with its other replicas, and repairs what it can. Defaults to one day. 0 disables
+    /// the scrub.
+    ///
+    /// A pass that is due or was interrupted starts a minute after the log is opened, or after this
+    /// interval if that is shorter.
+    pub scrub_interval_ms: u64,
+    /// The rate limit for the scrub's reads, in bytes per second, including those on behalf of
+    /// other nodes. Defaults to 8 MiB. 0 means unlimited.
+    pub scrub_bytes_per_s: u64,
 }
 
 impl LogConfig {
@@ -81,6 +91,8 @@ impl LogConfig {
             unsealed_segments: 4,
             recent_bytes: 32 << 20,
             copy_bytes_per_s: 0,
+            scrub_interval_ms: 24 * 60 * 60 * 1_000,
+            scrub_bytes_per_s: 8 << 20,
         }
     }
 }

@@ -30,6 +30,7 @@ use crate::{
     id::ShardId,
     log::{
         format::entry::Entry,
+        read::condemned::CondemnedFiles,
         segment::{active::Live, checkpoint_receiver::Staged as StagedCheckpoint, file_set::Files},
     },
     wait::until,
@@ -103,6 +104,10 @@ pub(crate) struct LogContext {
     pub sync_latency: SyncLatency,
     /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
+    /// Rate limit for the scrub's reads.
+    pub scrubbing: Throttle,
+    /// The files in which the scrub found damage.
+    pub condemned: CondemnedFiles,
     /// Wakes the maintenance worker.
     pub work: Notify,
     /// Notified after each attempt to seal a segment.
@@ -156,6 +161,8 @@ impl LogContext {
     ) -> Self {
         Self {
             copying: Throttle::new(config.copy_bytes_per_s),
+            scrubbing: Throttle::new(config.scrub_bytes_per_s),
+            condemned: CondemnedFiles::default(),
             config,
             env,
             log_id,

@@ -1,4 +1,4 @@
-//! Rate limiting of checkpoint transfers, to leave disk and network bandwidth for live traffic.
+//! Rate limiting of background work, to leave disk and network bandwidth for live traffic.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -8,7 +8,7 @@ use tokio::time::{Duration, Instant};
 /// is longer than a chunk's time slot.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Limits the combined rate of all checkpoints that a node sends.
+/// Limits the combined rate of a node's checkpoint transfers, or of its scrub's reads.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     /// 0 means unlimited.

@@ -27,6 +27,7 @@ use crate::{
     log::{
         group_log::GroupLog,
         node_log::{LogRequest, NodeLog},
+        read::digest::first_range,
         segment::{
             footer::{PAGE_BYTES, Trailer},
             sealed::Sealed,
@@ -549,4 +550,79 @@ async fn worker_panic_fails_the_log() {
         let reason = tokio::time::timeout(Duration::from_secs(10), log.stopped()).await;
         assert!(matches!(reason, Ok(JournalError::Failed { .. })), "{worker}: {reason:?}");
     }
+}
+
+impl Fixture {
+    fn applied(&self) -> u64 {
+        self.group.state().applied.unwrap().index
+    }
+
+    async fn digest(&self, index: u64) -> Result<u64, JournalError> {
+        Ok(self.group.digest(index, first_range()).await?.0.hash)
+    }
+}
+
+/// Other releases compare their digests with this one. Never change the expected value.
+#[tokio::test(start_paused = true)]
+async fn digest_depends_only_on_the_contents_at_its_cut() {
+    const GOLDEN: u64 = 0;
+    let mut fixture = Fixture::new(1 << 20).await;
+    fixture.events(0, 10).await;
+    fixture.events(1, 10).await;
+    fixture.delete(0, 4).await;
+    let cut = fixture.applied();
+    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN);
+    assert_ne!(fixture.digest(cut - 1).await.unwrap(), GOLDEN, "before the deletion");
+    fixture.log.maintain().await.unwrap();
+    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN, "after sealing");
+    fixture.delete(0, 8).await;
+    fixture.delete(1, 10).await;
+    fixture.events(2, 1).await;
+    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN, "after later writes");
+
+    // A marker lets compaction apply the deletions, although their segment is not sealed.
+    let files = fixture.sealed();
+    vote(&fixture.group, 1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(fixture.sealed().len() == 1 && fixture.sealed() < files, "the file was compacted");
+    for _ in 0..2 {
+        let refused = fixture.digest(cut).await;
+        assert!(matches!(refused, Err(JournalError::Unavailable { .. })), "{refused:?}");
+        fixture.digest(fixture.applied()).await.unwrap();
+        fixture.log.maintain().await.unwrap();
+    }
+}
+
+/// Looking up every entity in every newer file would make a projection's rebuild quadratic.
+#[tokio::test(start_paused = true)]
+async fn tail_stops_looking_for_deletions_of_kinds_that_have_none() {
+    use crate::{AppendBatch, EntityId, NewEvent, Timestamp, probe::Probe};
+    const FILES: u64 = 16;
+    let disk = CrashDisk::default();
+    let config = LogConfig { shards: 1, merged_bytes: 0, ..config() };
+    let log = Probe::open(config, env(&disk, 1)).await.unwrap();
+    log.members(ShardId(0), "members".into()).await.unwrap();
+    let epoch = log.claim(ShardId(0)).await.unwrap();
+    let batch = |entity: &EntityId| AppendBatch {
+        entity: entity.clone(),
+        epoch,
+        expected_seq: Seq::ZERO,
+        timestamp: Timestamp(0),
+        request: None,
+        events: vec![NewEvent::new("placed", 1, "")],
+    };
+    for file in 0..FILES {
+        for n in 0..20 {
+            let order = EntityId::new("order", &format!("{file}-{n}")).unwrap();
+            log.write(&batch(&order)).await.unwrap();
+        }
+        let cursor = EntityId::new("cursor", &file.to_string()).unwrap();
+        log.write(&batch(&cursor)).await.unwrap();
+        log.delete(&cursor, Seq(1), epoch).await.unwrap();
+        log.maintain().await.unwrap();
+    }
+    let before = disk.reads();
+    assert_eq!(log.tail(ShardId(0)).unwrap().len() as u64, FILES * 20);
+    let reads = disk.reads() - before;
+    assert!(reads < 5 * FILES * 20, "{reads} reads");
 }

@@ -23,6 +23,7 @@ use super::{
     registry::ReplicaRegistry,
     repair_worker::RepairWorker,
     replica::Replica,
+    scrub::Scrub,
     status::GroupStatus,
     supervisor::SupervisorMessage,
 };
@@ -84,6 +85,7 @@ pub struct LogJournal {
     single_node: AtomicBool,
     repair_worker: RepairWorker,
     damage_reporter: DamageReporter,
+    scrub: Arc<Scrub>,
 }
 
 impl LogJournal {
@@ -416,8 +418,9 @@ impl LogJournal {
         self.log.maintain().await
     }
 
-    /// Scrubs the log: reads and verifies every byte that it relies on, to find damage before the
-    /// data is needed. Returns the number of frames. Appends and reads continue meanwhile.
+    /// Verifies every byte that the log relies on and returns the number of frames. Appends and
+    /// reads continue meanwhile. Unlike the [background scrub](LogConfig::scrub_interval_ms), this
+    /// runs at full speed and repairs nothing.
     ///
     /// # Errors
     ///

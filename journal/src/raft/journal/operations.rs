@@ -25,6 +25,7 @@ use crate::{
         status::Role,
     },
     record::{AppendBatch, Limits},
+    scrub::ScrubStatus,
 };
 
 /// How long shutdown waits for a quorum to commit the accepted writes.
@@ -231,6 +232,10 @@ impl Journal for LogJournal {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.with_repair(self.log.tail(shard, after), shard)
+    }
+
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        self.scrub.status()
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

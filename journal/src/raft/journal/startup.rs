@@ -30,6 +30,7 @@ use crate::{
         registry::ReplicaRegistry,
         repair_worker::RepairWorker,
         runtime,
+        scrub::Scrub,
         status::Replication,
         supervisor::{Common, Supervisor, SupervisorMessage},
     },
@@ -101,7 +102,7 @@ impl LogJournal {
         let me = replication.transport.me();
         let (log, requests) = NodeLog::open(config, env).await?;
         let shards = log.shards();
-        let (peers, wanted) = Peers::new(replication.transport, shards);
+        let (peers, wanted) = Peers::new(replication.transport.clone(), shards);
         let registry = ReplicaRegistry::new(shards);
         let all_waiting = Arc::<AtomicUsize>::default();
         let proposals: Vec<_> =
@@ -130,7 +131,10 @@ impl LogJournal {
             registry: registry.clone(),
             supervisor: supervisor.clone(),
         };
+        let scrub =
+            Scrub::new(repair_worker.clone(), replication.transport, damage_reporter.clone());
         let tasks = vec![
+            tokio::spawn(scrub.clone().run()).abort_handle(),
             tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
             tokio::spawn(serve_log_requests(
                 requests,
@@ -154,6 +158,7 @@ impl LogJournal {
             single_node,
             repair_worker,
             damage_reporter,
+            scrub,
         });
         for n in 0..shards {
             let state = journal.log.group(ShardId(n)).state();

@@ -2,7 +2,7 @@
 
 use duractor_testkit::{
     cluster,
-    consistency::{self, Report, Scenario},
+    consistency::{self, Report, Scenario, flips::scrub},
     nodes, sim,
 };
 
@@ -23,6 +23,7 @@ pub(crate) enum What {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
     Store(consistency::Planted),
+    Scrub(scrub::Planted),
     Journal(cluster::Planted),
     Cluster(nodes::Planted),
 }
@@ -46,6 +47,7 @@ impl What {
     pub(crate) fn run(self, seed: u64, bug: Option<Bug>, trace: bool) -> Report {
         match (self, bug) {
             (What::Store(scenario), Some(Bug::Store(bug))) => scenario.run(seed, Some(bug), trace),
+            (What::Store(Scenario::Flips), Some(Bug::Scrub(bug))) => scrub::run(seed, Some(bug), trace),
             (What::Store(scenario), _) => scenario.run(seed, None, trace),
             (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
             (What::Journal, _) => cluster::run(seed, None, trace),
@@ -60,7 +62,9 @@ impl What {
         match self {
             What::Store(scenario) => {
                 let finds = |bug: &consistency::Planted| bug.found_by().contains(&scenario);
-                consistency::Planted::ALL.into_iter().filter(finds).map(Bug::Store).collect()
+                let bugs = consistency::Planted::ALL.into_iter().filter(finds).map(Bug::Store);
+                let in_scrub = scrub::Planted::ALL.iter().filter(|_| scenario == Scenario::Flips);
+                bugs.chain(in_scrub.copied().map(Bug::Scrub)).collect()
             }
             What::Journal => cluster::Planted::ALL.map(Bug::Journal).to_vec(),
             What::Cluster => nodes::Planted::ALL.map(Bug::Cluster).to_vec(),
@@ -75,6 +79,7 @@ impl Bug {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Bug::Store(bug) => bug.name(),
+            Bug::Scrub(bug) => bug.name(),
             Bug::Journal(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
         }
@@ -83,6 +88,7 @@ impl Bug {
     pub(crate) fn available(self) -> bool {
         match self {
             Bug::Store(bug) => bug.available(),
+            Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
         }

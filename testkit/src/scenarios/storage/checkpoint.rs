@@ -95,10 +95,7 @@ async fn observe(log: &Probe, shard: ShardId) -> Result<Seen, JournalError> {
         let events = log.replay(&entity).await?;
         streams.push((entity, head, events));
     }
-    // Deleted events remain in the tail until their file is rewritten.
-    let mut tail = log.tail(shard)?;
-    tail.retain(|r| streams.iter().all(|(id, head, _)| *id != r.entity || r.seq > head.deleted_to));
-    Ok(Seen { streams, tail })
+    Ok(Seen { streams, tail: log.tail(shard)? })
 }
 
 impl Seen {

@@ -320,12 +320,8 @@ impl Model {
                 }
             }
         }
-        let deleted = |id: &EntityId| {
-            let entity = self.entities.iter().find(|entity| entity.id == *id);
-            entity.map_or(Seq::ZERO, |entity| entity.deleted_to)
-        };
         for (id, seqs) in at {
-            if let Some((seq, _)) = seqs.last_key_value().filter(|(seq, _)| **seq > deleted(id)) {
+            if let Some((seq, _)) = seqs.last_key_value() {
                 return violated(format!(
                     "{shard}: {id} {seq} is in the tail but not in the replay"
                 ));

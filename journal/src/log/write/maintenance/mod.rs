@@ -22,7 +22,7 @@ use crate::{
     error::JournalError,
     id::ShardId,
     log::{
-        read::damage::DamagedFiles,
+        read::damage::{DamagedFiles, REPORT_INTERVAL},
         segment::{active::Live, file_set::FileSet},
         state::{
             group_state::Obstacle,
@@ -103,6 +103,7 @@ impl Maintenance {
             self.shared.sealing_stalled.store(true, Ordering::Release);
             self.shared.sealed_one.notify_one();
             let delay = match &done {
+                Ok(()) if self.damages.check().is_err() => REPORT_INTERVAL,
                 Ok(()) => Duration::from_secs(3600),
                 Err(_) if self.shared.is_stopped() => return,
                 Err(error) => {
@@ -115,7 +116,9 @@ impl Maintenance {
             for (shard, error) in self.damages.report() {
                 self.log_request(LogRequest::Repair(shard, error));
             }
+            self.shared.condemned.review(&self.shared.files);
             let waits = self.request_release(self.shared.config.unsealed_segments);
+            let waits = waits.or_else(|| self.release_condemned());
             let delay = if waits.is_some() { RETRY_DELAY } else { delay };
             let delay = self.shared.full.remaining().map_or(delay, |left| left.min(delay));
             self.renew_entries();
@@ -234,6 +237,13 @@ impl Maintenance {
             }
         }
         waits
+    }
+
+    /// Like `request_release`, for the full segments up to the newest one that is condemned.
+    fn release_condemned(&self) -> Option<ShardId> {
+        let set = self.shared.files.now();
+        let mut full = set.live.iter().rev().skip(1);
+        self.request_release(full.position(|live| self.shared.condemned.contains(&live.path))?)
     }
 
     /// Like `request_release`, at most once per second, for use during a rewrite, which may take

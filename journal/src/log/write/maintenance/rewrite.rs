@@ -27,14 +27,30 @@ use crate::{
 const SEAL_EVERY: u64 = 64;
 
 impl Maintenance {
-    /// Merges or compacts files if either is due.
+    /// Rewrites a condemned file, or merges or compacts files if either is due.
     pub(super) fn rewrite(&self, all: bool) -> Result<bool, JournalError> {
+        let condemned = self.rewrite_condemned();
+        if matches!(condemned, Ok(true)) {
+            return condemned;
+        }
         match self.merge(all) {
             Ok(true) => Ok(true),
             merged => match self.compact(all) {
                 Ok(true) => Ok(true),
-                compacted => merged.and(compacted),
+                compacted => condemned.and(merged).and(compacted),
             },
+        }
+    }
+
+    /// Rewrites a sealed file in which the scrub found damage, unless it must wait for a repair.
+    fn rewrite_condemned(&self) -> Result<bool, JournalError> {
+        let set = self.shared.files.now();
+        let is_due = |sealed: &&Arc<Sealed>| {
+            self.shared.condemned.contains(&sealed.path) && self.damages.is_intact(&sealed.path)
+        };
+        match set.sealed.iter().find(is_due) {
+            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
+            None => Ok(false),
         }
     }
 

@@ -7,7 +7,9 @@
 //!
 //! One case cannot be detected from a single disk: if both the last group commit and the marker
 //! written after it are corrupted, they look like a torn tail. Such seeds are counted as `beyond`.
-
+//!
+//! Some seeds instead test the background scrub on running nodes; see [`scrub`].
+//!
 //! Each module uses only those listed above it. This module runs the trials.
 //!
 //! | module | contents |
@@ -15,12 +17,14 @@
 //! | `base` | the intact files and their expected contents |
 //! | `frames` | frame offsets in a log file |
 //! | `corrupt` | corruption methods |
+//! | [`scrub`] | the trials of the scrub |
 
 mod base;
 mod corrupt;
+pub mod scrub;
 
 use duractor_journal::{
-    EventRecord, Journal, JournalError, LogJournal, Position, ReplayRange, ShardId,
+    Journal, JournalError, LogJournal, Position, ReplayRange, ShardId,
 };
 use duractor_snapshot::{Criteria, RedbSnapshots, Snapshot, SnapshotOptions, SnapshotStore};
 
@@ -38,9 +42,16 @@ use crate::simulator::{
 /// Number of seeds that share one set of base files.
 const SEEDS_PER_BASE: u64 = 256;
 
+/// One seed in this many is a trial of the scrub, which takes much longer than the others.
+const SEEDS_PER_SCRUB: u64 = 16;
+
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
+    if std::env::var("SCRUB").is_ok() { return scrub::run(seed, None, trace); } //HUNT
+    if planted.is_none() && seed.is_multiple_of(SEEDS_PER_SCRUB) {
+        return scrub::run(seed, None, trace);
+    }
     checked(planted, |report| {
         let base = base(seed / SEEDS_PER_BASE, planted)?;
         let mut rng = Rng::new(seed);
@@ -107,8 +118,7 @@ impl Trial<'_> {
         }
         for (shard, expected) in (0..).map(ShardId).zip(&self.base.tails) {
             match read::tail(journal.tail(shard, Position::ZERO)).await {
-                // Compaction may have left deleted events behind.
-                Ok(records) if self.equal_except_deleted(&records, expected) => {}
+                Ok(records) if records == *expected => {}
                 Ok(_) => {
                     return violated(format!(
                         "records of {shard} differ from the original commit order"
@@ -118,18 +128,6 @@ impl Trial<'_> {
             }
         }
         Ok(())
-    }
-
-    fn equal_except_deleted(&self, records: &[EventRecord], expected: &[EventRecord]) -> bool {
-        let deleted = |record: &EventRecord| {
-            let entity = self.base.entities.iter().find(|(id, _)| *id == record.entity);
-            entity.is_some_and(|(_, seen)| record.seq <= seen.head.deleted_to)
-        };
-        let mut rest = records.iter().peekable();
-        let found = expected
-            .iter()
-            .all(|wanted| rest.next_if(|record| *record == wanted).is_some() || deleted(wanted));
-        found && rest.next().is_none()
     }
 
     /// Checks that `error` is one of the typed errors that report corruption.
