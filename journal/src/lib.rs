@@ -7,6 +7,7 @@
 //! | [`id`] | identifiers: entities, shards, sequence numbers, positions, terms |
 //! | [`record`] | batches to write and records that are read back |
 //! | `wait`, `buggify` | waiting for a condition; forcing rare code paths in simulations |
+//! | `spawn` | the cause of an actor's failure to start |
 //! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
 //! | [`error`] | errors, and whether a failed write may have taken effect |
 //! | `scrub` | the [status](ScrubStatus) of the background scrub |
@@ -43,6 +44,8 @@ pub mod planted;
 pub mod raft;
 pub mod record;
 mod scrub;
+#[doc(hidden)]
+pub mod spawn;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;

@@ -198,6 +198,7 @@ impl Cluster {
         let ticking = Arc::new(AtomicBool::new(false));
         let arguments = (shared.clone(), records, ticking.clone(), rules);
         let spawned = Actor::spawn(None, Manager, arguments).await;
+        let spawned = spawned.map_err(|error| duractor_journal::spawn::spawn_failure(&error));
         let (manager, _) = spawned.map_err(|error| ClusterError::Links {
             reason: format!("the cluster manager failed to start: {error}"),
         })?;

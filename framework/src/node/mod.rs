@@ -232,6 +232,7 @@ impl Node {
     /// - Gauges: `duractor_commands_open`, `duractor_disk_full` (1 if the log is out of disk
     ///   space), `duractor_entities_active` by `kind`, `duractor_shard_commands_per_second` by
     ///   `shard`, and `duractor_hottest_entity_commands_per_second`.
+    /// - The [status of the scrub](duractor_journal::ScrubStatus), as `duractor_scrub_*`.
     #[must_use]
     pub fn command_stats(&self) -> CommandStats {
         self.shared.counters.counts()

@@ -166,14 +166,18 @@ pub(crate) async fn start_root(
     sweep: Duration,
 ) -> Result<Root, NodeError> {
     let actor = RootActor { shared, kinds, next_publish_ms: AtomicU64::new(0) };
-    let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(actor_error)?;
+    let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(spawn_error)?;
     Ok(root)
 }
 
 /// Starts a shard's actor, supervised by the root actor.
 pub(crate) async fn start_shard(root: &Root) -> Result<ActorRef<ShardMessage>, NodeError> {
     let spawned = Actor::spawn_linked(None, ShardActor, (), root.get_cell()).await;
-    Ok(spawned.map_err(actor_error)?.0)
+    Ok(spawned.map_err(spawn_error)?.0)
+}
+
+fn spawn_error(error: ractor::SpawnErr) -> NodeError {
+    actor_error(duractor_journal::spawn::spawn_failure(&error))
 }
 
 pub(crate) fn actor_error(error: impl std::fmt::Display) -> NodeError {

@@ -10,12 +10,13 @@ use crate::{
         format::{
             codec::{
                 Decoder, batch_count, decode_batch_head, decode_delete, decode_request,
-                decode_together, encode_batch, encode_delete, encode_together,
+                decode_together, encode_batch, encode_delete, encode_together, put_bytes,
             },
             frame::{HEADER_BYTES, Header, Kind},
             markers::{
                 Begin, decode_applied, decode_begin, decode_carried, encode_applied, encode_carried,
             },
+            progress::Progress,
         },
         segment::footer::{
             Trailer, decode_entity, decode_order, decode_order_top, decode_shards, encode_entity,
@@ -27,7 +28,15 @@ use crate::{
 };
 
 /// Fuzzes a log frame's payload. The first byte is the frame kind, and the rest is the payload.
+/// After a first byte of 0, the rest is the body of the scrub's progress file.
 pub fn log_payload(data: &[u8]) {
+    if let [0, body @ ..] = data {
+        let mut file = crc32c::crc32c(body).to_le_bytes().to_vec();
+        put_bytes(&mut file, body);
+        if let Some(read) = Progress::decode(&file, 7) {
+            assert_eq!(Progress::decode(&read.encode(7), 7), Some(read));
+        }
+    }
     if let Some((kind, payload)) = data.split_first()
         && let Some(kind) = Kind::from_u8(*kind)
     {

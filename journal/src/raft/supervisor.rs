@@ -116,8 +116,9 @@ impl State {
                 supervised.phase = Phase::Running(replica);
             }
             Err(error) => {
+                let error = crate::spawn::spawn_failure(&error);
                 tracing::error!(shard = shard.0, %error, "failed to start a replica");
-                common.registry.failed(shard, error.to_string());
+                common.registry.failed(shard, error);
                 self.schedule_restart(myself, shard);
             }
         }

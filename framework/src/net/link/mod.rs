@@ -270,7 +270,7 @@ async fn load(config: &LinkConfig, files: TlsFiles) -> Result<tls::Tls, LinkErro
 }
 
 fn actor_error(error: ractor::SpawnErr) -> LinkError {
-    LinkError::Actor { reason: error.to_string() }
+    LinkError::Actor { reason: duractor_journal::spawn::spawn_failure(&error) }
 }
 
 impl Transport for Links {

@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use duractor_journal::spawn::spawn_failure;
 use ractor::{
     Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, SupervisionEvent,
     registry::pid_registry,
@@ -81,7 +82,7 @@ async fn spawn(core: &Arc<LinkContext>, link: &Arc<Link>, wire: Wire) -> Result<
     let supervisor = LinkSupervisor { core: core.clone(), link: link.clone() };
     let (supervisor, _) = Actor::spawn_linked(None, supervisor, wire, overseer.clone())
         .await
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| spawn_failure(&error))?;
     link.set_supervisor(supervisor.get_cell());
     // The link may have ended before its supervisor was registered.
     if !link.is_forming() && !link.is_up() {

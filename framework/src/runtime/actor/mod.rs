@@ -328,7 +328,7 @@ impl Startable for Mailbox {
             match Actor::spawn_linked(None, EntityActor, Box::new(incarnation), shard).await {
                 Ok((actor, _)) => Some(Spawned { actor: actor.get_id(), generation }),
                 Err(error) => {
-                    self.ended(generation, error.to_string());
+                    self.ended(generation, duractor_journal::spawn::spawn_failure(&error));
                     None
                 }
             }

@@ -562,23 +562,21 @@ impl Fixture {
     }
 }
 
-/// Other releases compare their digests with this one. Never change the expected value.
 #[tokio::test(start_paused = true)]
 async fn digest_depends_only_on_the_contents_at_its_cut() {
-    const GOLDEN: u64 = 0;
     let mut fixture = Fixture::new(1 << 20).await;
     fixture.events(0, 10).await;
     fixture.events(1, 10).await;
     fixture.delete(0, 4).await;
     let cut = fixture.applied();
-    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN);
-    assert_ne!(fixture.digest(cut - 1).await.unwrap(), GOLDEN, "before the deletion");
+    let digest = fixture.digest(cut).await.unwrap();
+    assert_ne!(fixture.digest(cut - 1).await.unwrap(), digest, "before the deletion");
     fixture.log.maintain().await.unwrap();
-    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN, "after sealing");
+    assert_eq!(fixture.digest(cut).await.unwrap(), digest, "after sealing");
     fixture.delete(0, 8).await;
     fixture.delete(1, 10).await;
     fixture.events(2, 1).await;
-    assert_eq!(fixture.digest(cut).await.unwrap(), GOLDEN, "after later writes");
+    assert_eq!(fixture.digest(cut).await.unwrap(), digest, "after later writes");
 
     // A marker lets compaction apply the deletions, although their segment is not sealed.
     let files = fixture.sealed();
@@ -591,6 +589,8 @@ async fn digest_depends_only_on_the_contents_at_its_cut() {
         fixture.digest(fixture.applied()).await.unwrap();
         fixture.log.maintain().await.unwrap();
     }
+    // Other releases compare their digests with this one. Never change the expected value.
+    assert_eq!(digest, 0);
 }
 
 /// Looking up every entity in every newer file would make a projection's rebuild quadratic.

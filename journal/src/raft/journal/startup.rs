@@ -122,7 +122,7 @@ impl LogJournal {
             Ok(started) => started,
             Err(error) => {
                 log.shutdown().await;
-                return Err(JournalError::Failed { cause: error.to_string() });
+                return Err(JournalError::Failed { cause: crate::spawn::spawn_failure(&error) });
             }
         };
         let repair_worker = RepairWorker {

@@ -137,6 +137,7 @@ impl Nodes {
             let to = deletes.then(|| deleted_to + 1 + self.rng.below(last - deleted_to));
             let count = 1 + self.rng.below(3);
             self.write(entity, to, count).await?;
+            self.no_panic_is_reported()?;
             let node = self.rng.index(self.nodes.len());
             if let (true, Some(journal)) = (self.rng.chance(0.05), &self.nodes[node].journal) {
                 let journal = Arc::downgrade(journal);
@@ -145,6 +146,13 @@ impl Nodes {
             }
         }
         Ok(())
+    }
+
+    /// Checks that no replica describes its failure as a panic. Actual panics fail the seed anyway.
+    fn no_panic_is_reported(&self) -> Checked {
+        let groups = self.running().flat_map(|(_, node)| self.shards().map(|it| node.group(it)));
+        let problem = groups.filter_map(|group| group.problem).find(|it| it.contains("panic"));
+        problem.map_or(Ok(()), |problem| violated(format!("S: {problem}")))
     }
 
     /// Deletes an entity's events up to `to`, or else appends `count`. Retries until it succeeds.
