@@ -36,7 +36,7 @@ pub use error::{ConfigError, Problem};
 pub use flags::Flags;
 pub use load::Loader;
 pub use sections::{
-    ClusterSection, Config, DiscoverySection, LogSection, NetSection, NodeSection, ScrubSection, TimingSection,
-    TlsSection,
+    ClusterSection, Config, DiscoverySection, LogSection, NetSection, NodeSection, ScrubSection,
+    TimingSection, TlsSection,
 };
 pub use version::Version;

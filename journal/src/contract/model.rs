@@ -293,7 +293,8 @@ impl<'p, P: Provider> Model<'p, P> {
         let n = self.random.below(records.len() as u64 + 1) as usize;
         let after = n.checked_sub(1).map_or(Position::ZERO, |n| records[n].position);
         let mut tail = self.kit.tail(ShardId(shard as u16), after);
-        let is_live = |record: &&EventRecord| record.seq.0 > self.streams[&record.entity].deleted_to;
+        let is_live =
+            |record: &&EventRecord| record.seq.0 > self.streams[&record.entity].deleted_to;
         let expected: Vec<_> = records[n..].iter().filter(is_live).cloned().collect();
         assert_eq!(tail.take(expected.len()).await, expected, "the tail after {after}");
     }

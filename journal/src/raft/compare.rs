@@ -26,10 +26,12 @@ use crate::{
 
 /// How long a replica waits to apply the requested entry, and how often it checks.
 const CATCH_UP: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(20));
-/// The time limit for a digest, which may take thousands of random reads.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of attempts to compare a range, and the pause between them.
-const ATTEMPTS: (u32, Duration) = (3, Duration::from_secs(1));
+/// The time limit of each attempt to get a digest. A replica that stops never responds, so the
+/// first is short. A slow disk needs the others, because a digest may take 1,000 random reads.
+const TIMEOUTS: [Duration; 3] =
+    [Duration::from_secs(3), Duration::from_secs(15), Duration::from_secs(90)];
+/// The pause between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Responds to another replica's request for a digest.
 pub(crate) async fn reply(log: &GroupLog, request: DigestRequest) -> Response {
@@ -80,22 +82,28 @@ pub(crate) async fn digests(
     others: &[Member],
     from: &Bytes,
 ) -> Result<Digests, Incomplete> {
-    for _ in 1..ATTEMPTS.0 {
-        match attempt(replica, others, from).await {
+    let [earlier @ .., last] = TIMEOUTS;
+    for limit in earlier {
+        match attempt(replica, others, from, limit).await {
             Ok(digests) => return Ok(digests),
-            Err(_) => sleep(ATTEMPTS.1).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
-    attempt(replica, others, from).await
+    attempt(replica, others, from, last).await
 }
 
-async fn attempt(replica: &Replica, others: &[Member], from: &Bytes) -> Result<Digests, Incomplete> {
+async fn attempt(
+    replica: &Replica,
+    others: &[Member],
+    from: &Bytes,
+    limit: Duration,
+) -> Result<Digests, Incomplete> {
     // A checkpoint may include deletions from after its cut, and its receiver cannot tell which.
     // The barrier moves this cut past those of every checkpoint that is already installed.
     replica.barrier().await?;
     let index = replica.log.state().applied.map_or(0, |id| id.index);
     let call = Call::Digest(DigestRequest { index, from: from.clone() });
-    let ask = |peer: &Member| replica.peers.call(*peer, replica.shard, &call, DIGEST_TIMEOUT);
+    let ask = |peer: &Member| replica.peers.call(*peer, replica.shard, &call, limit);
     let (responses, mine) =
         tokio::join!(join_all(others.iter().map(ask)), replica.log.digest(index, from.clone()));
     let (mine, mut pause) = mine?;

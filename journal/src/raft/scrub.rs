@@ -231,7 +231,9 @@ impl Scrub {
             Verdict::Disputed(members) => {
                 self.lock().status.found += 1;
                 let members = names(&members);
-                Some(format!("{shard} differs on {members}; it is unknown which replica is correct"))
+                Some(format!(
+                    "{shard} differs on {members}; it is unknown which replica is correct"
+                ))
             }
         };
         match problem {

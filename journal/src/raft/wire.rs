@@ -14,11 +14,11 @@ use openraft::{
     raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse},
 };
 
+use super::digest_wire::{DIGEST, DigestRequest, DigestResponse};
 use super::types::{
     Group, RaftEntry, RaftLogId, decode_membership, encode_membership, from_log_id, put_log_id,
     put_vote, read_log_id, read_vote, to_log_id,
 };
-use super::digest_wire::{DIGEST, DigestRequest, DigestResponse};
 use crate::{
     id::{ShardId, Term},
     log::format::{

@@ -427,6 +427,40 @@ async fn corruption_in_sealed_file_affects_only_its_entity() {
 }
 
 #[tokio::test]
+async fn scrub_finds_damage_deep_in_a_large_file() {
+    use std::{os::unix::fs::FileExt, time::Duration};
+    static PAYLOAD: [u8; 300_000] = [7; 300_000];
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = config(dir.path());
+    (config.segment_bytes, config.scrub_interval_ms, config.scrub_bytes_per_s) = (4 << 20, 10, 0);
+    let journal = LogJournal::open(config, env()).await.expect("the log opens");
+    claim_all(&journal).await;
+    for expected in 0..10 {
+        append(&journal, "a", expected, &PAYLOAD).await;
+    }
+    journal.maintain().await.expect("maintenance");
+    let after_a_whole_pass = async || {
+        let status = || journal.scrub_status().expect("the scrub is enabled");
+        let passes = status().passes + 2;
+        let passed = async {
+            while status().passes < passes {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), passed).await.expect("passes complete");
+        status()
+    };
+    let intact = after_a_whole_pass().await;
+    assert!(intact.found == 0 && intact.verified_bytes > 3_000_000, "{intact:?}");
+    let name = "0000000000000001-0000000000000001.g1.sealed";
+    let sealed = fs::OpenOptions::new().write(true).open(dir.path().join(name)).expect("the file");
+    sealed.write_all_at(&[6], 2_900_000).expect("written");
+    let damaged = after_a_whole_pass().await;
+    assert!(damaged.found == 1 && damaged.unrepaired[0].contains(name), "{damaged:?}");
+    journal.shutdown().await;
+}
+
+#[tokio::test]
 async fn missing_file_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     let journal = open(dir.path()).await;

@@ -339,9 +339,8 @@ fn projection_skips_deleted_events_and_warns() {
         let mut config = LogConfig::new("/data/log");
         (config.shards, config.segment_bytes) = (1, 64 << 10);
         let open = async || LogJournal::open(config.clone(), sim.env()).await.unwrap();
-        let builder = async || {
-            Node::builder("/data").env(sim.env()).journal(open().await).register(Account)
-        };
+        let builder =
+            async || Node::builder("/data").env(sim.env()).journal(open().await).register(Account);
         let node = builder().await.start().await.unwrap();
         for (key, cents) in [("ann", 1), ("ann", 2), ("bob", 3), ("ann", 4)] {
             node.entity::<Account>(key).unwrap().ask(Deposit { cents }).await.unwrap();

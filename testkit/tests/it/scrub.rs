@@ -12,7 +12,7 @@ use bytes::Bytes;
 use duractor_journal::{
     AppendBatch, EntityId, Journal, LogConfig, LogJournal, Member, NewEvent, NodeId, ReplayRange,
     Replication, Role, ScrubStatus, Seq, ShardId, Timestamp, Timing, Transport,
-    transport::{Channel, Priority, Receiver, SendError},
+    transport::{Channel, NoPeers, Priority, Receiver, SendError},
 };
 use duractor_testkit::{
     SimEnv,
@@ -71,7 +71,7 @@ fn locate(sim: &SimEnv, key: usize) -> (PathBuf, u64) {
 /// Changes an entity's payload by the polynomial of CRC-32C, which leaves the checksum valid.
 fn alter(sim: &SimEnv, key: usize) {
     let (path, at) = locate(sim, key);
-    for bit in (0..33).filter(|bit| 0x1_05ec_76f1_u64 >> bit & 1 == 1) {
+    for bit in (0..33).filter(|bit| (0x1_05ec_76f1_u64 >> bit) & 1 == 1) {
         sim.disk().flip_bit(&path, at + bit / 8, (bit % 8) as u32);
     }
 }
@@ -89,13 +89,22 @@ async fn until(condition: impl Fn() -> bool) {
     timeout(5 * MINUTE, wait).await.expect("the condition never held");
 }
 
+/// Restarts a single node for reading only. Its slow timers make virtual time cheap.
+async fn restart(journal: &LogJournal, sim: &SimEnv, config: &LogConfig) -> Arc<LogJournal> {
+    journal.shutdown().await;
+    let mut replication = Replication::new(Arc::new(NoPeers(Member::new(1, 1))));
+    replication.timing =
+        Timing { heartbeat_ms: 10_000, election_min_ms: 30_000, election_max_ms: 60_000 };
+    LogJournal::open_replicated(config.clone(), sim.env(), replication).await.unwrap()
+}
+
 /// Opens a single node with entities 0 to 19 in a sealed file, and 20 to 24 in a segment.
 async fn single(sim: &SimEnv, config: LogConfig) -> Arc<LogJournal> {
-    let journal = LogJournal::open(config, sim.env()).await.unwrap();
+    let journal = LogJournal::open(config.clone(), sim.env()).await.unwrap();
     write(&journal, 0..20).await;
     journal.maintain().await.unwrap();
     write(&journal, 20..25).await;
-    journal
+    restart(&journal, sim, &config).await
 }
 
 #[test]
@@ -110,8 +119,7 @@ fn single_node_reports_damaged_events_also_after_a_restart() {
             assert_eq!((found, unrepaired.len()), (1, 1));
             assert!(unrepaired[0].contains(path.to_str().unwrap()), "{unrepaired:?}");
             assert!(!is_intact(&journal, 7).await && is_intact(&journal, 8).await);
-            journal.shutdown().await;
-            journal = LogJournal::open(config(), sim.env()).await.unwrap();
+            journal = restart(&journal, &sim, &config()).await;
         }
     });
 }
@@ -146,11 +154,10 @@ fn pass_is_throttled_and_continues_across_restarts() {
             write(&journal, 20 * file..20 * (file + 1)).await;
             journal.maintain().await.unwrap();
         }
-        // Each file takes about 7 s, and each process scrubs for 10 s.
+        // Each file takes a few seconds, and each process scrubs for 10 s.
         let mut lives = 0;
         while status(&journal).passes == 0 {
-            journal.shutdown().await;
-            journal = LogJournal::open(config.clone(), sim.env()).await.unwrap();
+            journal = restart(&journal, &sim, &config).await;
             sleep(MINUTE + 10 * SECOND).await;
             lives += 1;
             assert!(lives <= 8, "the pass starts over");
@@ -160,9 +167,8 @@ fn pass_is_throttled_and_continues_across_restarts() {
         // The next pass is due a day after this one, however often the node restarts.
         let completed = status(&journal).last_pass;
         for (hours, passes) in [(23, 0), (1, 1)] {
-            journal.shutdown().await;
             sim.advance_wall_clock(hours * 60 * MINUTE);
-            journal = LogJournal::open(config.clone(), sim.env()).await.unwrap();
+            journal = restart(&journal, &sim, &config).await;
             sleep(3 * MINUTE).await;
             assert_eq!(status(&journal).passes, passes);
             assert_eq!(status(&journal).last_pass == completed, passes == 0);
@@ -194,7 +200,13 @@ impl Transport for FirstRelease {
         self.0.max_frame_bytes()
     }
 
-    fn send(&self, to: Member, on: Channel, class: Priority, frame: Bytes) -> Result<(), SendError> {
+    fn send(
+        &self,
+        to: Member,
+        on: Channel,
+        class: Priority,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
         assert!(frame[1] != 3 || frame[12] != 40, "a digest was requested");
         self.0.send(to, on, class, frame)
     }

@@ -110,7 +110,10 @@ mod tests {
         let cases: [(Step, &[u8]); 3] = [
             (Step::Begin, &[217, 222, 100, 111, 4, 1, 7, 9, 0]),
             (Step::Verify(place), &[206, 134, 234, 166, 9, 1, 7, 9, 1, 6, 3, 4, 172, 2]),
-            (Step::Compare(ShardId(5), Bytes::from_static(&[0])), &[167, 83, 88, 63, 7, 1, 7, 9, 2, 5, 1, 0]),
+            (
+                Step::Compare(ShardId(5), Bytes::from_static(&[0])),
+                &[167, 83, 88, 63, 7, 1, 7, 9, 2, 5, 1, 0],
+            ),
         ];
         for (next, golden) in cases {
             let progress = Progress { completed: Some(Timestamp(9)), next };

@@ -89,7 +89,8 @@ impl DeletedFilter {
         if let Source::Sealed(sealed) = source {
             let known = self.files.entry(sealed.path.clone()).or_default();
             known.lookups += entities.len() as u64;
-            if known.kinds.is_none() && known.lookups > sealed.trailer.entities / u64::from(shards) {
+            if known.kinds.is_none() && known.lookups > sealed.trailer.entities / u64::from(shards)
+            {
                 // If the index is damaged, single lookups fail only for the affected entities.
                 known.kinds = deleting_kinds(sealed, shards, self.shard).ok();
                 known.lookups = 0;

@@ -55,7 +55,9 @@ pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), Jou
     let (file, salt, end) = durable(source);
     #[cfg(feature = "planted")]
     let end = match source {
-        Source::Sealed(sealed) if crate::planted::is_in_scrub(crate::planted::Scrub::SkipsIndex) => {
+        Source::Sealed(sealed)
+            if crate::planted::is_in_scrub(crate::planted::Scrub::SkipsIndex) =>
+        {
             sealed.trailer.entities_end
         }
         _ => end,

@@ -573,13 +573,13 @@ async fn digest_depends_only_on_the_contents_at_its_cut() {
     assert_ne!(fixture.digest(cut - 1).await.unwrap(), digest, "before the deletion");
     fixture.log.maintain().await.unwrap();
     assert_eq!(fixture.digest(cut).await.unwrap(), digest, "after sealing");
-    fixture.delete(0, 8).await;
-    fixture.delete(1, 10).await;
+    fixture.delete(0, 5).await;
     fixture.events(2, 1).await;
     assert_eq!(fixture.digest(cut).await.unwrap(), digest, "after later writes");
 
     // A marker lets compaction apply the deletions, although their segment is not sealed.
     let files = fixture.sealed();
+    fixture.delete(1, 10).await;
     vote(&fixture.group, 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(fixture.sealed().len() == 1 && fixture.sealed() < files, "the file was compacted");
@@ -590,7 +590,7 @@ async fn digest_depends_only_on_the_contents_at_its_cut() {
         fixture.log.maintain().await.unwrap();
     }
     // Other releases compare their digests with this one. Never change the expected value.
-    assert_eq!(digest, 0);
+    assert_eq!(digest, 11_165_055_290_564_350_636);
 }
 
 /// Looking up every entity in every newer file would make a projection's rebuild quadratic.

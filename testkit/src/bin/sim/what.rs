@@ -47,7 +47,9 @@ impl What {
     pub(crate) fn run(self, seed: u64, bug: Option<Bug>, trace: bool) -> Report {
         match (self, bug) {
             (What::Store(scenario), Some(Bug::Store(bug))) => scenario.run(seed, Some(bug), trace),
-            (What::Store(Scenario::Flips), Some(Bug::Scrub(bug))) => scrub::run(seed, Some(bug), trace),
+            (What::Store(Scenario::Flips), Some(Bug::Scrub(bug))) => {
+                scrub::run(seed, Some(bug), trace)
+            }
             (What::Store(scenario), _) => scenario.run(seed, None, trace),
             (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
             (What::Journal, _) => cluster::run(seed, None, trace),

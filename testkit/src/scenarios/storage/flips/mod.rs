@@ -23,9 +23,7 @@ mod base;
 mod corrupt;
 pub mod scrub;
 
-use duractor_journal::{
-    Journal, JournalError, LogJournal, Position, ReplayRange, ShardId,
-};
+use duractor_journal::{Journal, JournalError, LogJournal, Position, ReplayRange, ShardId};
 use duractor_snapshot::{Criteria, RedbSnapshots, Snapshot, SnapshotOptions, SnapshotStore};
 
 use self::{
@@ -43,12 +41,11 @@ use crate::simulator::{
 const SEEDS_PER_BASE: u64 = 256;
 
 /// One seed in this many is a trial of the scrub, which takes much longer than the others.
-const SEEDS_PER_SCRUB: u64 = 16;
+const SEEDS_PER_SCRUB: u64 = 32;
 
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
-    if std::env::var("SCRUB").is_ok() { return scrub::run(seed, None, trace); } //HUNT
     if planted.is_none() && seed.is_multiple_of(SEEDS_PER_SCRUB) {
         return scrub::run(seed, None, trace);
     }

@@ -68,7 +68,7 @@ pub(super) fn alter(disk: &SimDisk, payload: &[u8]) -> bool {
             let Some(at) = stored.windows(payload.len()).position(|it| it == payload) else {
                 continue;
             };
-            for bit in (0..40).filter(|bit| POLYNOMIAL[bit / 8] >> (bit % 8) & 1 == 1) {
+            for bit in (0..40).filter(|bit| (POLYNOMIAL[bit / 8] >> (bit % 8)) & 1 == 1) {
                 disk.flip_bit(&path, (frame.at + at + bit / 8) as u64, (bit % 8) as u32);
             }
             found = true;

@@ -59,8 +59,7 @@ pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         paused_runtime()?.block_on(async {
             let mut rng = Rng::new(seed);
             let faults = [Fault::Single, Fault::Running, Fault::Stopped, Fault::Altered];
-            let mut fault = faults[rng.index(faults.len())];
-            if std::env::var("HUNT").is_ok() { fault = Fault::Stopped; } //HUNT
+            let fault = faults[rng.index(faults.len())];
             let mut nodes = Nodes::start(if fault == Fault::Single { 1 } else { 3 }, rng).await?;
             let result = trial(&mut nodes, fault, &Trace::new(trace), report).await;
             (report.lives, report.acked) = (1, nodes.acked);
@@ -137,10 +136,6 @@ async fn restart_damaged(
     trace: &Trace,
     report: &mut Report,
 ) -> Checked<Vec<Flipped>> {
-    let hunt = std::env::var("HUNT").unwrap_or_default(); //HUNT
-    let (third, second) = (node_id((victim + 1) % 3), node_id((victim + 2) % 3)); //HUNT
-    if hunt == "2" { nodes.net.freeze(third); nodes.net.cut(third, second); nodes.net.cut(second, third); if let Some(j) = nodes.nodes[(victim + 1) % 3].journal.take() { j.shutdown().await; } nodes.net.stop(third, Stop::Killed); } //HUNT
-    if hunt == "2" || hunt == "1" { let n = 1 + nodes.rng.below(3); nodes.load(n).await?; } //HUNT
     let node = &mut nodes.nodes[victim];
     if let Some(journal) = node.journal.take()
         && nodes.rng.chance(0.3)
@@ -149,8 +144,6 @@ async fn restart_damaged(
     }
     node.sim.kill();
     nodes.net.stop(node_id(victim), Stop::Killed);
-    if hunt == "2" { nodes.net.heal(); nodes.net.freeze(second); let net = nodes.net.clone(); tokio::spawn(async move { tokio::time::sleep(std::time::Duration::from_secs(2)).await; net.heal() }); nodes.open((victim + 1) % 3).await.ok(); } //HUNT
-    let node = &mut nodes.nodes[victim]; //HUNT
     let in_tail = nodes.rng.chance(0.6);
     let mut flipped = damage::flip(node.sim.disk(), &mut nodes.rng, in_tail);
     trace.line(|| format!("  flipped while stopped: {flipped:?}"));
@@ -162,6 +155,7 @@ async fn restart_damaged(
         Ok(()) => flipped.retain(|flip| flip.path.extension().is_some_and(|it| it == "sealed")),
         Err(error @ (JournalError::Corrupt(_) | JournalError::Incompatible { .. })) => {
             trace.line(|| format!("  {error}"));
+            nodes.net.stop(node_id(victim), Stop::Killed);
             report.count("detected");
             flipped.clear();
         }

@@ -163,7 +163,9 @@ impl Nodes {
             match timeout(Duration::from_secs(2), self.try_write(entity, to, count)).await {
                 Ok(Ok(())) => break,
                 // An earlier attempt took effect.
-                Ok(Err(JournalError::WrongExpectedSeq { actual, .. })) if actual.0 == last + count => {
+                Ok(Err(JournalError::WrongExpectedSeq { actual, .. }))
+                    if actual.0 == last + count =>
+                {
                     break;
                 }
                 Ok(Err(error @ JournalError::WrongExpectedSeq { .. })) => {
