@@ -156,7 +156,11 @@ impl Scrub {
                     if let Incomplete::Local(error) = &reason {
                         self.damage_reporter.report(shard, error);
                     }
-                    tracing::info!(shard = shard.0, %reason, "the scrub could not compare replicas");
+                    tracing::info!(
+                        shard = shard.0,
+                        %reason,
+                        "the scrub could not compare replicas"
+                    );
                     self.lock().status.skipped += 1;
                     compare(shard.0.saturating_add(1))
                 }

@@ -325,8 +325,8 @@ fn projection_skips_deleted_events_and_warns() {
     use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
 
     let log = tempfile::NamedTempFile::new().unwrap();
-    // With a single subscriber, the first thread to reach a callsite decides for all threads whether
-    // it is enabled.
+    // With a single subscriber, the first thread to reach a callsite decides for all threads
+    // whether it is enabled.
     let _none = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish().set_default();
     let file = Mutex::new(log.reopen().unwrap());
     let _all = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish().set_default();
@@ -351,7 +351,7 @@ fn projection_skips_deleted_events_and_warns() {
         journal.delete_to(&ann, Seq(2), epoch).await.unwrap();
         journal.shutdown().await;
 
-        // The second worker resumes after the oldest remaining event, so it has missed nothing more.
+        // The second worker resumes after the oldest remaining event, so it does not warn.
         let amounts = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..2 {
             let node = builder().await.projection(Amounts(amounts.clone())).start().await.unwrap();
