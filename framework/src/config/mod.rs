@@ -37,6 +37,6 @@ pub use flags::Flags;
 pub use load::Loader;
 pub use sections::{
     ClusterSection, Config, DiscoverySection, LogSection, NetSection, NodeSection, RecoverySection,
-    TimingSection, TlsSection,
+    ScrubSection, TimingSection, TlsSection,
 };
 pub use version::Version;

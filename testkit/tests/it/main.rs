@@ -21,6 +21,7 @@ mod outside;
 mod pages;
 mod projection;
 mod recovery;
+mod scrub;
 mod sim;
 mod stage;
 mod tools;

@@ -69,6 +69,16 @@ pub struct LogConfig {
     /// corruption instead of being discarded as a torn tail. With `None`, marks are written only
     /// when the log is opened or closed.
     pub idle_mark_ms: Option<u64>,
+    /// The pause between two passes of the background scrub, which verifies all files, compares
+    /// each shard with its other replicas, and repairs what it can. Defaults to one day. 0 disables
+    /// the scrub.
+    ///
+    /// A pass that is due or was interrupted starts a minute after the log is opened, or after this
+    /// interval if that is shorter.
+    pub scrub_interval_ms: u64,
+    /// The rate limit for the scrub's reads, in bytes per second, including those on behalf of
+    /// other nodes. Defaults to 8 MiB. 0 means unlimited.
+    pub scrub_bytes_per_s: u64,
 }
 
 impl LogConfig {
@@ -89,6 +99,8 @@ impl LogConfig {
             recent_bytes: 32 << 20,
             copy_bytes_per_s: 0,
             idle_mark_ms: Some(100),
+            scrub_interval_ms: 24 * 60 * 60 * 1_000,
+            scrub_bytes_per_s: 8 << 20,
         }
     }
 }
